@@ -35,6 +35,9 @@ from sim.adversary.writers import ByzantineWriter, Scheme
 from sim.checkers import ALL as CHECKERS
 from sim.checkers import Checker
 from sim.engine.stage import Fault, Stage
+from sim.exercises.cart import grade_cart
+from sim.exercises.grade import Grade
+from sim.exercises.reader import grade_reader
 from sim.mutants import MUTANTS
 from sim.results import Run
 from sim.settings import BadSetting, SimConfig
@@ -81,6 +84,7 @@ __all__ = [
     "Call",
     "Checker",
     "Fault",
+    "Grade",
     "Lab",
     "Liar",
     "Lie",
@@ -96,6 +100,8 @@ __all__ = [
     "Workload",
     "calm",
     "check",
+    "grade_cart",
+    "grade_reader",
     "mark_faults",
     "messages",
     "plot_latency",

@@ -25,7 +25,7 @@ from sim.study.history import HISTORY_FORMS
 from sim.study.recipe import code_of
 from sim.study.study import Study
 from sim.tracing import trace
-from sim.world.network import TOPOLOGIES
+from sim.world.links import TOPOLOGIES
 
 _SHOWN_MAX = 10
 
@@ -112,7 +112,7 @@ _HELP = {
     "f": "how many faulty nodes each group tolerates",
     "clients": "how many correct clients",
     "operations": "how many operations all clients begin while faults happen",
-    "faults": "how many faults the seed draws, such as crashes and cuts",
+    "faults": "how many faults the seed draws, such as crashes and cuts; with 0 it draws no liar either",
     "byzantine-nodes": "how many nodes lie; more than f need --over",
     "byzantine-writers": "how many writers attack with a valid key",
     "keys": "how many keys the clients use",
@@ -121,6 +121,7 @@ _HELP = {
     "op-time-ms": "how long an operation may take",
     "grace-ms": "how long a client waits for slower nodes once a quorum has answered",
     "topology": f"the shape of the network: {', '.join(TOPOLOGIES)}",
+    "round-trip-ms": "one round trip between all processes, in place of a topology",
     "operations-kept": "how many ended operations stay in memory; older ones are checked and dropped",
     "messages-max": "how many messages stay in memory",
     "features": "exactly these features, separated by commas",
@@ -156,6 +157,7 @@ def _settings(parser: argparse.ArgumentParser) -> None:
         ("op-time-ms", int),
         ("grace-ms", int),
         ("topology", str),
+        ("round-trip-ms", float),
         ("crypto", str),
         ("features", str),
         ("also", str),

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 import networkx as nx
 
 from quorumcache.core.model import TIME_US_MAX
-from quorumcache.testing.timeline import Span
+from quorumcache.testing.timeline import LinkSpan, Span
 from sim.checkers import ALL, SEEN_BY_CLIENTS, Checker
 from sim.engine.majority import MAJORITY_CHECKERS
 from sim.engine.own_parts import plan_for
@@ -23,7 +23,7 @@ from sim.settings import BadSetting, SimConfig
 from sim.world.record import Access, Op, Violation
 
 # Runs of one process take turns, because mutants and some features patch the core for the whole process.
-_ONE_RUN = threading.RLock()
+ONE_RUN = threading.RLock()
 
 
 @dataclass(frozen=True)
@@ -62,7 +62,7 @@ class Run:
     #: For each checker that applies to the run, why it gave no verdict, or an empty string if it gave one.
     excuses: dict[str, str] = field(default_factory=dict)
     #: The faults of the timeline, and the user's own ones. Their times count from `start_us`.
-    spans: list[Span] = field(default_factory=list)
+    spans: list[Span | LinkSpan] = field(default_factory=list)
     #: Transactions, and the other operations on their keys. `expiries_us` has the expiry times of their values.
     accesses: list[Access] = field(default_factory=list)
     expiries_us: dict[bytes, int] = field(default_factory=dict)
@@ -70,11 +70,17 @@ class Run:
     evil_writers: frozenset[bytes] = frozenset()
     #: From this time on, lost memory or a revocation may have cost an exact entry. None if that never happened.
     exact_loss_us: int | None = None
+    #: The result of the program, if the run has one.
+    value: object = None
 
     @property
     def fault_count(self) -> int:
         """The number of faults. `faults` has the start and the end of each of `spans`."""
         return len(self.spans) + sum(kind != "stage" for _, kind, _, _ in self.faults)
+
+    def address_of(self, client: int) -> int:
+        """Return the number of a client among all processes. The clients of a program count from 1."""
+        return self.config.nodes + self.plan.spares + client - (self.config.program is not None)
 
     def op(self, number: int) -> Op:
         """Return the operation with this id. Raises BadSetting if there is none, or if the run has dropped it."""
@@ -114,7 +120,7 @@ def run(
 @contextmanager
 def engine_for(config: SimConfig, seed: int, plan: Plan, checkers: tuple[type[Checker], ...]) -> Iterator[Engine]:
     """Yield an engine that has not run yet. The core has the bug `config.mutant` until the block ends."""
-    with _ONE_RUN, applied(config.mutant):
+    with ONE_RUN, applied(config.mutant):
         yield Engine(config, seed, plan, checkers=checkers)
 
 
@@ -143,7 +149,7 @@ def result_of(engine: Engine, start_us: int, began: float, checkers: tuple[type[
         wall_s=time.perf_counter() - began,
         checkers=checkers,
         excuses=engine.excuses,
-        spans=engine.stage.spans.all,
+        spans=[*engine.stage.spans.all, *engine.stage.link_spans],
         accesses=engine.accesses,
         expiries_us=engine.expiries_us,
         evil_writers=frozenset(engine.evil_writers),

@@ -30,7 +30,7 @@ from sim.engine.plan import (
     Step,
     further,
 )
-from sim.engine.stage import Caller, Stage
+from sim.engine.stage import Caller, ClusterStage
 from sim.engine.transactions import TransactionLoad
 from sim.scripts import SCRIPTS
 from sim.scripts.director import Director
@@ -55,7 +55,7 @@ class Engine(Cluster):
         self.digest = ""
         administrators = self._administrators = None if self.epochs is None else Administrators(self, self.epochs)
         self.faults = Faults(self, administrators)
-        self.stage = Stage(self)
+        self.stage = ClusterStage(self)
         self._caller = Caller(self)
         self.director = Director(self, administrators, self.slots[-1]) if plan.drama else None
         self._lanes: dict[tuple[int, int], list[tuple[int, tuple[Any, ...]]]] = {}

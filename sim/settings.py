@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from functools import cached_property, partial
-from numbers import Number
+from numbers import Number, Real
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
+from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import Misuse
+from quorumcache.testing.behaviours import LIES
 from quorumcache.testing.calls import Workload
-from quorumcache.testing.timeline import Timeline, parse_timeline
+from quorumcache.testing.timeline import LinkEnds, Timeline, node_of, parse_timeline
 from sim.adversary.epoch_lies import EPOCH_LIES
 from sim.adversary.exact import EXACT_LIES
 from sim.adversary.field_lies import KEY_LIES
@@ -23,8 +28,9 @@ from sim.adversary.schemes import ALL_SCHEMES
 from sim.adversary.writers import Scheme
 from sim.checkers import Checker
 from sim.world.crypto import SUITES
-from sim.world.latencies import Latencies, latencies_of
-from sim.world.network import TOPOLOGIES
+from sim.world.latencies import ROUND_TRIP_MS_MAX, Latencies, latencies_of
+from sim.world.links import TOPOLOGIES, Links
+from sim.world.topology import Topology, topology_of
 
 #: The features of a run. Most bugs need some features to be on and others to be off, so each seed draws a set of them
 #: ("swarm testing": Groce et al., ISSTA 2012). Faults are drawn only from features that are on.
@@ -86,6 +92,14 @@ _MAJORITY_FEATURES: Final = (
     *("loss", "lateness", "duplication", "partition", "one_way", "crash", "wipe", "slow", "client_crash"),
     *("expire", "delete", "burst", "contention", "far"),
 )
+#: The settings that need a program, and those that a program's run cannot follow.
+_ONLY_WITH_PROGRAM: Final = ("writers", "namespaces", "time_s_max", "events_max")
+_NOT_WITH_PROGRAM: Final = (
+    *("majority", "clients", "operations", "byzantine_writers", "pieces", "keys", "crypto", "wire", "features", "also"),
+    *("schemes", "drama", "max_skew_ms", "workload", "mutant", "checkers"),
+)
+#: The timeline of a program can name so many clients.
+_NAMED_CLIENTS_MAX: Final = 100
 
 
 class Needs(NamedTuple):
@@ -118,12 +132,16 @@ class BadSetting(Misuse):
 
 @dataclass(frozen=True, kw_only=True)
 class SimConfig:
-    """The settings of a run. The seed draws those that are None."""
+    """The description of a run, for `run`, `check`, `sweep` and `Lab`. The seed draws settings that are None.
+
+    docs/simulator/description.md explains the settings that all four share, and `python -m sim run --help` the others.
+    """
 
     nodes: int = 4
     f: int = 1
     clients: int = 5
     operations: int = 200
+    #: With 0, the seed draws no fault, liar or attacker that the other settings do not ask for.
     faults: int = 10
     #: None: the seed draws 0 to f. A number above f needs `over`.
     byzantine_nodes: int | None = None
@@ -133,7 +151,10 @@ class SimConfig:
     pieces: bool = False
     keys: int | None = None
     shards: int | None = None
-    topology: str | None = None
+    #: A name, or a networkx graph whose edges have `round_trip_ms`.
+    topology: str | Topology | None = None
+    #: Replaces `topology` by one distance between all processes.
+    round_trip_ms: float | None = None
     crypto: str = "fake"
     wire: bool = False
     #: Exactly these features, lies of Byzantine nodes, and schemes of Byzantine writers. None: the seed draws them.
@@ -172,13 +193,22 @@ class SimConfig:
     own_lies: tuple[Lie, ...] = ()
     own_schemes: tuple[Scheme, ...] = ()
     own_faults: tuple[Callable[[Any], Iterable[float] | None], ...] = ()
+    #: If `lies` was given as a dict: the node that tells each of them for the whole run.
+    liars: tuple[str, ...] = ()
+    #: A function that takes the cluster, as for `check`. It replaces the operations that the seed draws.
+    program: Callable[[Any], Any] | None = None
+    writers: tuple[str, ...] = ("default",)
+    namespaces: tuple[NamespaceInfo, ...] | None = None
+    time_s_max: float = 604_800
+    events_max: float = 1_000_000
 
     def __post_init__(self) -> None:
         # The constructor takes functions and tables in the same forms as `but` does.
         given = {name: getattr(self, name) for name in ("lies", "schemes", "faults", *_CONVERTERS)}
         given = {name: value for name, value in given.items() if value is not None and not isinstance(value, Number)}
-        for name, value in self._converted(given).items():
+        for name, value in self._converted(given | {"round_trip_ms": self.round_trip_ms}).items():
             object.__setattr__(self, name, value)
+        self._check_program()
         if self.majority:
             self._fit_to_majority()
         _within("f", self.f, 0, 33)
@@ -212,7 +242,8 @@ class SimConfig:
         if self.also and self.features is not None:
             raise BadSetting("`features` is the complete list, so `also` cannot add to it: give only one of the two")
         self._check_drama()
-        _choice("topology", self.topology, TOPOLOGIES)
+        if isinstance(self.topology, str):
+            _choice("topology", self.topology, TOPOLOGIES)
         _choice("crypto", self.crypto, SUITES)
         for name, known in (
             ("features", FEATURES),
@@ -224,24 +255,58 @@ class SimConfig:
                 _choice(name, item, known)
         if self.lie_percent is not None:
             _within("lie_percent", self.lie_percent, 0, 100)
-        self._check_timeline()
         self._check_places()
+        self._check_timeline()
+        self._check_liars()
 
     @property
     def known_lies(self) -> tuple[str, ...]:
         """The names of all lies that a node of this run can tell."""
-        return (*_included_lies(), *map(name_of, self.own_lies))
+        included = _included_lies() if self.program is None else [lie.name for lie in LIES]
+        return (*included, *map(name_of, self.own_lies))
 
     @property
     def has_own_lies(self) -> bool:
         """True if a node may tell a lie that no seed draws, or may change its lie during the run."""
-        return bool(self.own_lies or self.own_faults or self.timeline or REAL_LIES.keys() & set(self.lies or ()))
+        is_directed = self.own_faults or self.timeline or self.liars
+        return bool(self.own_lies or is_directed or REAL_LIES.keys() & set(self.lies or ()))
 
     @cached_property
     def story(self) -> Timeline | None:
         """The events of `timeline`."""
+        if self.timeline is None:
+            return None
+        clients = 0 if self.program is None else _NAMED_CLIENTS_MAX
         with _as_bad_setting():
-            return None if self.timeline is None else parse_timeline(self.timeline, self.nodes, self.known_lies)
+            return parse_timeline(self.timeline, self.nodes, self.known_lies, clients, self.link_ends)
+
+    @property
+    def link_ends(self) -> LinkEnds:
+        """The names that a split or a link can have. Clients have the same numbers as in the run's tables."""
+        clients = range(self.clients) if self.program is None else range(1, _NAMED_CLIENTS_MAX + 1)
+        return LinkEnds(self.nodes, clients, self.topology.places if isinstance(self.topology, Topology) else ())
+
+    @property
+    def lies_by_node(self) -> dict[int, str]:
+        """By the number of each node in `liars`: its lie."""
+        with _as_bad_setting():
+            return {node_of(node, self.nodes): lie for node, lie in zip(self.liars, self.lies or (), strict=False)}
+
+    @property
+    def is_control(self) -> bool:
+        """True if `faults=0` keeps the seed from drawing any disturbance."""
+        return self.features is None and not (self.faults or self.own_faults or self.drama)
+
+    def links(self, drawn: str | None = None) -> Links:
+        """Return a fresh table of links. The topology `drawn` counts if the settings give no distances."""
+        distances = (self.latencies or self.topology or drawn) if self.round_trip_ms is None else self.round_trip_ms
+        return Links(distances, self.nodes, self.places, self.client_places, self.link_ends.clients.start)
+
+    def _check_program(self) -> None:
+        for name in _ONLY_WITH_PROGRAM if self.program is None else _NOT_WITH_PROGRAM:
+            if getattr(self, name) != getattr(SimConfig, name):
+                need = "needs a program" if self.program is None else "works only in sim.run without a program"
+                raise BadSetting(f"{name} {need}: leave it out")
 
     def _fit_to_majority(self) -> None:
         for name in ("byzantine_writers", "schemes", "drama", "mutant", "pieces", "also"):
@@ -257,28 +322,48 @@ class SimConfig:
             return
         if self.drama:
             raise BadSetting("a run has either a timeline or a drama: leave one of them out")
-        liars = self.story.nodes_with("lie")
-        if liars and self.byzantine_nodes:
-            raise BadSetting("the timeline says which nodes lie, so leave out byzantine_nodes")
-        if len(liars) > self.f and not self.over:
+        with _as_bad_setting():
+            for fault in dict.fromkeys(span.fault for span in self.story.links):
+                self.links().begin(fault)
+
+    def _check_liars(self) -> None:
+        for_a_time = self.story.nodes_with("lie") if self.story else []
+        if twice := self.lies_by_node.keys() & for_a_time:
+            raise BadSetting(f"n{min(twice)} lies for the whole run, so the timeline cannot give it a lie")
+        count, source = len(for_a_time) + len(self.lies_by_node), "description" if self.liars else "timeline"
+        if count and (self.byzantine_nodes or self.drama):
+            raise BadSetting(f"the {source} says which nodes lie, so leave out byzantine_nodes and drama")
+        is_allowed = self.over or (self.program is not None and not self.liars)
+        if count > self.f and not is_allowed:
             raise BadSetting(
-                f"{len(liars)} nodes lie in this timeline, which is more than f = {self.f}, and then nothing is "
-                "promised. A node that has lied counts until the end. Give --over to see what breaks"
+                f"{count} nodes lie in this {source}, which is more than f = {self.f}, and then nothing is promised. "
+                "A node that has lied counts until the end. Give --over, or over=True, to see what breaks"
             )
 
     def _check_places(self) -> None:
         table = self.latencies
+        if self.round_trip_ms is not None:
+            _within("round_trip_ms", self.round_trip_ms, 0, ROUND_TRIP_MS_MAX)
+            if table or self.topology:
+                raise BadSetting("round_trip_ms replaces topology and latencies: give only one of them")
         if table is None:
-            if self.places or self.client_places:
-                raise BadSetting('places and client_places need a table of latencies, such as latencies="azure"')
+            for place in (*self.places, *self.client_places):
+                if not isinstance(self.topology, Topology):
+                    raise BadSetting(
+                        'places and client_places need a table of latencies, such as latencies="azure", or a graph'
+                    )
+                _choice("places", place, self.topology.places)
             return
         if self.topology not in (None, "regions"):
             raise BadSetting("latencies replace the topology: leave one of them out")
         used = dict.fromkeys((*(self.places or table.places), *self.client_places))
         for here in used:
             _choice("places", here, table.places)
-        for here, there in ((a, b) for a in used for b in used if a != b and table.round_trip_ms(a, b) is None):
-            raise BadSetting(f"latencies: there is no time between {here!r} and {there!r}. Add it, or choose `places`")
+        for here, there in ((a, b) for a in used for b in used if a != b and not table.round_trip_ms(a, b)):
+            raise BadSetting(
+                f"latencies: there is no time between {here!r} and {there!r}. Add one above 0, or choose "
+                "`places`. For places without a link, give a networkx graph as `topology`"
+            )
 
     def _check_drama(self) -> None:
         if self.drama is None:
@@ -301,10 +386,15 @@ class SimConfig:
     def but(self, **changes: Any) -> SimConfig:
         """Return a copy with these values changed.
 
-        `lies`, `schemes` and `faults` may be lists with functions. Raises BadSetting if a name does not exist or a
-        value is invalid.
+        `lies`, `schemes` and `faults` may be lists with functions. A cluster of 3f+1 nodes grows with `f`. Raises
+        BadSetting if a name does not exist or a value is invalid.
         """
-        return replace(self, **self._converted(changes))
+        clean = self._converted(changes)
+        if "lies" in clean:
+            clean.setdefault("liars", ())
+        if clean.get("f", 0) > self.f and self.nodes == 3 * self.f + 1:
+            clean.setdefault("nodes", 3 * clean["f"] + 1)
+        return replace(self, **clean)
 
     def _converted(self, changes: dict[str, Any]) -> dict[str, Any]:
         kinds = {field.name: str(field.type) for field in fields(self)}
@@ -313,6 +403,8 @@ class SimConfig:
             kind = kinds.get(name)
             if kind is None:
                 raise BadSetting(f"there is no setting {name[:80]!r}; choose from {', '.join(kinds)}")
+            if name == "lies" and isinstance(value, Mapping):
+                clean["liars"], value = tuple(map(str, value)), list(value.values())
             if name in ("lies", "schemes"):
                 clean |= _with_own(name, value, changes.get(f"own_{name}", getattr(self, f"own_{name}")))
             elif name == "faults" and isinstance(value, list | tuple):
@@ -377,7 +469,30 @@ def _checkers(value: Any) -> tuple[type[Checker], ...]:
     return tuple(value)
 
 
+def _program(value: Any) -> Any:
+    if not callable(value):
+        raise BadSetting("a program is the function itself: write sim.check(program), without calling it")
+    return value
+
+
+def _names(setting: str, value: Any) -> tuple[str, ...]:
+    if isinstance(value, str) or not isinstance(value, Iterable):
+        raise BadSetting(f"{setting} needs a list of names, as in [{value!r:.40}]")
+    return tuple(map(str, value))
+
+
+def _namespaces(value: Any) -> tuple[NamespaceInfo, ...]:
+    try:
+        return msgspec.convert(value, tuple[NamespaceInfo, ...])
+    except msgspec.ValidationError as problem:
+        raise BadSetting(f"namespaces needs a list of NamespaceInfo: {problem}") from None
+
+
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
+    "program": _program,
+    "topology": topology_of,
+    "namespaces": _namespaces,
+    **{name: partial(_names, name) for name in ("writers", "places", "client_places")},
     "workload": _workload,
     "checkers": _checkers,
     "latencies": latencies_of,
@@ -399,13 +514,17 @@ def _typed(name: str, kind: str, value: Any) -> Any:
         if isinstance(value, (list, tuple)) and all(isinstance(item, str) for item in value):
             return tuple(value)
         raise BadSetting(f"{name}: {value!r} is not a list of strings")
+    if kind.startswith("float"):
+        if isinstance(value, bool) or not isinstance(value, Real) or math.isnan(value):
+            raise BadSetting(f"{name}: {value!r:.80} is not a number")
+        return float(value)
     wanted = {"int": int, "str": str, "bool": bool}[kind.split(" ")[0]]
     if type(value) is not wanted:
         raise BadSetting(f"{name}: {value!r} is not of the type {wanted.__name__}")
     return value
 
 
-def _within(name: str, value: int, low: int, high: int) -> None:
+def _within(name: str, value: float, low: int, high: int) -> None:
     if not low <= value <= high:
         raise BadSetting(f"{name} = {value} is not allowed; it must be {low} to {high}")
 

@@ -83,7 +83,7 @@ def _traced(found: Run, engine: Engine, watch: Callable[[Sent], None] | None) ->
     def sending(source: int, target: int, message: m.Request | m.Reply, extra_us: int = 0) -> None:
         # Only requests of clients. A Byzantine writer may send bytes that are no headers.
         if source in clients and isinstance(message, m.Request):
-            slots[source, message.id] = frozenset(_slots_of(message))
+            slots[source, message.id] = frozenset(slots_of(message))
         lie, honest = taps[source].judge(message) if source in taps and isinstance(message, m.Reply) else (None, None)
         if watch is not None:
             watch(Sent(engine.now_us, source, target, message, lie, honest))
@@ -98,8 +98,11 @@ def _traced(found: Run, engine: Engine, watch: Callable[[Sent], None] | None) ->
     return Trace(result_of(engine, start_us, began, found.checkers), slots, lies)
 
 
-def _slots_of(message: m.Request) -> Iterable[bytes]:
-    if isinstance(message, m.Prepare | m.Put):
+def slots_of(message: m.Request) -> Iterable[bytes]:
+    """Return the slots that a request of a correct client is about."""
+    if isinstance(message, m.Vote | m.Lock):
+        return [header_slot(message.header)]
+    if isinstance(message, m.Prepare | m.Put | m.VoteAll | m.LockAll):
         return map(header_slot, message.headers)
     if isinstance(message, m.Commit | m.CommitAll):
         return slots_in(message)

@@ -39,7 +39,26 @@ WIDTH_MAX: Final = 88
 HANDED_OUT: Final = (
     *(client.Lock, client.Transaction, client.Watch, client.Trace),
     *(sim.Study, sim.Stage, sim.Checker, sim.Op, sim.SimulatedCluster),
+    *(sim.Liar, sim.ByzantineWriter, sim.Proposal, sim.Run, sim.Grade),
 )
+#: Users need only these members. The others are for the simulator itself.
+SHOWN_MEMBERS: Final[dict[type, tuple[str, ...]]] = {
+    sim.SimConfig: ("but",),
+    sim.Liar: ("forge", "replay", "keys_read_by"),
+    sim.ByzantineWriter: ("propose", "members", "prepare", "commit", "later"),
+    sim.Proposal: (),
+}
+#: The names of `sim` that can have no docstring.
+SIM_VALUES: Final = {
+    "Lie": "The type of a function `(node, source, request, honest)` that returns a reply, or None for silence. "
+    "`node` is a [`Liar`](#liar). `source` is the sender's number: nodes come first, and then clients.",
+    "Scheme": "The type of a function that makes one move of a [`ByzantineWriter`](#byzantinewriter).",
+    "Fault": "The type of a function that acts on a [`Stage`](#stage), and yields the seconds until it acts again.",
+    "Workload": "The type of a function that takes a `random.Random`, and yields each [`Call`](#call) in order.",
+    "CHECKERS": "A tuple with the class of each included [`Checker`](#checker).",
+    "RULES": "A dict from each name for the setting `mutant` to the rule that it switches off.",
+    "messages": "The module with the class of each [request and reply](../internals/spec/13-messages.md).",
+}
 #: Each class for asyncio, and its blocking form.
 BLOCKING: Final[dict[type, type]] = {
     client.Client: client.SyncClient,
@@ -87,7 +106,9 @@ PYTHON_PAGES: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
             *(sim.check, sim.calm, sim.process, sim.SimulatedCluster),
             *(sim.run, sim.Study, sim.sweep, sim.replay, sim.save_table, sim.read_table),
             *(sim.plot_latency, sim.plot_sweep, sim.mark_faults, sim.Call, sim.steady, sim.CacheTrace, sim.Stage),
-            *(sim.Checker, sim.Op, sim.Lab),
+            *(sim.Checker, sim.Op, sim.Lab, sim.grade_reader, sim.grade_cart, sim.Grade),
+            *(sim.SimConfig, sim.Run, sim.Liar, sim.ByzantineWriter, sim.Proposal, sim.BadSetting, sim.OtherCode),
+            *SIM_VALUES,
         ),
     ),
     "python-errors.md": (
@@ -142,6 +163,9 @@ def _table(heads: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
 
 def _describe(thing: Any) -> Iterator[str]:
     """Yield the blocks of Markdown for a class or a function, and for the class's blocking form."""
+    if isinstance(thing, str):
+        yield from (f"## {thing}", f"`from sim import {thing}`", SIM_VALUES[thing])
+        return
     name = thing.__name__
     yield f"## {name}"
     exporters = (module for module in (quorumcache, client, sim, testing) if getattr(module, name, None) is thing)
@@ -171,7 +195,7 @@ def _describe(thing: Any) -> Iterator[str]:
 
 def _members(kind: type) -> dict[str, Any]:
     """Return the public methods and properties of a class, with those that it inherits."""
-    found = {name: getattr(kind, name) for name in dir(kind) if not name.startswith("_")}
+    found = {name: getattr(kind, name) for name in SHOWN_MEMBERS.get(kind, dir(kind)) if not name.startswith("_")}
     return {
         name: member
         for name, member in found.items()

@@ -26,7 +26,12 @@ STOPPING: Final = ("kill", "wipe", "pause")
 _EVENT: Final = re.compile(r"at (\d{1,9}(?:\.\d{1,6})?) ?(s|ms):? (\w+) ?(.*)", re.ASCII)
 _LET: Final = re.compile(r"(.+?) lie(?: (.+))?")
 _CLIENT: Final = re.compile(r"client(\d{1,4})", re.ASCII)
-_VERBS: Final = "kill NODES, wipe NODES, pause NODES, cut NODES, corrupt NODES, let NODES lie NAME, heal [NODES], end"
+_BY: Final = re.compile(r"(.+) by ([-+]?\d{1,9}(?:\.\d{1,6})?) ?(s|ms)", re.ASCII)
+_LINK: Final = re.compile(r"(.+?) (->|-) (.+)")
+_VERBS: Final = (
+    "kill NODES, wipe NODES, pause NODES, cut NODES, corrupt NODES, let NODES lie NAME, shift NODES by TIME, "
+    "split NAMES | NAMES, cut A - B, cut A -> B, slow A - B by TIME, heal [NODES], heal A - B, end"
+)
 
 #: The columns of the tables of operations and of faults.
 OPS_TABLE: Final = (
@@ -38,12 +43,87 @@ FAULTS_TABLE: Final = ("start_us", "end_us", "kind", "target", "detail")
 
 
 class Event(NamedTuple):
-    """One sentence of a timeline. `verb` is "kill", "wipe", "pause", "cut", "lie" or "heal"."""
+    """One sentence of a timeline. `verb` is "kill", "wipe", "pause", "cut", "lie", "shift" or "heal"."""
 
     at_us: int
     verb: str
     nodes: tuple[int, ...]
     lie: str = ""
+    shift_us: int = 0
+
+
+class LinkFault(NamedTuple):
+    """A "split" between `sides`, or a link that is "cut" or "slow". The two sides of a link have one name each."""
+
+    kind: str
+    sides: tuple[tuple[str, ...], ...]
+    is_one_way: bool = False
+    delay_us: int = 0
+
+    @property
+    def target(self) -> str:
+        """The sides, as a timeline names them."""
+        separator = " | " if self.kind == "split" else " -> " if self.is_one_way else " - "
+        return separator.join(map(" ".join, self.sides))
+
+    @property
+    def directions(self) -> list[tuple[str, str]]:
+        """The sender and receiver of each direction of a link. A split has none."""
+        if self.kind == "split":
+            return []
+        (here,), (there,) = self.sides
+        return [(here, there)] if self.is_one_way else [(here, there), (there, here)]
+
+
+@dataclass
+class LinkSpan:
+    """The time of one fault of the network. `end_us` is None while it lasts."""
+
+    start_us: int
+    fault: LinkFault
+    end_us: int | None = None
+
+    def row(self, end_us: int) -> tuple[int, int, str, str, str]:
+        """Return a row of FAULTS_TABLE. `end_us` is the end of the run."""
+        fault, end_us = self.fault, end_us if self.end_us is None else self.end_us
+        return self.start_us, end_us, fault.kind, fault.target, _by(fault.delay_us)
+
+
+class LinkEnds(NamedTuple):
+    """The ends that a link or a split can have: so many nodes, the clients with these numbers, and a graph's places."""
+
+    nodes: int
+    clients: range = range(0)
+    places: Collection[str] = ()
+
+    def fault(self, kind: str, text: str, delay_us: int = 0) -> LinkFault:
+        """Return the fault of a link such as "n0 -> n1", or of the sides "n0 n1 | n2 n3". Raises Misuse."""
+        if kind == "split":
+            sides = tuple(tuple(map(self._name_of, _names_in(side))) for side in text.split("|"))
+            fault = LinkFault(kind, sides)
+            if len(sides) < 2 or not all(sides):
+                raise Misuse("name two sides or more, as in: split client 1 n0 | n1 n2 n3")
+        elif link := _LINK.fullmatch(text):
+            fault = LinkFault(kind, ((self._name_of(link[1]),), (self._name_of(link[3]),)), link[2] == "->", delay_us)
+        else:
+            raise Misuse("name a link as n0 - n1, or one direction as n0 -> n1")
+        names = [name for side in fault.sides for name in side]
+        if len(set(names)) < len(names):
+            raise Misuse("a name can stand only once")
+        if kind == "slow" and delay_us <= 0:
+            raise Misuse("a link can only be slowed by a time above 0")
+        return fault
+
+    def _name_of(self, name: str) -> str:
+        if name in self.places:
+            return name
+        if client := _CLIENT.fullmatch(name.replace(" ", "")):
+            if int(client[1]) not in self.clients:
+                raise Misuse(f"a timeline can name client {self.clients.start} to client {self.clients.stop - 1}")
+            return f"client {int(client[1])}"
+        if self.places and not re.fullmatch(r"n\d+", name):
+            raise Misuse(f"there is no place {name!r:.40}; choose from {', '.join(self.places):.200}")
+        return f"n{node_of(name, self.nodes)}"
 
 
 class Timeline(NamedTuple):
@@ -51,6 +131,8 @@ class Timeline(NamedTuple):
 
     events: tuple[Event, ...]
     end_us: int
+    #: The faults of the network. One without an end lasts until `end_us`.
+    links: tuple[LinkSpan, ...] = ()
 
     def nodes_with(self, verb: str) -> list[int]:
         """Return the nodes that suffer this fault at some time."""
@@ -66,10 +148,18 @@ class Span:
     node: int
     lie: str
     end_us: int | None = None
+    shift_us: int = 0
+    #: The name in tables, if the fault is that of a client.
+    client: str = ""
 
     def row(self, end_us: int) -> tuple[int, int, str, str, str]:
         """Return a row of FAULTS_TABLE. `end_us` is the end of the run."""
-        return self.start_us, end_us if self.end_us is None else self.end_us, self.kind, f"node {self.node}", self.lie
+        end_us = end_us if self.end_us is None else self.end_us
+        return self.start_us, end_us, self.kind, self.client or f"node {self.node}", self.lie or _by(self.shift_us)
+
+
+def _by(time_us: int) -> str:
+    return f"by {time_us / 1000:g} ms" if time_us else ""
 
 
 class Spans:
@@ -83,13 +173,13 @@ class Spans:
         """Return whether the node suffers one of these faults now."""
         return any((node, kind) in self._open for kind in kinds)
 
-    def begin(self, now_us: int, kind: str, node: int, lie: str = "") -> bool:
+    def begin(self, now_us: int, kind: str, node: int, lie: str = "", shift_us: int = 0) -> bool:
         """Note a fault. Return False if the node does not run, or has this fault. A lie ends the previous lie."""
         if self.has(node, *STOPPING) or (kind != "lie" and self.has(node, kind)):
             return False
         if previous := self._open.get((node, kind)):
             previous.end_us = now_us
-        self._open[node, kind] = span = Span(now_us, kind, node, lie)
+        self._open[node, kind] = span = Span(now_us, kind, node, lie, shift_us=shift_us)
         self.all.append(span)
         return True
 
@@ -115,74 +205,122 @@ def name_of(number: int, nodes: int) -> str:
     return f"n{number}" if number < nodes else f"client {number - nodes + 1}"
 
 
-def parse_timeline(text: str, nodes: int, lies: Collection[str], clients: int = 0) -> Timeline:
+def parse_timeline(
+    text: str, nodes: int, lies: Collection[str], clients: int = 0, ends: LinkEnds | None = None
+) -> Timeline:
     """Return the timeline for a cluster with this many nodes, which know these lies. Raises Misuse.
 
     Semicolons or line ends separate the events, and # starts a comment. The timeline may also name so many `clients`,
-    from "client 1" on. Their numbers follow those of the nodes.
+    from "client 1" on. Their numbers follow those of the nodes. Without `ends`, the timeline is for real processes,
+    which have no faults of single links or clocks.
     """
     if len(text) > TIMELINE_CHARS_MAX:
         raise Misuse(f"a timeline has at most {TIMELINE_CHARS_MAX:,} characters")
     parts = (part for line in text.splitlines() for part in line.partition("#")[0].split(";"))
     events: list[Event] = []
-    spans = Spans()
+    links: list[LinkSpan] = []
+    spans, last_us, has_ended = Spans(), None, False
     for sentence in filter(None, (" ".join(part.split()) for part in parts)):
         try:
-            event = _event(sentence, nodes, lies, clients)
-            _follow(event, events[-1] if events else None, spans, nodes)
+            at_us, verb, rest = _words_of(sentence)
+            if has_ended or at_us < (last_us or 0):
+                raise Misuse('events must come in the order of time, and "end" last')
+            last_us, has_ended = at_us, (verb, rest) == ("end", "")
+            is_of_link = verb in ("split", "slow") or (verb in ("cut", "heal") and _LINK.fullmatch(rest))
+            if ends is None and (is_of_link or verb == "shift"):
+                what = {"split": "the network", "shift": "a clock"}.get(verb, "a single link")
+                raise Misuse(f"a LocalCluster cannot {verb} {what}. Play this timeline with sim.run or sim.check")
+            if ends is not None and (is_of_link or (verb, rest) == ("heal", "")):
+                _follow_link(at_us, verb, rest, ends, links)
+            if not (is_of_link or has_ended):
+                events.append(_event(at_us, verb, rest, nodes, lies, clients))
+                _follow(events[-1], spans, nodes)
         except Misuse as problem:
             raise Misuse(f"timeline, {sentence[:80]!r}: {problem}") from None
-        events.append(event)
-    if not events:
+    if last_us is None:
         raise Misuse('the timeline is empty. An example is "at 2 s cut n0; at 5 s heal"')
-    if events[-1].verb == "end":
-        return Timeline(tuple(events[:-1]), events[-1].at_us)
-    return Timeline(tuple(events), events[-1].at_us + _AFTERMATH_US)
+    return Timeline(tuple(events), last_us if has_ended else last_us + _AFTERMATH_US, tuple(links))
 
 
-def _event(sentence: str, count: int, lies: Collection[str], clients: int) -> Event:
+def _words_of(sentence: str) -> tuple[int, str, str]:
+    """Return the time, the verb and the rest of a sentence."""
     found = _EVENT.fullmatch(sentence[:1].lower() + sentence[1:])
     if found is None:
         raise Misuse(f'an event begins with a time such as "at 2.5 s" or "at 300 ms". Then comes one of: {_VERBS}')
     number, unit, verb, rest = found.groups()
-    at_us, lie = round(float(number) * (1e6 if unit == "s" else 1e3)), ""
-    if at_us > STORY_S_MAX * 1e6:
-        raise Misuse(f"a timeline lasts at most {STORY_S_MAX:,} s")
+    return _microseconds(number, unit), verb, rest
+
+
+def _microseconds(number: str, unit: str) -> int:
+    time_us = round(float(number) * (1e6 if unit == "s" else 1e3))
+    if abs(time_us) > STORY_S_MAX * 1e6:
+        raise Misuse(f"a time in a timeline is at most {STORY_S_MAX:,} s")
+    return time_us
+
+
+def _with_amount(rest: str) -> tuple[str, int]:
+    if (found := _BY.fullmatch(rest)) is None:
+        raise Misuse('say by how much, as in "by 200 ms"')
+    return found[1], _microseconds(found[2], found[3])
+
+
+def _names_in(text: str) -> list[str]:
+    return [name for name in text.replace(",", " ").replace("client ", "client").split() if name != "and"]
+
+
+def _follow_link(at_us: int, verb: str, rest: str, ends: LinkEnds, links: list[LinkSpan]) -> None:
+    """Add a fault to `links`, or end some of them."""
+    if verb != "heal":
+        rest, delay_us = _with_amount(rest) if verb == "slow" else (rest, 0)
+        links.append(LinkSpan(at_us, ends.fault(verb, rest, delay_us)))
+        return
+    ending = [span for span in links if span.end_us is None]
+    if rest:
+        named = set(ends.fault(verb, rest).directions)
+        ending = [span for span in ending if span.fault.directions and named.issuperset(span.fault.directions)]
+        if not ending:
+            raise Misuse("no cut or slow link has this name now")
+    for span in ending:
+        span.end_us = at_us
+
+
+def _event(at_us: int, verb: str, rest: str, count: int, lies: Collection[str], clients: int) -> Event:
+    lie, shift_us = "", 0
     if verb == "let" and (told := _LET.fullmatch(rest)):
         verb, rest, lie = "lie", told[1], told[2] or _DEFAULT_LIE
     elif verb == "corrupt":
         verb, lie = "lie", _DEFAULT_LIE
-    elif verb not in (*STOPPING, "cut", "heal", "end") or (verb == "end" and rest):
+    elif verb == "shift":
+        rest, shift_us = _with_amount(rest)
+    elif verb not in (*STOPPING, "cut", "heal"):
         raise Misuse(f"after the time comes one of: {_VERBS}")
     if lie and lie not in lies:
         raise Misuse(f"there is no lie {lie[:80]!r} here; choose from {', '.join(lies)}")
-    names = [name for name in rest.replace(",", " ").replace("client ", "client").split() if name != "and"]
-    if not names and verb not in ("heal", "end"):
+    names = _names_in(rest)
+    if not names and verb != "heal":
         raise Misuse("name the nodes, such as n0 n1")
     numbers = tuple(dict.fromkeys(_number_of(name, count, clients) for name in names))
-    if verb in ("wipe", "lie") and max(numbers) >= count:
+    if verb in ("wipe", "lie", "shift") and max(numbers) >= count:
         raise Misuse("a client can only be killed, paused, cut or healed")
-    return Event(at_us, verb, numbers or tuple(range(count + clients)), lie)
+    return Event(at_us, verb, numbers or tuple(range(count + clients)), lie, shift_us)
 
 
 def _number_of(name: str, nodes: int, clients: int) -> int:
     if (found := _CLIENT.fullmatch(name)) is None:
         return node_of(name, nodes)
     if not clients:
-        raise Misuse("only the timeline of sim.check can name a client")
+        raise Misuse("only the timeline of a program, as in sim.check, can stop or cut off a client")
     if not 1 <= int(found[1]) <= clients:
         raise Misuse(f"a timeline can name client 1 to client {clients}")
     return nodes + int(found[1]) - 1
 
 
-def _follow(event: Event, previous: Event | None, spans: Spans, nodes: int) -> None:
+def _follow(event: Event, spans: Spans, nodes: int) -> None:
     """Apply an event to `spans`. Raises Misuse if it cannot follow the earlier events."""
-    if previous is not None and (previous.verb == "end" or event.at_us < previous.at_us):
-        raise Misuse('events must come in the order of time, and "end" last')
-    if event.verb in ("heal", "end"):
+    if event.verb == "heal":
         spans.heal(event.at_us, event.nodes)
         return
     for node in event.nodes:
         if not spans.begin(event.at_us, event.verb, node, event.lie):
-            state = "stopped" if spans.has(node, *STOPPING) else "cut"
+            state = "stopped" if spans.has(node, *STOPPING) else "shifted" if event.verb == "shift" else "cut"
             raise Misuse(f"{name_of(node, nodes)} is still {state}: heal it first")

@@ -8,13 +8,17 @@ from collections.abc import Callable
 from quorumcache.core import messages as m
 from quorumcache.core.model import Entry
 from quorumcache.testing.behaviours import BEHAVIOURS, Behaviour
+from sim.adversary.false_values import FalseValues
 from sim.adversary.scripted_answers import Role
 from sim.adversary.shared_knowledge import Conspiracy
 from sim.world.nodes import NodeProcess
 
 
-class Liar(NodeProcess):
-    """A node with the knowledge of the adversary. Call `conspire` before the run starts."""
+class Liar(NodeProcess, FalseValues):
+    """A lying node, as a `Lie` gets it. It also has `draw`, `late_us`, `key`, `configuration` and `world.now_us`.
+
+    Without a program, `conspiracy` has the knowledge of the adversary.
+    """
 
     def conspire(self, conspiracy: Conspiracy, lies: tuple[str, ...], percent: int) -> None:
         """Join the adversary. In `percent` % of its answers, the node tells one of `lies`."""

@@ -50,7 +50,11 @@ class OwnLiar(ByzantineNode):
             return honest
         if name not in self._own:
             return super()._lie(name, source, message, honest)
-        reply: object = self._own[name](self, source, message, honest)
-        if reply is None or isinstance(reply, m.Reply):
-            return reply
-        raise Misuse(f"the lie {name} has to return a reply or None, but returned {reply!r:.80}")
+        return reply_of(name, self._own[name](self, source, message, honest))
+
+
+def reply_of(lie: str, returned: object) -> m.Reply | None:
+    """Return the result of a user's lie. Raises Misuse if it is no reply."""
+    if returned is None or isinstance(returned, m.Reply):
+        return returned
+    raise Misuse(f"the lie {lie} has to return a reply or None, but returned {returned!r:.80}")

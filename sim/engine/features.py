@@ -74,6 +74,11 @@ HINDERING: Final = (
     *("sessions", "disk", "lag"),
 )
 DISTURBING: Final = (*HINDERING, "evict", "expire", "far")
+#: With `faults=0`, a seed draws only these features. They add kinds of keys and calls, and let nothing fail.
+_HARMLESS: Final = (
+    *("expire", "delete", "burst", "shared_writer", "contention", "lull", "types", "large", "wear", "cold", "exact"),
+    *("primary", "transactions", "pieces", "old_protocol", "watch", "leases", "increments", "copies", "verify"),
+)
 #: Each of these features needs another one. A seed draws it only beside that one, and a setting brings that one along.
 _NEEDS: Final = {"transactions": "exact", "outage": "exact", "wear": "types", "within_f": "wipe", "turnover": "epochs"}
 #: "revoke" orders an epoch by itself. With "cold", simulated nodes cannot report the values of shards that they left.
@@ -134,6 +139,8 @@ def _drawn(config: SimConfig, seed: int) -> set[str]:
         drawn.discard("forgery")
     if config.byzantine_nodes or config.over:
         drawn.discard("within_f")  # The liars may leave no room for any loss.
+    if config.is_control:
+        drawn.intersection_update(_HARMLESS)
     named = with_needed(config.also)
     features = named | drawn
     for first, second in _RIVALS:

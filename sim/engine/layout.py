@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import cycle, islice
 
 import networkx as nx
 
@@ -16,7 +15,7 @@ from sim.settings import SCRIPT_NEEDS, Needs, SimConfig
 from sim.world.clock import World
 from sim.world.crypto import Suite
 from sim.world.exact_client import EXACT
-from sim.world.network import graph_of, places_of
+from sim.world.links import graph_of
 from sim.world.primary import NAMESPACE
 
 #: The name of the only administrator's key.
@@ -59,10 +58,7 @@ def configuration_of(config: SimConfig, plan: Plan, suite: Suite, writers: Seque
 
 def graph_for(config: SimConfig, plan: Plan, world: World, nodes: int, others: int) -> nx.DiGraph:
     """Return the network between all processes. The first `nodes` addresses are nodes, the next `others` are not."""
-    places = places_of(plan.topology, nodes) + places_of(plan.topology, others)
-    if config.latencies is not None:
-        of_nodes = config.places or config.latencies.places
-        places = [*islice(cycle(of_nodes), nodes), *islice(cycle(config.client_places or of_nodes), others)]
+    names = [*(f"n{number}" for number in range(nodes)), *(f"client {number}" for number in range(others))]
     edge: dict[str, float] = {}
     draw = world.random("graph")
     if "loss" in plan.features:
@@ -72,11 +68,12 @@ def graph_for(config: SimConfig, plan: Plan, world: World, nodes: int, others: i
     if "lateness" in plan.features:
         edge["reordering"] = draw.choice((0.02, 0.1, 0.3))
         edge["late_us"] = draw.choice((plan.op_time_us // 20, plan.op_time_us // 4, plan.op_time_us))
-    graph = graph_of(config.latencies or plan.topology, places, **edge)
+    graph = graph_of(config.links(plan.topology), dict(enumerate(names)), **edge)
     if "far" in plan.features:
         far_us = plan.op_time_us // draw.choice((10, 20))
         if "types" in plan.features:
             far_us //= 2  # Fields take more round trips: one to find the generation, and another if it changed.
         for _, _, attributes in [*graph.in_edges(nodes, data=True), *graph.out_edges(nodes, data=True)]:
             attributes["latency_us"] += far_us
+            attributes["far_us"] = far_us
     return graph

@@ -11,19 +11,24 @@ from quorumcache.testing.calls import Call, calls_of
 from quorumcache.testing.timeline import LOCAL_GRACE_S, OP_TIME_S
 from sim.engine.plan import Plan, plan_of
 from sim.settings import BadSetting, SimConfig
+from sim.world.topology import Topology
 
 #: A workload's phase lasts this much longer than the start of its last call.
 _LAST_CALL_US: Final = 200_000
 #: For each fault of a stage: the feature that excuses the same failures.
-_FEATURE_OF_FAULT: Final = {"kill": "crash", "wipe": "wipe", "pause": "slow", "cut": "partition"}
+_FEATURE_OF_FAULT: Final = {"kill": "crash", "wipe": "wipe", "pause": "slow", "cut": "partition", "shift": "slow"}
 
 
 def plan_for(config: SimConfig, seed: int) -> Plan:
     """Return the plan of a run. Without parts of the user's own, this is `plan_of(config, seed)`."""
     story = config.story
     drawn = config
-    if config.latencies is not None:
-        drawn = drawn.but(topology="regions")  # This gives the longer time limits.
+    if config.liars:
+        drawn = drawn.but(lies=config.lies, byzantine_nodes=0 if story else len(config.lies_by_node))
+    if config.is_control and not (config.lies or config.over):
+        drawn = drawn.but(byzantine_nodes=config.byzantine_nodes or 0)
+    if config.is_control and not config.schemes:
+        drawn = drawn.but(byzantine_writers=config.byzantine_writers or 0)
     if story is not None:
         # The seed adds nothing to a timeline, unless the settings ask for it.
         drawn = drawn.but(
@@ -31,15 +36,16 @@ def plan_for(config: SimConfig, seed: int) -> Plan:
             also=(),
             byzantine_nodes=config.byzantine_nodes or 0,
             byzantine_writers=config.byzantine_writers or 0,
-            topology=drawn.topology or "rack",
+            topology="rack" if config.links().distances is None else config.topology,
             op_time_ms=config.op_time_ms or round(1000 * OP_TIME_S),
         )
         if config.grace_ms is None and config.op_time_ms is None and drawn.topology == "rack":
             drawn = drawn.but(grace_ms=round(1000 * LOCAL_GRACE_S))
     plan = plan_of(drawn, seed)
-    if story is not None and (liars := story.nodes_with("lie")):
-        told = [(event.lie, event.nodes) for event in story.events if event.lie]
-        lies = tuple(tuple(dict.fromkeys(lie for lie, nodes in told if node in nodes)) for node in liars)
+    told = [(lie, node) for node, lie in config.lies_by_node.items()]
+    told += [(event.lie, node) for event in (story.events if story else ()) if event.lie for node in event.nodes]
+    if liars := sorted({node for _, node in told}):
+        lies = tuple(tuple(dict.fromkeys(lie for lie, teller in told if teller == node)) for node in liars)
         plan = replace(plan, byzantine=tuple(liars), lies=lies, lie_percent=(100,) * len(liars))
     if config.lie_percent is not None:
         plan = replace(plan, lie_percent=(config.lie_percent,) * len(plan.byzantine))
@@ -76,4 +82,13 @@ def as_judged(plan: Plan, config: SimConfig, calls: Sequence[Call]) -> Plan:
         more.append("expire")
     if config.latencies is not None and any(1200 * ms > plan.grace_us for _, _, ms in config.latencies.round_trips):
         more.append("lateness")  # With their jitter, some answers come after the grace time.
+    if config.story and config.story.links:
+        more.append("partition")
+    if isinstance(config.topology, Topology) or config.round_trip_ms:
+        links, nodes = config.links(), [f"n{number}" for number in range(config.nodes)]
+        names = [*nodes, *(f"client {number}" for number in range(config.clients))]
+        pairs = (pair for node in nodes for name in names for pair in ((node, name), (name, node)))
+        routes = [route for pair in pairs if (route := links.route(*pair))]
+        more += ["lateness"] * any(route.bandwidth or 2.4 * route.latency_us > plan.grace_us for route in routes)
+        more += ["loss"] * any(route.loss for route in routes)
     return replace(plan, features=tuple(dict.fromkeys((*plan.features, *more))))

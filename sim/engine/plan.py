@@ -158,7 +158,10 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
     if script and config.drama is None and happens(seed, "alone", _ALONE_CHANCE):
         config = config.but(**{**needs.settings, "features": ("repair",)})
     features = features_of(config, seed, needs if script else None)
-    topology = config.topology or draw.choices(("rack", "zones"), (3, 1))[0]
+    distances = config.links().distances
+    if distances is None:
+        distances = draw.choices(("rack", "zones"), (3, 1))[0]
+    topology = distances if isinstance(distances, str) else "regions"  # Own distances get the longer time limits.
     wide = topology == "regions"
     op_time_us = 1000 * (config.op_time_ms or (3000 if wide else 500))
     grace_us = 1000 * config.grace_ms if config.grace_ms is not None else (400_000 if wide else 60_000)

@@ -59,10 +59,10 @@ class Network:
             return 0
         return max([0, *(end_us - now_us for end_us, cuts in self._partitions if cuts(*names) or cuts(*names[::-1]))])
 
-    def carry(self, socket: Socket, message: WSMessage) -> None:
-        """Send a message to the other end of `socket`."""
+    def carry(self, socket: Socket, message: WSMessage, way_us: int = 0) -> None:
+        """Send a message to the other end of `socket`. It takes `way_us` longer than usual."""
         plan, draw = self._plan, self._random
-        fixed_us = socket.process.spent_us + socket.process.distance_us + socket.peer.process.distance_us
+        fixed_us = way_us + socket.process.spent_us + socket.process.distance_us + socket.peer.process.distance_us
         delay_us = usual_us = fixed_us + round(plan.latency_us * (0.5 + draw.expovariate(2)))
         if self.world.now_us < self.faulty_until_us and draw.random() < plan.stall_chance:
             if draw.random() < 0.2:

@@ -163,6 +163,9 @@ class Process(asyncio.AbstractEventLoop):
         self._tasks[task] = not getattr(coro, "__qualname__", "").startswith("Link.")
         return task
 
+    def get_task_factory(self) -> None:
+        return None
+
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         self._on_error(f"{self.name}: {context['message']}", context.get("exception"))
 

@@ -8,7 +8,7 @@ import inspect
 import sys
 import textwrap
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 from hashlib import blake2b
 from pathlib import Path
 from types import CellType, CodeType, FunctionType, MethodType, ModuleType
@@ -49,15 +49,26 @@ def deciding_files() -> dict[str, Path]:
     return dict(sorted((file.relative_to(root.parent).as_posix(), file) for root, file in files if file.is_file()))
 
 
-def _digest_of_files() -> str:
+def _digest_of_files(files: dict[str, Path]) -> str:
     total = blake2b(digest_size=8)
-    for name, file in deciding_files().items():
+    for name, file in files.items():
         total.update(name.encode() + b"\0" + file.read_bytes().replace(b"\r\n", b"\n") + b"\0")
     return total.hexdigest()
 
 
 #: Made at import, because the files may change while a notebook keeps the old code loaded.
-SIMULATOR_DIGEST: Final = _digest_of_files()
+SIMULATOR_DIGEST: Final = _digest_of_files(deciding_files())
+
+
+@cache
+def client_digest() -> str:
+    """Return a digest of the further code that decides the run of a program: the whole product, and its simulation."""
+    files = {
+        file.relative_to(root.parent).as_posix(): file
+        for root in (_PACKAGE, _SIMULATOR / "product")
+        for file in root.rglob("*.py")
+    }
+    return _digest_of_files(dict(sorted(files.items())))
 
 
 def source_digest(part: object) -> str:

@@ -183,7 +183,9 @@ def _name_faults(ax: Axes, faults: pd.DataFrame) -> float:
     rows: list[list[tuple[float, float, float, str]]] = []
     free_s: list[float] = []
     for (start_us, end_us, kind), those in faults.groupby(["start_us", "end_us", "kind"], observed=True):
-        text = short(" ".join((kind, *(str(target).replace("node ", "n") for target in those["target"]))))
+        targets = [str(target).replace("node ", "n") for target in those["target"]]
+        separator = ", " if any(" -" in target for target in targets) else " "
+        text = short(f"{kind} {separator.join(targets)}")
         start_s, end_s = start_us / 1e6, min(end_us / 1e6, high_s)
         half_s = 0.28 * (len(text) + 1) * line / frame.width * (high_s - low_s)
         middle_s = min(max((start_s + end_s) / 2, low_s + half_s), high_s - half_s)
@@ -243,7 +245,9 @@ def messages(
             entries |= _arrow(ax, message, at, shown_ms, width_ms)
         for lie in trace.lies:
             when_ms = (lie.time_us - op.start_us) / 1000
-            is_ignored = lie.effect == "silent" and lie.target == nodes + op.client and 0 <= when_ms <= shown_ms
+            is_ignored = (
+                lie.effect == "silent" and lie.target == found.address_of(op.client) and 0 <= when_ms <= shown_ms
+            )
             if is_ignored and (table["id"] == lie.id).any():
                 ring = ax.plot(when_ms, at[f"node {lie.node}"], "o", ms=4.5, mec=_RED, mfc="white", zorder=4)
                 entries["no answer"] = ring[0]

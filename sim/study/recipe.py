@@ -8,6 +8,7 @@ from __future__ import annotations
 import inspect
 import json
 import shlex
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import fields
 from functools import partial
@@ -17,15 +18,17 @@ from typing import Any, Final
 
 import msgspec
 
+from quorumcache.core.config import NamespaceInfo
 from quorumcache.testing.calls import steady
 from sim.checkers import ALL
 from sim.engine.plan import Plan
 from sim.settings import BadSetting, SimConfig, name_of
 from sim.study.cache_trace import CacheTrace
-from sim.study.code_digest import SIMULATOR_DIGEST, source_digest
+from sim.study.code_digest import SIMULATOR_DIGEST, client_digest, source_digest
 from sim.world.latencies import Latencies
+from sim.world.topology import Topology
 
-_OWN_SETTINGS: Final = ("own_lies", "own_schemes", "own_faults", "checkers", "workload")
+_OWN_SETTINGS: Final = ("own_lies", "own_schemes", "own_faults", "checkers", "workload", "program")
 _INCLUDED_PARTS: Final[dict[str, Any]] = {name_of(part): part for part in (*ALL, steady)}
 
 
@@ -70,13 +73,18 @@ def parse_recipe(text: str, where: str) -> Recipe:
 def own_parts(config: SimConfig) -> list[Any]:
     """Return the functions and classes in the settings."""
     parts = (*config.own_lies, *config.own_schemes, *config.own_faults, *(config.checkers or ()), config.workload)
-    return [part for part in parts if part is not None and part not in ALL]
+    return [part for part in (*parts, config.program) if part is not None and part not in ALL]
 
 
 def code_of(config: SimConfig, digest_of: Callable[[object], str] = source_digest) -> str:
     """Return the digest of the simulator. With parts of the user's own, "+" and a digest of these follow."""
     own = " ".join(map(digest_of, own_parts(config)))
-    return f"{SIMULATOR_DIGEST}+{blake2b(own.encode(), digest_size=4).hexdigest()}" if own else SIMULATOR_DIGEST
+    simulator = _simulator_for(config.program)
+    return f"{simulator}+{blake2b(own.encode(), digest_size=4).hexdigest()}" if own else simulator
+
+
+def _simulator_for(program: object) -> str:
+    return SIMULATOR_DIGEST if program is None else f"{SIMULATOR_DIGEST}.{client_digest()}"
 
 
 # --- settings to JSON ---
@@ -88,6 +96,10 @@ def settings_of(config: SimConfig) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
+    if isinstance(value, Topology | NamespaceInfo):
+        return json.loads(msgspec.json.encode(value))
+    if value == float("inf"):
+        return sys.float_info.max  # JSON has no infinity.
     if isinstance(value, Latencies):
         return _plain(value.round_trips)
     if isinstance(value, tuple):
@@ -139,9 +151,10 @@ def config_of(recipe: Recipe, code: Iterable[Any] = (), *, anyway: bool = False)
 
     Raises OtherCode if the code differs from that of the recipe, unless `anyway` is set. Raises BadSetting.
     """
-    if not anyway and (made := recipe.code.partition("+")[0]) != SIMULATOR_DIGEST:
+    simulator = _simulator_for(recipe.settings.get("program"))
+    if not anyway and (made := recipe.code.partition("+")[0]) != simulator:
         raise OtherCode(
-            f"the code differs: this result was made by the simulator {made[:40]}, and this one is {SIMULATOR_DIGEST}. "
+            f"the code differs: this result was made by the simulator {made[:40]}, and this one is {simulator}. "
             "Install the version that made it, or give --anyway to see whether the result is still the same"
         )
     settings, given = dict(recipe.settings), list(code)

@@ -5,6 +5,7 @@ Each is made only when you ask for it. So `sim.run` is as fast as `sim.results.r
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import cached_property
 from html import escape
 from os import PathLike
@@ -17,6 +18,7 @@ from sim import results, tracing
 from sim.engine.plan import Plan
 from sim.settings import BadSetting, SimConfig
 from sim.study import history, tables
+from sim.study.engines import run_of, trace_of
 from sim.study.options import Settings
 from sim.study.recipe import Recipe, code_of, settings_of
 from sim.study.stepper.page import Stepper, html_of
@@ -68,6 +70,11 @@ class Study:
         return self.raw.violations
 
     @property
+    def value(self) -> Any:
+        """The result of the run's `program`. It is None if the program has failed: `violations` then says why."""
+        return self.raw.value
+
+    @property
     def digest(self) -> str:
         """A hash of the whole run. The same seed, settings and code give the same digest."""
         return self.raw.digest
@@ -117,7 +124,7 @@ class Study:
     @cached_property
     def trace(self) -> tracing.Trace:
         """The details that `lies` and `plot_messages` need. The seed runs a second time for them."""
-        return tracing.trace(self.raw)
+        return trace_of(self.raw)
 
     @cached_property
     def lies(self) -> pd.DataFrame:
@@ -159,8 +166,21 @@ class Study:
 
         return plots.topology(self.raw, ax, **options)
 
+    def plot_graph(
+        self, ax: Axes | None = None, *, at_s: float | None = None, positions: Mapping[Any, Any] | None = None
+    ) -> Axes:
+        """Draw the network with the cuts and liars at the time `at_s`, or when most faults of its timeline last.
+
+        `positions` has a point for each place, as the layouts of networkx return it. The default is a circle.
+        """
+        from sim.study.graph_plot import plot_graph
+
+        return plot_graph(self.raw, ax, at_s, positions)
+
     def save_history(self, path: str | PathLike[str], form: Literal["lines", "porcupine", "elle"] = "lines") -> int:
         """Write the operations in a form of docs/internals/histories.md, and return their number. Raises OSError."""
+        if self.config.program is not None:
+            raise BadSetting("a history needs a run without a program: save the table `ops` instead")
         return history.save(self.raw, self.recipe, path, form)
 
     def save_page(self, path: str | PathLike[str], *, start_ms: float = 0, end_ms: float | None = None) -> None:
@@ -222,10 +242,12 @@ def run(
 ) -> Study:
     """Run one seed. Further keywords change `config`, and `plan` replaces the plan that the seed gives.
 
+    A `program`, as for `check`, replaces the operations that the seed draws. Its failure is a violation.
+
     `checkers` judge the run, and `()` turns all checks off. The default is all checkers. With more than f Byzantine
     nodes, the default is only the checkers whose violations clients can see.
     """
     first: object = config
     if not isinstance(first, SimConfig | None):
         raise BadSetting(f"the first argument has to be a SimConfig, not {first!r:.80}. Give a seed as run(seed=7)")
-    return Study(results.run((config or SimConfig()).but(**settings), seed, plan=plan), plan)
+    return Study(run_of((config or SimConfig()).but(**settings), seed, plan), plan)

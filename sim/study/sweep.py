@@ -16,15 +16,19 @@ from dataclasses import fields
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
+import networkx as nx
+
 from quorumcache.version import VERSION
-from sim import results, scenarios
+from sim import scenarios
 from sim.engine.plan import Plan
 from sim.progress import counted
 from sim.settings import BadSetting, SimConfig, name_of
 from sim.study import tables
 from sim.study.code_digest import SIMULATOR_DIGEST, loaded_digest
+from sim.study.engines import run_of
 from sim.study.options import Settings
 from sim.study.recipe import OtherCode, Recipe, code_of, own_parts, settings_of
+from sim.world.topology import topology_of
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -60,7 +64,7 @@ def sweep(
     """
     tables.pandas()
     chosen = [int(seed) for seed in seeds]
-    points = _points(grid, len(chosen), (base or SimConfig()).but(**settings))
+    points = _points(grid, len(chosen), base or SimConfig(), settings)
     return table_of([(point, seed, None) for point in points for seed in chosen], executor, jobs, progress)
 
 
@@ -121,8 +125,11 @@ def one(asking: str, code: str, packed: bytes, seed: int, plan: Plan | None) -> 
         raise OtherCode(f"{worker} lacks a part of your code: {problem}. Install your modules there") from None
     if code_of(config, loaded_digest) != code:
         names = ", ".join(map(name_of, own_parts(config)))
-        raise OtherCode(f"{worker} has another version of your code ({names}). Install the same one, and restart it")
-    return tables.summary(results.run(config, seed, plan=plan))
+        raise OtherCode(
+            f"{worker} has another version of your code ({names}) or of the client. "
+            "Install the same one, and restart it"
+        )
+    return tables.summary(run_of(config, seed, plan))
 
 
 def _platform() -> str:
@@ -145,12 +152,16 @@ def _shown(value: Any) -> Any:
     """Return a setting as a cell of a table."""
     if isinstance(value, tuple | list):
         return ",".join(str(_shown(each)) for each in value)
+    if isinstance(value, nx.Graph):
+        return str(topology_of(value))
+    if isinstance(value, Mapping) and all(isinstance(key, str) for key in value):
+        return ",".join(f"{key}: {_shown(each)}" for key, each in value.items())
     if value is None or isinstance(value, int | float | str):
         return value
     return name_of(value) if callable(value) else str(value)
 
 
-def _points(grid: Any, seeds_count: int, base: SimConfig) -> list[Point]:
+def _points(grid: Any, seeds_count: int, base: SimConfig, shared: Mapping[str, Any]) -> list[Point]:
     if isinstance(grid, Mapping):
         for name, values in grid.items():
             if isinstance(values, (str, bytes)) or not isinstance(values, (Sequence, range)):
@@ -168,7 +179,10 @@ def _points(grid: Any, seeds_count: int, base: SimConfig) -> list[Point]:
     for point in asked:
         settings = dict(point)
         scenario = settings.pop("scenario", None)
-        config = scenarios.load(scenario, base) if scenario is not None else base
+        if scenario is None:  # A shared setting may need one of the grid, such as its program or graph.
+            config, settings = base, {**shared, **settings}
+        else:
+            config = scenarios.load(scenario, base.but(**shared))
         points.append(Point(point, config.but(**settings)))
     return points
 

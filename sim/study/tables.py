@@ -41,8 +41,8 @@ def process_name(found: Run, process: int) -> str:
     nodes, clients = found.config.nodes + found.plan.spares, found.config.clients
     if process < nodes:
         return f"node {process}"
-    if process < nodes + clients:
-        return f"client {process - nodes}"
+    if process < nodes + clients or found.config.program is not None:
+        return f"client {process - found.address_of(0)}"
     if process == nodes + clients + found.plan.byzantine_writers:
         return "administrator"
     return f"adversary {process - nodes - clients}"
@@ -156,7 +156,8 @@ def summary(found: Run) -> dict[str, Any]:
     """Return the run as one row: outcomes and latencies of operations during the faults, and further counts.
 
     `available` is the share of operations that succeeded or ended with a miss. It leaves out operations whose
-    client crashed. A percentile is NaN if it has too few samples.
+    client crashed. A percentile is NaN if it has too few samples. A number or text that a program returns is in
+    `value`, and those of a dict are in `value_NAME`.
     """
     asked = [op for op in found.ops if op.phase == "faults" and not (op.outcome == PENDING and "crashed" in op.detail)]
     outcomes = {name: sum(op.outcome == name for op in asked) for name in ("ok", "miss", "failed", "unknown", PENDING)}
@@ -172,6 +173,10 @@ def summary(found: Run) -> dict[str, Any]:
     row["faults_done"] = found.fault_count
     row["violations"] = len(found.violations)
     row["violated"] = found.violations[0].checker if found.violations else ""
+    if found.config.program is not None:
+        named = found.value.items() if isinstance(found.value, dict) else ()
+        values = {f"value_{name}": value for name, value in named} or {"value": found.value}
+        row |= {name: value for name, value in values.items() if isinstance(value, int | float | str)}
     row["virtual_s"] = (found.end_us - found.start_us) / 1e6
     row["wall_s"] = found.wall_s
     row["digest"] = found.digest
@@ -187,10 +192,16 @@ def outcome_of(found: Run, op: Op) -> str:
 def messages_of(found: Run, trace: Trace, operation: int) -> pd.DataFrame:
     """Return the messages that an operation's client exchanged about the slot while the operation was open."""
     op = found.op(operation)
-    address = found.config.nodes + found.plan.spares + op.client
+    address = found.address_of(op.client)
     crashes = (at for at, kind, who, _ in found.faults if (kind, who) == ("client_crash", op.client))
     end_us = op.end_us or next((at for at in crashes if at >= op.start_us), found.end_us)
-    asked = {number for (sender, number), slots in trace.slots.items() if sender == address and op.slot in slots}
+
+    def key_of(slot: bytes) -> object:
+        """Leave out the field for a program, whose operations may use further slots of their keys."""
+        return slot_parts(slot)[:2] if slot and found.config.program is not None else slot
+
+    own = {number: slots for (sender, number), slots in trace.slots.items() if sender == address}
+    asked = {number for number, slots in own.items() if key_of(op.slot) in map(key_of, slots)}
     # A request that is sent again keeps its id, so only the time tells which of its answers was a lie.
     told = {(lie.time_us, lie.node, lie.target, lie.id): lie for lie in trace.lies if lie.effect != "silent"}
     first = op.start_us

@@ -81,7 +81,7 @@ class Clock:
     If `bound_us` is None, the process is Byzantine: its clock may show any time and may jump back.
     """
 
-    __slots__ = ("_bound_us", "_drift_ppm", "_last_us", "_offset_us", "_since_us", "_world")
+    __slots__ = ("_bound_us", "_drift_ppm", "_last_us", "_offset_us", "_since_us", "_world", "shift_us")
 
     def __init__(self, world: World, offset_us: int, drift_ppm: int, bound_us: int | None) -> None:
         self._world = world
@@ -90,6 +90,8 @@ class Clock:
         self._since_us = world.now_us
         self._bound_us = bound_us
         self._last_us = 0
+        #: The error that a timeline adds. It may exceed the bound.
+        self.shift_us = 0
 
     def read_us(self) -> int:
         """Return the time that the clock shows, in microseconds."""
@@ -97,16 +99,21 @@ class Clock:
         offset_us = self._offset_us + (now_us - self._since_us) * self._drift_ppm // 1_000_000
         bound_us = self._bound_us
         if bound_us is None:
-            return now_us + offset_us
+            return now_us + offset_us + self.shift_us
         if offset_us > bound_us:
             offset_us = bound_us
         elif offset_us < -bound_us:
             offset_us = -bound_us
-        shown_us = now_us + offset_us
+        shown_us = now_us + offset_us + self.shift_us
         if shown_us < self._last_us:
             return self._last_us
         self._last_us = shown_us
         return shown_us
+
+    def shift(self, shift_us: int) -> None:
+        """Jump, also backwards, so that the clock is off by `shift_us` more than its own error."""
+        self._last_us += shift_us - self.shift_us
+        self.shift_us = shift_us
 
     def step(self, offset_us: int) -> None:
         """Set the clock to another offset. A bounded clock stands still instead of going back."""

@@ -10,7 +10,7 @@ Edges have these attributes:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import networkx as nx
@@ -18,69 +18,10 @@ import networkx as nx
 from quorumcache.core import messages as m
 from quorumcache.wire import codec
 from sim.world.clock import World
-from sim.world.latencies import Latencies
+from sim.world.links import Links, Route
 from sim.world.record import KIND_OF, Record
 
-#: Round trips between five regions in milliseconds. Source: IBM Cloud VPC, "Network latency dashboards", averages of
-#: 10 January to 8 February 2026 (github.com/ibm-cloud-docs/vpc, _include-segments/network-latency.md).
-REGIONS: Final = ("washington", "frankfurt", "tokyo", "sydney", "sao-paulo")
-REGION_ROUND_TRIP_MS: Final = {
-    ("washington", "frankfurt"): 86,
-    ("washington", "tokyo"): 139,
-    ("washington", "sydney"): 214,
-    ("washington", "sao-paulo"): 128,
-    ("frankfurt", "tokyo"): 239,
-    ("frankfurt", "sydney"): 251,
-    ("frankfurt", "sao-paulo"): 200,
-    ("tokyo", "sydney"): 115,
-    ("tokyo", "sao-paulo"): 284,
-    ("sydney", "sao-paulo"): 324,
-}
-TOPOLOGIES: Final = ("rack", "zones", "regions")
-ZONES: Final = ("a", "b", "c")
 _HELD_MAX: Final = 1000
-
-
-def places_of(topology: str, count: int) -> list[str]:
-    """Return the place (a rack, zone or region) of each of `count` processes. Places are assigned round-robin."""
-    names: tuple[str, ...] = {"rack": ("rack",), "zones": ZONES, "regions": REGIONS}[topology]
-    return [names[i % len(names)] for i in range(count)]
-
-
-def one_way_us(topology: str | Latencies, here: str, there: str) -> tuple[int, int]:
-    """Return (least latency, mean jitter) in microseconds from one place to another."""
-    if isinstance(topology, Latencies) and (listed_ms := topology.round_trip_ms(here, there)):
-        return max(1, round(listed_ms * 500)), round(listed_ms * 15)
-    if topology == "rack":
-        return 100, 50
-    if here == there or isinstance(topology, Latencies):
-        return 200, 100
-    if topology == "zones":
-        return 700, 200
-    round_trip_ms = REGION_ROUND_TRIP_MS.get((here, there)) or REGION_ROUND_TRIP_MS[there, here]
-    return round_trip_ms * 500, round_trip_ms * 15
-
-
-def graph_of(topology: str | Latencies, places: Sequence[str], **edge: float) -> nx.DiGraph:
-    """Return the complete graph over processes 0, 1, ... in these places. `edge` sets attributes of every edge."""
-    graph = nx.DiGraph()
-    for process, place in enumerate(places):
-        graph.add_node(process, place=place)
-    for source, here in enumerate(places):
-        for target, there in enumerate(places):
-            latency_us, jitter_us = one_way_us(topology, here, there)
-            attributes = {
-                "latency_us": latency_us,
-                "jitter_us": jitter_us,
-                "loss": 0.0,
-                "duplication": 0.0,
-                "reordering": 0.0,
-                "late_us": 0,
-                "bandwidth": 0,
-            }
-            attributes.update(edge)
-            graph.add_edge(source, target, **attributes)
-    return graph
 
 
 #: Messages about epochs. They use random numbers of their own (see `Network.send`).
@@ -124,6 +65,23 @@ class Network:
             )
             for source, target, edge in self.graph.edges(data=True)
         }
+
+    def follow(self, links: Links) -> None:
+        """Give each edge its present route in `links`. An edge without a route loses all messages."""
+        names = self.graph.nodes(data="name")
+        for (source, target), (_, _, _, duplication, reordering, late_us, _) in list(self._links.items()):
+            edge = self.graph.edges[source, target]
+            route = links.route(names[source], names[target]) or Route(loss=1.0)
+            latency_us, loss = route.latency_us + edge.get("far_us", 0), max(route.loss, self.graph.graph["loss"])
+            self._links[source, target] = (
+                latency_us,
+                route.jitter_us,
+                loss,
+                duplication,
+                reordering,
+                late_us,
+                route.bandwidth,
+            )
 
     def attach(self, process: int, receive: Callable[[int, Any], None]) -> None:
         """Call `receive(sender, message)` for each message to `process`."""

@@ -17,7 +17,8 @@ from sim.results import run
 from sim.scripts import SCRIPTS
 from sim.settings import BadSetting
 from sim.world.clock import World
-from sim.world.network import Network, graph_of
+from sim.world.links import Links, graph_of
+from sim.world.network import Network
 from sim.world.record import Record
 
 SEEDS = range(5)
@@ -110,7 +111,7 @@ def test_a_script_is_a_setting_of_the_command_line(capsys: pytest.CaptureFixture
 
 def test_held_messages_arrive_when_released_in_the_order_of_their_sending() -> None:
     world, record = World(1), Record()
-    network = Network(world, graph_of("rack", ["rack"] * 3), record, wire=False)
+    network = Network(world, graph_of(Links("rack", 3), {0: "n0", 1: "n1", 2: "n2"}), record, wire=False)
     arrived: list[tuple[int, int]] = []
     for process in range(3):
         network.attach(process, lambda source, message: arrived.append((source, message.id)))

@@ -22,3 +22,8 @@ DEEDS: Final = {
     "lying-clock": "reports a wrong time",
     "lying-listing": "lies only in lists of keys",
 }
+
+
+def deed_of(lie: str) -> str:
+    """Return the description of a lie, which may be a user's own."""
+    return DEEDS.get(lie, f"tells {lie:.22}")

@@ -7,19 +7,24 @@ import atexit
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self, Unpack
 
 from quorumcache.client import Client
 from quorumcache.driver.runtime.node_connection import own_engine
 from quorumcache.errors import OutcomeUnknown, Unavailable
-from quorumcache.testing.behaviours import BEHAVIOURS
+from quorumcache.testing.timeline import LinkFault
+from sim.engine.description import Description
 from sim.mutants.base import Patches
 from sim.product.lab.keys import KEY_KINDS, Basis
 from sim.product.lab.vote import Listener, Meanings, Vote
-from sim.product.user.simulation import NODE_NAMES, SimulatedCluster, Simulation
-from sim.settings import BadSetting
+from sim.product.user.faults import faults_in
+from sim.product.user.injector import Injector
+from sim.product.user.simulation import Simulation
+from sim.settings import BadSetting, SimConfig
 
 LAB_WRITERS: Final = ("Ada", "Bob")
+#: The names in a timeline. The reader has a second client, with `verify`, which goes by the same name.
+_CLIENTS: Final = {"Ada": "client 1", "Bob": "client 2", "reader": "client 3"}
 _CALLS_SHOWN_MAX: Final = 40
 #: After each action, clients get this much time to notice it.
 _NOTICE_S: Final = 0.3
@@ -43,7 +48,7 @@ class Write(NamedTuple):
 
     label: str
     outcome: str
-    #: The nodes that were neither stopped nor cut off.
+    #: The nodes that ran, and that the writer could reach.
     reached: tuple[str, ...]
 
 
@@ -58,15 +63,32 @@ class NodeView(NamedTuple):
 
 
 class LiveCluster:
-    """Four nodes on virtual time, which passes only during an action. Each action ends with a read."""
+    """Nodes on virtual time, which passes only during an action. Each action ends with a read."""
 
-    def __init__(self, seed: int = 0) -> None:
+    def __init__(self, seed: int = 0, *, base: SimConfig | None = None, **settings: Unpack[Description]) -> None:
+        if unfit := settings.keys() & {"writers", "namespaces", "time_s_max", "events_max"}:
+            raise BadSetting(f"a lab has its own keys and writers, and no end: leave out {min(unfit)}")
+        if isinstance(count := settings.get("faults"), int) and count:
+            raise BadSetting("a lab draws no faults: give a timeline, or functions in `faults`")
+        own = {"program": type(self), "writers": LAB_WRITERS, "namespaces": None}
+        #: The description of the cluster.
+        self.config = (base or SimConfig()).but(**{**settings, **own})
+        if self.config.nodes != 3 * self.config.f + 1:
+            raise BadSetting("a lab shows one group of 3f+1 nodes: give f, and leave out nodes")
+        faults = faults_in(self.config, seed)
+        if any(fault.kind == "die" or not set(fault.clients) <= set(_CLIENTS.values()) for fault in faults):
+            raise BadSetting("a lab has Ada as client 1, Bob as client 2 and the reader as client 3, and kills none")
+        #: The nodes on Bob's side of a `split`.
+        self.with_bob: tuple[str, ...] = ()
         self.kind = "plain"
         self.verifies = False
         #: The last writes, by writer.
         self.writes: dict[str, Write] = {}
         self.calls: deque[TimedCall] = deque(maxlen=_CALLS_SHOWN_MAX)
-        self._simulation = Simulation(seed, SimulatedCluster(LAB_WRITERS, None))
+        self._simulation = Simulation(seed, self.config)
+        self._simulation.aliases["client 4"] = _CLIENTS["reader"]
+        self._injector = Injector(self._simulation, faults, None) if faults else None
+        self._used = {self.kind}
         self._writers: dict[str, Client] = {}
         self._readers: dict[bool, Client] = {}  # By their option `verify`.
         self._meanings: dict[str, Meanings] = {}  # By the kind of key.
@@ -78,7 +100,7 @@ class LiveCluster:
     @property
     def nodes(self) -> dict[str, NodeView]:
         """For each node's name: `is_stopped`, `is_cut`, `lie`, `lies_told`, and the values that it `holds`."""
-        return {name: self._view_of(name) for name in NODE_NAMES}
+        return {name: self._view_of(name) for name in self._simulation.nodes}
 
     @property
     def vote(self) -> Vote:
@@ -97,23 +119,44 @@ class LiveCluster:
         if self._view_of(node).is_cut != is_cut:
             self._act(lambda: network.cut_off.add(node) if is_cut else network.mend(node, loses=True))
 
+    def split(self, *with_bob: str) -> None:
+        """Split the network: Bob gets these nodes, and Ada and the reader the others. Without nodes, heal the split."""
+        network = self._simulation.network
+        for node in with_bob:
+            self._view_of(node)
+
+        def change() -> None:
+            if self.with_bob:
+                network.links.end(self._split_fault())
+                network.release(lambda ends: True)
+            self.with_bob = chosen
+            if chosen:
+                network.links.begin(self._split_fault())
+
+        if (chosen := tuple(node for node in self.nodes if node in with_bob)) != self.with_bob:
+            self._act(change)
+
     def lie(self, node: str, lie: str) -> None:
-        """Let a node tell a lie such as "stale", or be "honest"."""
-        if lie not in BEHAVIOURS:
-            raise BadSetting(f"there is no lie {lie!r:.40}; choose from {', '.join(BEHAVIOURS)}")
+        """Let a node tell a lie such as "stale" or the name of one in `lies`, or be "honest"."""
+        if lie not in (known := ("honest", *self.config.known_lies)):
+            raise BadSetting(f"there is no lie {lie!r:.40}; choose from {', '.join(known)}")
         if self._view_of(node).lie != lie:
             self._act(lambda: self._simulation.let_lie(node, lie))
 
     def use(self, kind: str) -> None:
-        """Turn to the key of another kind: "plain", "siblings", "counter", or "exact" for compare-and-set."""
+        """Turn to the key of another kind: "plain", "siblings", "counter", or "exact" for compare-and-set.
+
+        Ada gives each key its first value, so that a liar has an old one to show.
+        """
         if kind not in KEY_KINDS:
             raise BadSetting(f"there is no kind of key {kind!r:.40}; choose from {', '.join(KEY_KINDS)}")
         if kind != self.kind:
             self.kind, self.writes = kind, {}
-            self._act()
+            self._act(work=None if kind in self._used else lambda: self._write_at_once(LAB_WRITERS[:1]))
+            self._used.add(kind)
 
     def verify(self, verifies: bool = True) -> None:
-        """Let the reader check the writer's signature of each value. With False, it believes three equal answers."""
+        """Let the reader check the writer's signature of each value. With False, it believes 2f+1 equal answers."""
         if bool(verifies) != self.verifies:
             self.verifies = bool(verifies)
             self._act()
@@ -148,6 +191,14 @@ class LiveCluster:
     def __exit__(self, *_error: object) -> None:
         self.close()
 
+    def _split_fault(self) -> LinkFault:
+        others = (node for node in self._simulation.nodes if node not in self.with_bob)
+        return LinkFault("split", ((_CLIENTS["Ada"], _CLIENTS["reader"], *others), (_CLIENTS["Bob"], *self.with_bob)))
+
+    def _reached_by(self, writer: str) -> tuple[str, ...]:
+        running = (name for name, node in self._simulation.nodes.items() if not node.process.is_dead)
+        return tuple(name for name in running if self._simulation.network.route(_CLIENTS[writer], name))
+
     def _act(
         self, change: Callable[[], None] = lambda: None, work: Callable[[], Awaitable[None]] | None = None
     ) -> None:
@@ -169,6 +220,9 @@ class LiveCluster:
                 if simulation.errors:
                     raise simulation.errors.pop()
             task.result()
+        error, simulation.loop.refusal = simulation.loop.refusal, None
+        if error is not None:
+            raise error
 
     async def _connect(self) -> None:
         connect = self._simulation.cluster.client
@@ -179,7 +233,7 @@ class LiveCluster:
             # After some smooth reads, a client asks only three nodes. The lie of the fourth would stay unseen.
             own_engine(reader._operations.connection)._core.ranking.smooth_count_min = sys.maxsize
         keys = {kind: make() for kind, make in KEY_KINDS.items()}
-        self._meanings = {kind: Meanings(key, key.slot(reader)) for kind, key in keys.items()}
+        self._meanings = {kind: Meanings(key, key.slot(reader), self._simulation.liars) for kind, key in keys.items()}
         await self._write_at_once(LAB_WRITERS[:1])
 
     async def _write_at_once(self, writers: tuple[str, ...]) -> None:
@@ -195,7 +249,7 @@ class LiveCluster:
 
         self._round += 1
         values = {writer: f"{writer} {self._round}" for writer in writers}
-        reached = tuple(name for name, node in self.nodes.items() if not (node.is_stopped or node.is_cut))
+        reached = {writer: self._reached_by(writer) for writer in writers}
         calls = await asyncio.gather(*(self._time("write", write(self._writers[by], values[by])) for by in writers))
         outcomes = {
             by: DONE if call.result == values[by] else call.result for by, call in zip(writers, calls, strict=True)
@@ -205,7 +259,7 @@ class LiveCluster:
             return {values[by]: bases[values[by]] for by in writers if outcomes[by] == outcome}
 
         key.note(ended_as(DONE), ended_as(OutcomeUnknown.__name__))
-        self.writes = {by: Write(key.label_of(values[by]), outcomes[by], reached) for by in writers}
+        self.writes = {by: Write(key.label_of(values[by]), outcomes[by], reached[by]) for by in writers}
 
     async def _read(self) -> None:
         reader, meanings, patches = self._readers[self.verifies], self._meanings[self.kind], Patches()
@@ -228,13 +282,14 @@ class LiveCluster:
         return self.calls[-1]
 
     def _view_of(self, name: str) -> NodeView:
-        if name not in NODE_NAMES:
-            raise BadSetting(f"there is no node {name!r:.40}; choose from {', '.join(NODE_NAMES)}")
+        if name not in self._simulation.nodes:
+            raise BadSetting(f"there is no node {name!r:.40}; choose from {', '.join(self._simulation.nodes)}")
         program = self._simulation.nodes[name]
-        behaviour = program.machine.behaviour
+        liar = self._simulation.liars[name]
         return NodeView(
             program.process.is_dead,
             name in self._simulation.network.cut_off,
-            *((behaviour.name, behaviour.told) if behaviour else ("honest", 0)),
+            liar.telling,
+            liar.told,
             self._meanings[self.kind].learn(program),
         )

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from quorumcache.testing.behaviours import BEHAVIOURS
 from sim.product.lab.keys import KEY_KINDS
-from sim.product.lab.lies import DEEDS
+from sim.product.lab.lies import DEEDS, deed_of
 from sim.product.lab.live import LiveCluster
 from sim.product.lab.picture import WIDTH, png_of
 
@@ -29,10 +29,13 @@ setTimeout(() => {
 
 
 class Lab(LiveCluster):
-    """Four simulated nodes, two writers and a reader. As the last line of a notebook's cell, it shows its controls.
+    """Simulated nodes, two writers and a reader. As the last line of a notebook's cell, it shows its controls.
 
     The methods do the same as the controls. Virtual time passes only during an action, and each action ends with a
     read. Without ipywidgets, or in a saved notebook, the lab shows only its picture.
+
+    `base` and further keywords describe the cluster, as for `check`. In a timeline, Ada is client 1, Bob client 2, and
+    the reader client 3.
     """
 
     _panel: _Panel | None = None
@@ -69,13 +72,16 @@ class _Panel:
         self._cluster = cluster
         self._rows: dict[str, list[Any]] = {}
         for name in cluster.nodes:
-            lies = [(f"{name} {deed}", lie) for lie, deed in DEEDS.items()]
-            lie = widgets.Dropdown(options=lies, value="honest", layout={"width": "225px"})
-            stop = widgets.Checkbox(description=f"stop {name}", indent=False, layout={"width": "80px"})
-            cut = widgets.Checkbox(description=f"cut off {name}", indent=False, layout={"width": "115px"})
+            lies = [(f"{name} {deed_of(lie)}", lie) for lie in dict.fromkeys((*DEEDS, *cluster.config.known_lies))]
+            lie = widgets.Dropdown(options=lies, value="honest", layout={"width": "188px"})
+            stop = widgets.Checkbox(description=f"stop {name}", indent=False, layout={"width": "81px"})
+            cut = widgets.Checkbox(description=f"cut off {name}", indent=False, layout={"width": "94px"})
+            apart = widgets.Checkbox(description="split", indent=False, layout={"width": "58px"})
+            apart.tooltip = f"Split the network, with {name} on Bob's side"
+            _on_change(apart, partial(self._move, name))
             for control, action in ((lie, cluster.lie), (stop, cluster.stop), (cut, cluster.cut)):
                 _on_change(control, partial(action, name))
-            self._rows[name] = [lie, stop, cut]
+            self._rows[name] = [lie, stop, cut, apart]
         kinds = [(key.title, kind) for kind, key in KEY_KINDS.items()]
         self._kind = widgets.Dropdown(options=kinds, layout={"width": "245px"})
         _on_change(self._kind, cluster.use)
@@ -100,9 +106,14 @@ class _Panel:
         cluster = self._cluster
         self._kind.value, self._verify.value = cluster.kind, cluster.verifies
         for name, node in cluster.nodes.items():
-            lie, stop, cut = self._rows[name]
+            lie, stop, cut, apart = self._rows[name]
+            apart.value = name in cluster.with_bob
             lie.value, stop.value, cut.value = node.lie, node.is_stopped, node.is_cut
-            lie.tooltip = f'The lie "{node.lie}": {BEHAVIOURS[node.lie].lie}'
+            lie.tooltip = f'The lie "{node.lie}": {BEHAVIOURS[node.lie].lie}' if node.lie in BEHAVIOURS else node.lie
+
+    def _move(self, node: str, is_with_bob: bool) -> None:
+        others = [each for each in self._cluster.with_bob if each != node]
+        self._cluster.split(*others, *[node] * is_with_bob)
 
 
 def _on_change(control: Any, action: Callable[[Any], None]) -> None:

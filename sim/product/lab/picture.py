@@ -12,7 +12,7 @@ from matplotlib.figure import Figure
 from matplotlib.patches import FancyArrowPatch, FancyBboxPatch
 
 from sim.product.lab.keys import NOTHING
-from sim.product.lab.lies import DEEDS
+from sim.product.lab.lies import deed_of
 from sim.product.lab.live import DONE, LAB_WRITERS, LiveCluster, NodeView, Write
 from sim.product.lab.vote import AGREES, OUTVOTED, REJECTED, Answer, Vote
 
@@ -25,7 +25,8 @@ _NODES_X: Final = (200, 410)
 _READER_X: Final = (706, 876)
 #: An answer's arrow is level up to here, and then turns towards the reader.
 _BEND_X: Final = 650
-_NODES_Y: Final = (66, 130, 194, 258)
+_FIRST_NODE_Y: Final = 66
+_ROW_HEIGHT: Final = 64
 _WRITERS_Y: Final = (114, 210)
 _READER_Y: Final = 162
 #: Each colour comes with a word or a kind of line, so that the picture works in grey too.
@@ -44,11 +45,15 @@ def png_of(cluster: LiveCluster) -> bytes:
 
 def figure_of(cluster: LiveCluster) -> Figure:
     """Return a picture of the last writes, the nodes, and the last read."""
-    figure = Figure((WIDTH / 72, HEIGHT / 72))
-    ax = figure.add_axes((0, 0, 1, 1), xlim=(0, WIDTH), ylim=(HEIGHT, 0))
+    nodes, vote, f = cluster.nodes, cluster.vote, cluster.config.f
+    height = HEIGHT + _ROW_HEIGHT * max(0, len(nodes) - 4)
+    figure = Figure((WIDTH / 72, height / 72))
+    ax = figure.add_axes((0, 0, 1, 1), xlim=(0, WIDTH), ylim=(height, 0))
     ax.axis("off")
-    nodes, vote = cluster.nodes, cluster.vote
-    rows = dict(zip(nodes, _NODES_Y, strict=True))
+    in_order = sorted(nodes, key=lambda name: name in cluster.with_bob)
+    rows = {name: _FIRST_NODE_Y + _ROW_HEIGHT * row for row, name in enumerate(in_order)}
+    if cluster.with_bob:
+        _draw_split(ax, rows[cluster.with_bob[0]] - _ROW_HEIGHT / 2, height)
     for writer, y in zip(LAB_WRITERS, _WRITERS_Y, strict=True):
         _draw_writer(ax, y, writer, cluster.writes.get(writer), rows)
     for name, node in nodes.items():
@@ -57,9 +62,19 @@ def figure_of(cluster: LiveCluster) -> Figure:
     _draw_reader(ax, vote, cluster.verifies, cluster.calls[-1].latency_ms)
     headline = vote.reason + " The read is wrong." * vote.is_wrong
     _write(ax, _WRITERS_X[0], 16, headline, _RED if vote.is_wrong else _INK, 16, ha="left", weight="bold")
-    if (liars := sum(node.lie != "honest" for node in nodes.values())) > 1:
-        _write(ax, _READER_X[1], HEIGHT - 24, f"{liars} nodes lie, and the\ncluster tolerates 1.", _ORANGE, ha="right")
+    if (liars := sum(node.lie != "honest" for node in nodes.values())) > f:
+        _write(
+            ax, _READER_X[1], HEIGHT - 24, f"{liars} nodes lie, and the\ncluster tolerates {f}.", _ORANGE, ha="right"
+        )
     return figure
+
+
+def _draw_split(ax: Axes, y: float, height: int) -> None:
+    """Draw a border around Bob and the nodes below `y`."""
+    between_y, right = sum(_WRITERS_Y) / 2, _NODES_X[1] + 14
+    xs, ys = [0, _WRITERS_X[1] + 8, _NODES_X[0] - 8, right, right], [between_y, between_y, y, y, height]
+    ax.plot(xs, ys, color=_RED, lw=2, ls="--")
+    _write(ax, _WRITERS_X[0], _WRITERS_Y[1] + 56, "Bob's side\nof the split", _RED, ha="left")
 
 
 def _draw_writer(ax: Axes, y: float, name: str, write: Write | None, rows: dict[str, int]) -> None:
@@ -75,7 +90,7 @@ def _draw_writer(ax: Axes, y: float, name: str, write: Write | None, rows: dict[
 def _draw_node(ax: Axes, y: float, name: str, node: NodeView) -> None:
     is_away, is_liar = node.is_stopped or node.is_cut, node.lie != "honest"
     colour = _GREY if is_away else _ORANGE if is_liar else _INK
-    state = "stopped" if node.is_stopped else "cut off" if node.is_cut else DEEDS[node.lie] if is_liar else "honest"
+    state = "stopped" if node.is_stopped else "cut off" if node.is_cut else deed_of(node.lie) if is_liar else "honest"
     looks = {"fc": "#d4d4d4", "lw": 0} if node.is_stopped else {"fc": "white", "ls": "--"} if node.is_cut else {}
     _box(ax, _NODES_X, y, 50, colour, **looks)
     _write(ax, _NODES_X[0] + 8, y - 11, name, colour, 14, ha="left", weight="bold")
@@ -102,7 +117,7 @@ def _draw_answer(ax: Axes, y: float, node: NodeView, answer: Answer, is_wrong: b
     if has_lost:
         ax.plot(_BEND_X, y, "x", color=colour, ms=12, mew=3)
     elif answer.value is not None:
-        _arrow(ax, (_BEND_X, y), (_READER_X[0], _READER_Y + (y - _READER_Y) / 3), colour, width)
+        _arrow(ax, (_BEND_X, y), (_READER_X[0], _READER_Y + min(60, (y - _READER_Y) / 3)), colour, width)
 
 
 def _draw_reader(ax: Axes, vote: Vote, verifies: bool, latency_ms: float) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import suppress
-from copy import copy
 from typing import Final, NamedTuple
 
 from quorumcache.core import messages as m
@@ -13,6 +12,7 @@ from quorumcache.core.model import ABSENT_DIGEST, Malformed
 from sim.mutants.base import Patches
 from sim.product.lab.keys import NOTHING, Key
 from sim.product.nodes import NodeProgram
+from sim.product.user.lying import ProgramLiar
 
 AGREES: Final = "agrees"
 OUTVOTED: Final = "outvoted"
@@ -48,21 +48,22 @@ class Vote(NamedTuple):
 class Meanings:
     """The value behind each hash of one key, because most nodes answer with only a hash."""
 
-    def __init__(self, key: Key, slot: bytes) -> None:
-        self.key, self.slot = key, slot
+    def __init__(self, key: Key, slot: bytes, liars: dict[str, ProgramLiar]) -> None:
+        self.key, self.slot, self._liars = key, slot, liars
         self.values = {ABSENT_DIGEST: NOTHING}
         #: The hashes of all that some node has really held.
         self.genuine = {ABSENT_DIGEST}
 
     def learn(self, program: NodeProgram) -> str:
         """Note what a node holds, and what it would show. Return the value that it holds."""
-        node, behaviour = program.node, program.machine.behaviour
+        node, liar = program.node, self._liars[program.process.name]
         request = m.Read(1, node.configuration.digest, [self.slot], 0, 1)
         honest = node.handle(request, program.process.world.now_us + program.process.offset_us)
         assert isinstance(honest, m.ReadReply)
-        self.genuine.add(honest.digests)
-        # Some lies count their turns, so a copy answers.
-        for reply in (honest, behaviour and copy(behaviour).twist(node, request, honest)):
+        # The node may have held its oldest value only between two writes of one collision.
+        oldest = liar.stale.twist(node, request, honest)
+        self.genuine.update(reply.digests for reply in (honest, oldest) if isinstance(reply, m.ReadReply))
+        for reply in (honest, oldest, liar.preview(node, request, honest)):
             if isinstance(reply, m.ReadReply) and reply.values[0] and reply.digests not in self.values:
                 with suppress(Malformed):  # The lie "wrong-answers" sends the value of another kind of key.
                     self.values[reply.digests] = self.key.words_of(reply.values[1])
@@ -144,7 +145,7 @@ class Listener:
         if has_won:
             losers = [name for name, answer in answers.items() if answer.verdict == OUTVOTED]
             return f"{verdicts[AGREES]} of {len(answers)} nodes agree" + (
-                f", and outvote {losers[0]}." if losers else "."
+                f", and outvote {' and '.join(losers)}." if losers else "."
             )
         if not has_failed:
             return "Too few answers agree, so the reader compares the signed entries."

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Awaitable, Callable, Iterable, Sequence, Sized
 from functools import partial
 from itertools import combinations
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, Unpack
 
-from quorumcache.core.config import NamespaceInfo
-from quorumcache.errors import LockLost, Misuse, OutcomeUnknown, Unavailable
-from sim.product.user.faults import PlannedFault, aimed_at, faults_in
-from sim.product.user.places import own_lines
+import networkx as nx
+
+from quorumcache.errors import LockLost, OutcomeUnknown, Unavailable
+from sim.engine.description import Description
+from sim.product.user.faults import PlannedFault, faults_in
 from sim.product.user.standard_library import replaced_functions
 from sim.product.user.trial import Ending, Trial
 from sim.progress import shown
-from sim.settings import BadSetting
+from sim.settings import BadSetting, SimConfig
 
 T = TypeVar("T")
 
@@ -27,18 +27,17 @@ def check(
     program: Callable[[Any], Awaitable[T] | T],
     seeds: Iterable[int] = range(30),
     *,
-    timeline: str | None = None,
-    writers: Sequence[str] = ("default",),
-    namespaces: Sequence[NamespaceInfo] | None = None,
-    time_s_max: float = 604_800,
-    events_max: int = 1_000_000,
+    base: SimConfig | None = None,
     trace: bool = False,
+    **settings: Unpack[Description],
 ) -> list[T]:
     """Run `program(cluster)` under the faults of each seed, and return its result for each seed.
 
     The program is an async function, or a plain one that blocks. A seed runs it without faults, and then with faults
-    that are aimed at the calls of that first run.
+    that are aimed at the calls of that first run. `base` and further keywords describe the run, as for `run`:
 
+    - `f`, `topology`, `round_trip_ms`, `lies`: the cluster's size, its networkx graph or one distance, and its liars.
+    - `faults`: a seed aims at most so many. With 0, nothing happens that the other settings do not ask for.
     - `timeline`: these faults in place of drawn ones, such as "at 2 s cut n0; at 3 s kill client 1; at 5 s heal".
     - `writers`, `namespaces`: as for `LocalCluster`.
     - `time_s_max`, `events_max`: a run fails after so many virtual seconds, or so many messages and timers.
@@ -48,21 +47,15 @@ def check(
     for an invalid argument, and if the program needs something that cannot be simulated.
     """
     __tracebackhide__ = True  # For pytest.
-    _check_arguments(program, seeds, writers)
-    options = {"timeline": timeline, "writers": writers, "namespaces": namespaces}
-    limits = {"time_s_max": time_s_max, "events_max": events_max}
-    try:
-        fixed = None if timeline is None else faults_in(timeline)
-    except Misuse as problem:
-        raise BadSetting(str(problem)) from None
-    trial, values = Trial(program, writers, namespaces, time_s_max, events_max), list[T]()
+    _check_arguments(program, seeds)
+    trial, values = Trial((base or SimConfig()).but(program=program, **settings)), list[T]()
+    options = {"base": base, **settings} if base else dict(settings)
     with shown("seeds", len(seeds) if isinstance(seeds, Sized) else None) as tell, replaced_functions():
         for seed in map(int, seeds):
-            ending = first = trial.run(seed, fixed or [])
-            if first.missed and not first.failure:
-                raise BadSetting(_advice_for(first.missed[0]))
-            if fixed is None and not first.failure:
-                ending = trial.run(seed, aimed_at(first.calls, seed))
+            ending = first = trial.run(seed, faults_in(trial.config, seed))
+            trial.check_names(first)
+            if trial.aims and not first.failure:
+                ending = trial.run(seed, trial.faults_after(first, seed))
             if ending.failure:
                 tell(len(values), f"seed {seed} fails, looking for its fewest faults")
                 ending = _with_fewest_faults(partial(trial.run, seed), ending)
@@ -71,7 +64,7 @@ def check(
                 again = trial.run(seed, list(ending.faults), print if trace else None)
             if ending.failure:
                 repeats = again.failure == ending.failure and bool(ending.faults or first.failure)
-                raise AssertionError(_report(_name_of(program), seed, ending, options | limits, repeats=repeats))
+                raise AssertionError(_report(_name_of(program), seed, ending, options, repeats=repeats))
             values.append(ending.value)
             tell(len(values), "")
     if not values:
@@ -79,19 +72,11 @@ def check(
     return values
 
 
-def _check_arguments(program: object, seeds: object, writers: object) -> None:
+def _check_arguments(program: object, seeds: object) -> None:
     if not callable(program):
         raise BadSetting("sim.check needs the function itself: write sim.check(program), without calling it")
     if not isinstance(seeds, Iterable) or isinstance(seeds, str):
         raise BadSetting(f"seeds = {seeds!r:.40} is not allowed: give several, as in range(30), or one, as in [7]")
-    if isinstance(writers, str):
-        raise BadSetting(f"writers needs a list of names, as in [{writers!r:.40}]")
-
-
-def _advice_for(missed: PlannedFault) -> str:
-    if missed.kind == "die":
-        return f"the timeline kills {missed.target} at {missed.when} s, but no sim.process has connected it by then"
-    return f"the timeline names {missed.target}, which never connects. Clients count from 1, in the order of connecting"
 
 
 def _with_fewest_faults(run: Callable[[Sequence[PlannedFault]], Ending], ending: Ending) -> Ending:
@@ -109,22 +94,23 @@ def _with_fewest_faults(run: Callable[[Sequence[PlannedFault]], Ending], ending:
 def _report(name: str, seed: int, ending: Ending, options: dict[str, Any], *, repeats: bool) -> str:
     count = len(ending.faults)
     cause = {0: "It needs no fault.", 1: "One fault is enough:"}.get(count, f"It needs {count} faults:")
-    parts = ["\n  ".join([f"{name} fails with seed {seed}. {cause}", *ending.faults.values()]), ending.waits]
-    if ending.error is not None:
-        told = traceback.TracebackException.from_exception(ending.error)
-        told.stack = own_lines(traceback.walk_tb(ending.error.__traceback__)) or told.stack
-        parts.append("".join(told.format()))
+    parts = ["\n  ".join([f"{name} fails with seed {seed}. {cause}", *ending.faults.values()]), ending.text]
     if ending.faults and isinstance(ending.error, Unavailable | OutcomeUnknown | LockLost):
         parts.append("Faults cause this error, so handle it. Put a test's own calls inside a block of `sim.calm()`.")
     if not repeats:
         parts.append("The same run ended differently another time. Create all of the program's state inside it.")
-    defaults = check.__kwdefaults__ or {}
-    given = "".join(f", {option}={value!r}" for option, value in options.items() if value != defaults[option])
+    given = "".join(f", {option}={_name_of(value)}" for option, value in options.items())
     parts.append(f"Replay: sim.check({name}, seeds=[{seed}]{given}, trace=True)")
     return "\n\n".join(part.rstrip() for part in parts if part)
 
 
 def _name_of(thing: Any) -> str:
+    if isinstance(thing, nx.Graph | SimConfig):
+        return "base" if isinstance(thing, SimConfig) else "graph"
+    if type(thing) is dict:
+        return "{" + ", ".join(f"{key!r}: {_name_of(value)}" for key, value in thing.items()) + "}"
+    if type(thing) is list:
+        return f"[{', '.join(map(_name_of, thing))}]"
     if isinstance(thing, partial):
         keywords = (f"{name}={_name_of(value)}" for name, value in thing.keywords.items())
         return f"partial({', '.join([*map(_name_of, (thing.func, *thing.args)), *keywords])})"

@@ -10,15 +10,17 @@ from itertools import dropwhile
 from typing import Final, NamedTuple
 
 from quorumcache.testing.behaviours import LIES
-from quorumcache.testing.timeline import OP_TIME_S, Span, Spans, name_of, parse_timeline
+from quorumcache.testing.timeline import OP_TIME_S, LinkFault, LinkSpan, Span, Spans, name_of
+from sim.engine.stage import spans_ahead
 from sim.product.plan import log_uniform
-from sim.product.user.simulation import NODE_NAMES
+from sim.product.user.lying import lasting_lies
+from sim.settings import SimConfig
 
 #: Two moments of a call. The others are the arrivals of its requests, and have the names in `plan.REQUEST_STEPS`.
 CALL_BEGINS: Final = "begins"
 CALL_ENDS: Final = "ends"
-#: A timeline can name so many clients.
-_NAMED_CLIENTS_MAX: Final = 100
+#: The end of a fault that the user's function never heals.
+_NEVER_US: Final = 10**15
 #: The share of kills among the faults of a client in a `sim.process`.
 _KILL_SHARE: Final = 0.5
 _FAULT_TEXTS: Final = {
@@ -29,6 +31,9 @@ _FAULT_TEXTS: Final = {
     "die": "is killed with its process, and is down",
     "wipe": "loses its disk, and is down",
     "lie": "tells the lie ",
+    "shift": "has a clock that is off",
+    "split": "are split",
+    "slow": "is slowed",
 }
 
 
@@ -52,40 +57,62 @@ class ClientCall:
 
 
 class PlannedFault(NamedTuple):
-    """One fault of a node or client. `when` is a time in seconds, or a client, the number of its call and a moment."""
+    """One fault of a node, client or link. `when` is in seconds, or a client, the number of its call and a moment."""
 
     when: float | tuple[str, int, str]
     kind: str
     target: str
     duration_s: float
     lie: str = ""
+    shift_us: int = 0
+    link: LinkFault | None = None
+    #: Whether the fault is left out if its time comes inside `calm`.
+    heeds_calm: bool = False
+
+    @property
+    def clients(self) -> list[str]:
+        """The clients that the fault names."""
+        names = [name for side in self.link.sides for name in side] if self.link else [self.target]
+        return [name for name in names if name.startswith("client ")]
 
     def __str__(self) -> str:
-        return f"{self.target} {_FAULT_TEXTS[self.kind]}{self.lie} for {round(self.duration_s, 3):g} s"
+        amount_us = self.link.delay_us if self.link else self.shift_us
+        detail = f" by {amount_us / 1000:g} ms" if amount_us else self.lie
+        length = "ever" if self.duration_s > _NEVER_US / 2e6 else f"{round(self.duration_s, 3):g} s"
+        return f"{self.target} {_FAULT_TEXTS[self.kind]}{detail} for {length}"
 
 
-def faults_in(timeline: str) -> list[PlannedFault]:
-    """Return the faults of a timeline. Raises Misuse."""
-    parsed, spans = parse_timeline(timeline, len(NODE_NAMES), [lie.name for lie in LIES], _NAMED_CLIENTS_MAX), Spans()
+def faults_in(config: SimConfig, seed: int) -> list[PlannedFault]:
+    """Return the faults of the timeline, and those of the user's functions."""
+    own = spans_ahead(config, seed, lasting_lies(config, seed)) if config.own_faults else []
+    return _of_timeline(config) + [_planned(span, _NEVER_US, config.nodes)._replace(heeds_calm=True) for span in own]
+
+
+def _of_timeline(config: SimConfig) -> list[PlannedFault]:
+    if (parsed := config.story) is None:
+        return []
+    spans = Spans()
     for event in parsed.events:
         for node in event.nodes:
             if event.verb == "heal":
                 spans.heal(event.at_us, [node])
             else:
-                spans.begin(event.at_us, event.verb, node, event.lie)
-    return [_planned(span, parsed.end_us) for span in spans.all]
+                spans.begin(event.at_us, event.verb, node, event.lie, event.shift_us)
+    both: list[Span | LinkSpan] = [*spans.all, *parsed.links]
+    return [_planned(span, parsed.end_us, config.nodes) for span in both]
 
 
-def _planned(span: Span, timeline_end_us: int) -> PlannedFault:
-    at_us, end_us, kind, _, lie = span.row(timeline_end_us)
-    target = name_of(span.node, len(NODE_NAMES))
-    if kind == "kill" and target not in NODE_NAMES:
+def _planned(span: Span | LinkSpan, timeline_end_us: int, nodes: int) -> PlannedFault:
+    at_us, end_us, kind, target, _ = span.row(timeline_end_us)
+    if isinstance(span, LinkSpan):
+        return PlannedFault(at_us / 1e6, kind, target, (end_us - at_us) / 1e6, link=span.fault)
+    if kind == "kill" and span.node >= nodes:
         kind = "die"
-    return PlannedFault(at_us / 1e6, kind, target, (end_us - at_us) / 1e6, lie)
+    return PlannedFault(at_us / 1e6, kind, name_of(span.node, nodes), (end_us - at_us) / 1e6, span.lie, span.shift_us)
 
 
-def aimed_at(calls: Sequence[ClientCall], seed: int) -> list[PlannedFault]:
-    """Return up to three faults of clients and two of nodes."""
+def aimed_at(calls: Sequence[ClientCall], seed: int, config: SimConfig) -> list[PlannedFault]:
+    """Return up to three faults of clients and two of nodes, but no more than `config.faults`."""
     if not calls:
         return []
     draw = random.Random(f"{seed} aim")
@@ -97,19 +124,24 @@ def aimed_at(calls: Sequence[ClientCall], seed: int) -> list[PlannedFault]:
         call = _one_of(holding or early, draw)
         when = call.client, call.number, draw.choice((CALL_BEGINS, CALL_ENDS))
         faults[:2] = [PlannedFault(when, "pause", call.client, call.lock_s + _duration_s(draw, long_share=0.9))]
+    nodes = [f"n{number}" for number in range(config.nodes)]
     faulty, kinds = (
-        draw.choice(NODE_NAMES),
+        draw.choice(nodes),
         draw.sample(("lie", "lie", "wipe", "kill", "cut", "pause"), draw.randint(0, 2)),
     )
+    if config.lies is not None or config.byzantine_nodes is not None:  # The settings say who lies.
+        kinds = [kind for kind in kinds if kind != "lie"]
+    if len(lasting_lies(config, seed)) >= config.f:
+        kinds = [kind for kind in kinds if kind not in ("lie", "wipe")]
     for kind in kinds:
         call = _one_of(calls, draw)
         # Only one node is faulty. While it lacks its disk, no other node may miss a write.
-        node = faulty if kind == "lie" or "wipe" in kinds else draw.choice(NODE_NAMES)
+        node = faulty if kind == "lie" or "wipe" in kinds else draw.choice(nodes)
         when = call.client, call.number, draw.choice([CALL_BEGINS, *call.steps])
         faults.append(
             PlannedFault(when, kind, node, _duration_s(draw), draw.choice(LIES).name if kind == "lie" else "")
         )
-    return faults
+    return faults if len(faults) <= config.faults else draw.sample(faults, config.faults)
 
 
 def _one_of(calls: Sequence[ClientCall], draw: random.Random) -> ClientCall:

@@ -79,6 +79,7 @@ class Injector:
         self.calls: list[ClientCall] = []
         #: The faults that began, each with its description.
         self.begun: dict[PlannedFault, str] = {}
+        self.starts_us: dict[PlannedFault, int] = {}
         #: The open blocks of `calm`, each with its process.
         self.calm_blocks: dict[Calm, Life | None] = {}
         #: The faults of a timeline that found no client to kill.
@@ -101,6 +102,10 @@ class Injector:
     def unhealed_s(self) -> float:
         """The time until all faults that have begun are over."""
         return self._healed_s - self._simulation.loop.time()
+
+    @property
+    def _is_calm(self) -> bool:
+        return any(not (life and life.is_dead) for life in self.calm_blocks.values())
 
     def note_lock(self, lock: Lock) -> None:
         """Note that a client has taken a lock with its last call, so that pauses can outlast the lock."""
@@ -127,7 +132,7 @@ class Injector:
             f"{call} {moment}" if moment in (CALL_BEGINS, CALL_ENDS) else f"a node gets the {moment} request of {call}"
         )
         self._tell(text)
-        if self._simulation.loop.is_over or any(not (life and life.is_dead) for life in self.calm_blocks.values()):
+        if self._simulation.loop.is_over or self._is_calm:
             return
         if moment == CALL_BEGINS:
             self.calls.append(call)
@@ -140,6 +145,8 @@ class Injector:
             world.at(world.now_us + round(fault.duration_s * 1e6), self._heal, fault)
 
     def _begin(self, fault: PlannedFault, occasion: str) -> None:
+        if fault.heeds_calm and self._is_calm:
+            return
         simulation, target = self._simulation, fault.target
         life = simulation.lives.get(target)
         if fault.kind == "die" and life is None:
@@ -150,9 +157,14 @@ class Injector:
             return
         simulation.idleness.end()
         self.begun[fault] = f"at {simulation.loop.time():.3f} s: {fault}{occasion}"
+        self.starts_us[fault] = simulation.world.now_us - START_US
         self._healed_s = max(self._healed_s, simulation.loop.time() + fault.duration_s + _RECONNECT_S)
         self._tell(f"FAULT: {fault}")
-        if fault.kind in ("cut", "lose"):
+        if fault.link is not None:
+            simulation.network.links.begin(fault.link)
+        elif fault.kind == "shift":
+            simulation.shift(target, fault.shift_us)
+        elif fault.kind in ("cut", "lose"):
             simulation.network.cut_off.add(target)
         elif fault.kind == "lie":
             simulation.let_lie(target, fault.lie)
@@ -173,7 +185,12 @@ class Injector:
         simulation, target = self._simulation, fault.target
         simulation.idleness.end()
         self._tell(f"HEALED: {fault}")
-        if fault.kind in ("cut", "lose"):
+        if fault.link is not None:
+            simulation.network.links.end(fault.link)
+            simulation.network.release()
+        elif fault.kind == "shift":
+            simulation.shift(target, 0)
+        elif fault.kind in ("cut", "lose"):
             simulation.network.mend(target, loses=fault.kind == "lose")
         elif fault.kind == "lie":
             simulation.let_lie(target, "honest")
@@ -183,7 +200,7 @@ class Injector:
             life.restart.set_result(None)
         elif fault.kind == "pause":
             simulation.loop.resume(target)
-        else:
+        elif simulation.nodes[target].process.is_dead:  # The user of a lab may have started it.
             if fault.kind == "wipe":
                 simulation.nodes[target].machine.wipe()
             simulation.start(target)
@@ -195,6 +212,8 @@ class Injector:
 
 def _place_of(fault: PlannedFault) -> tuple[str, str]:
     """Return the same pair for faults that cannot overlap."""
+    if fault.link is not None:
+        return fault.target, str(id(fault))
     return fault.target, {"lose": "cut", "wipe": "pause", "kill": "pause"}.get(fault.kind, fault.kind)
 
 

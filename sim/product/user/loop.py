@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-import threading
 from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,7 +19,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from quorumcache.driver.runtime.engine import Engine
 from sim.product.user.idle import IdlingProcess
 from sim.product.user.places import place_of
-from sim.product.user.threads import Worker
+from sim.product.user.threads import Worker, running_worker
 from sim.settings import BadSetting
 
 T = TypeVar("T")
@@ -61,9 +61,12 @@ class ProgramLoop(IdlingProcess):
         super().__init__(*arguments)
         self.random = self.world.random("program")
         self.workers: list[Worker] = []
+        #: The `Pool` of each executor in each process.
+        self.pools: dict[tuple[object, Life | None], Any] = {}
+        self._default_executor: object = None
         self.turns_count = 0
         #: The first thing that could not be simulated. It ends the run, even if the program catches it.
-        self.refusal: BadSetting | None = None
+        self.refusal: Exception | None = None
         #: Called before the program can see a later time.
         self.on_time: Callable[[], object] = lambda: None
         #: The waiting callbacks of each paused client.
@@ -91,9 +94,12 @@ class ProgramLoop(IdlingProcess):
 
     def reject(self, advice: str) -> NoReturn:
         """Raise BadSetting with this text, because the program breaks a rule of `check`."""
-        error = BadSetting(advice)
-        self.refusal = self.refusal or error
+        self.abort(error := BadSetting(advice))
         raise error
+
+    def abort(self, error: Exception) -> None:
+        """End the run with an error that is not the program's failure."""
+        self.refusal = self.refusal or error
 
     def resume(self, client: str) -> None:
         """End the pause of a client."""
@@ -115,7 +121,7 @@ class ProgramLoop(IdlingProcess):
 
     def calling_worker(self) -> Worker:
         """Return the thread that wants to block. Raises BadSetting if the loop itself would block."""
-        if not isinstance(thread := threading.current_thread(), Worker):
+        if (thread := running_worker()) is None:
             self.reject(
                 "sim.check cannot simulate a blocking call in the event loop. Make it in a plain function, and give "
                 "that to sim.check, sim.process or asyncio.to_thread"
@@ -126,7 +132,7 @@ class ProgramLoop(IdlingProcess):
         """Do `time.sleep`. Outside a thread, it blocks the nodes too, as with a `LocalCluster`."""
         if seconds < 0:
             raise ValueError("sleep length must be non-negative")
-        if isinstance(thread := threading.current_thread(), Worker):
+        if (thread := running_worker()) is not None:
             thread.sleep(seconds)
         else:
             self.world.stall(math.ceil(seconds * 1e6))
@@ -140,6 +146,15 @@ class ProgramLoop(IdlingProcess):
         return task
 
     def run_in_executor(self, executor: object, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        if isinstance(executor := executor or self._default_executor, ThreadPoolExecutor):
+            return asyncio.wrap_future(executor.submit(func, *args), loop=self)
+        return self.run_in_thread(func, *args)
+
+    def set_default_executor(self, executor: object) -> None:
+        self._default_executor = executor
+
+    def run_in_thread(self, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+        """Call `func` in a thread of its own, and return a future for its result."""
         future, context = self.create_future(), Context()
         context.run(RUNNING_LIFE.set, RUNNING_LIFE.get())
         self.workers.append(worker := Worker(future, partial(context.run, func, *args), self._refuse_blocked))
@@ -158,7 +173,7 @@ class ProgramLoop(IdlingProcess):
 
     def _refuse_blocked(self, worker: Worker) -> None:
         self.refuse(
-            f"a thread that waits for anything except clients, time.sleep and futures:\n{place_of(worker).rstrip()}"
+            f"a thread that waits for a file, or for a lock from outside the program:\n{place_of(worker).rstrip()}"
         )
 
     def _is_upkeep(self, handle: asyncio.TimerHandle) -> bool:
@@ -188,6 +203,6 @@ def _is_dead(handle: asyncio.Handle) -> bool:
 def program_loop() -> ProgramLoop | None:
     """Return the loop if the caller is a part of a simulated program."""
     loop = asyncio._get_running_loop()
-    if loop is None and isinstance(thread := threading.current_thread(), Worker):
+    if loop is None and (thread := running_worker()) is not None:
         loop = thread.loop
     return loop if isinstance(loop, ProgramLoop) else None

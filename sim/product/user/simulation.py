@@ -1,4 +1,4 @@
-"""Four nodes and one program on virtual time, with the time limits of a `LocalCluster`."""
+"""The nodes and one program on virtual time, with the time limits of a `LocalCluster`."""
 
 from __future__ import annotations
 
@@ -6,52 +6,54 @@ import asyncio
 import gc
 import logging
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any, Final
 
 from quorumcache.client import Client, SyncClient
 from quorumcache.core import messages as m
-from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, WriterInfo
+from quorumcache.core.config import Configuration, NodeInfo, WriterInfo
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.driver.runtime.engine import Engine
 from quorumcache.errors import Misuse, Unavailable
 from quorumcache.files.founding import NAMESPACES
-from quorumcache.testing.behaviours import BEHAVIOURS, Stale
 from quorumcache.wire.handshake import Channel
 from sim.mutants.base import Patches
 from sim.product.cluster import signed_by_admin
 from sim.product.environment import FastKey, replace_machine
 from sim.product.network import Socket
 from sim.product.nodes import Machine, NodeProgram
-from sim.product.user.cuts import CuttableNetwork
 from sim.product.user.idle import Idleness, IdlingProcess
 from sim.product.user.loop import RUNNING_CLIENT, RUNNING_LIFE, Life, ProgramLoop
+from sim.product.user.lying import ProgramLiar, lasting_lies
+from sim.product.user.routes import RoutedNetwork
+from sim.settings import SimConfig
 from sim.world.clock import World
 
-NODE_NAMES: Final = ("n0", "n1", "n2", "n3")
 _LOCAL_SKEW_US: Final = 100_000
 
 
 class SimulatedCluster:
     """The cluster that `check` gives a program. It also has `signed`, `configuration` and `writers`."""
 
-    def __init__(self, writers: Sequence[str], namespaces: Sequence[NamespaceInfo] | None) -> None:
-        self.f = 1
-        self.writers = {name: FastKey(f"writer {name}") for name in writers}
+    def __init__(self, config: SimConfig) -> None:
+        op_time_us = 1000 * (config.op_time_ms or 0) or Configuration.op_time_us
+        names, namespaces = [f"n{number}" for number in range(config.nodes)], config.namespaces
+        self.f = config.f
+        self.writers = {name: FastKey(f"writer {name}") for name in config.writers}
         self.configuration = Configuration(
             cluster_id="simulated",
             f=self.f,
-            shards=2,
+            shards=config.shards or 2,
+            op_time_us=op_time_us,
+            grace_us=min(op_time_us, Configuration.grace_us) if config.grace_ms is None else 1000 * config.grace_ms,
             max_skew_us=_LOCAL_SKEW_US,
             tls=False,
             admins=(FastKey("admin").public,),
             admins_needed=1,
-            nodes=tuple(
-                NodeInfo(i, name, FastKey(name).public, f"{name}.invalid:1") for i, name in enumerate(NODE_NAMES)
-            ),
+            nodes=tuple(NodeInfo(i, name, FastKey(name).public, f"{name}.invalid:1") for i, name in enumerate(names)),
             namespaces=NAMESPACES if namespaces is None else (NAMESPACES[0], *namespaces),
             writers=tuple(WriterInfo(name, key.public) for name, key in self.writers.items()),
         )
@@ -93,10 +95,16 @@ async def _connect(client: Client) -> None:
 class Simulation:
     """The processes of one seed. Use all other methods inside `running`, and call `start` first."""
 
-    def __init__(self, seed: int, cluster: SimulatedCluster) -> None:
-        self.cluster = cluster
+    def __init__(self, seed: int, config: SimConfig) -> None:
+        self.config = config
+        self.cluster = cluster = SimulatedCluster(config)
+        names = [node.name for node in cluster.configuration.nodes]
         self.world = world = World(seed)
-        self.network = CuttableNetwork(world)
+        self.network = RoutedNetwork(world, config.links())
+        #: Clients that go by the name of another one, and so share its place and faults.
+        self.aliases: dict[str, str] = {}
+        #: The name of the client of each engine.
+        self.names: dict[Engine, str] = {}
         #: By the name of each client that has connected: the `sim.process` that has made it, if any.
         self.lives: dict[str, Life | None] = {}
         self._makers: dict[Engine, Life | None] = {}
@@ -110,10 +118,12 @@ class Simulation:
         self.on_client: Callable[[str, Engine], None] = lambda name, engine: None
         self.on_request: Callable[[str, m.Request], None] = lambda name, request: None
         self._draw, self._product_draw = world.random("nodes"), world.random("product")
-        self._machines = {name: Machine(cluster.configuration, FastKey(name), NodeLimits()) for name in NODE_NAMES}
-        self._offsets_us = {name: self._draw.randint(-_LOCAL_SKEW_US // 2, _LOCAL_SKEW_US // 2) for name in NODE_NAMES}
-        #: These collect old entries all the time, so that the lie has some to show as soon as it begins.
-        self._stale = {name: Stale(machine.key.sign) for name, machine in self._machines.items()}
+        self._machines = {name: Machine(cluster.configuration, FastKey(name), NodeLimits()) for name in names}
+        self._offsets_us = {name: self._draw.randint(-_LOCAL_SKEW_US // 2, _LOCAL_SKEW_US // 2) for name in names}
+        self.liars = {name: ProgramLiar(name, FastKey(name), config, world, self.loop.abort) for name in names}
+        #: By node: the lie that it tells for the whole run.
+        self.lasting_lies = lasting_lies(config, seed)
+        self._shifts_us = dict.fromkeys(names, 0)
         self._processes: list[IdlingProcess] = [self.loop]
 
     @contextmanager
@@ -142,17 +152,30 @@ class Simulation:
 
     def start(self, *names: str) -> None:
         """Start these nodes, or all."""
-        for name in names or NODE_NAMES:
-            number, offset_us = len(self._processes) + 1, self._offsets_us[name]
+        for name, lie in () if names else self.lasting_lies.items():
+            self.let_lie(name, lie)
+        for name in names or self._machines:
+            number, offset_us = len(self._processes) + 1, self._offsets_us[name] + self._shifts_us[name]
             process = _NodeProcess(self.idleness, self.world, name, number, offset_us, self._on_error)  # type: ignore[abstract]
             self._processes.append(process)
             self.nodes[name] = node = _Node(self._machines[name], process, self.network, self._draw, AntiEntropy)
             node.notice = self._notice
 
     def let_lie(self, name: str, lie: str) -> None:
-        """Give a node one of the behaviours of `quorumcache.testing`."""
-        machine, kind = self._machines[name], BEHAVIOURS[lie]
-        machine.behaviour = None if lie == "honest" else self._stale[name] if kind is Stale else kind(machine.key.sign)
+        """Let a node tell one of the run's known lies, or be "honest"."""
+        self.liars[name].begin(lie)
+        self._machines[name].behaviour = None if lie == "honest" else self.liars[name]
+
+    def shift(self, name: str, shift_us: int) -> None:
+        """Let a node's clock be off by `shift_us` more than its own error."""
+        self._shifts_us[name] = shift_us
+        self.nodes[name].process.offset_us = self._offsets_us[name] + shift_us
+
+    def address_of(self, name: str) -> int:
+        """Return the number of a node or client among all processes. Nodes come first."""
+        return (
+            int(name[1:]) if name in self._machines else self.config.nodes + int(name.removeprefix("client ") or 1) - 1
+        )
 
     def end(self) -> None:
         """Unwind all tasks and threads."""
@@ -168,13 +191,14 @@ class Simulation:
 
     def _named(self, engine: Engine) -> Engine:
         name, life = f"client {len(self.lives) + 1}", self._makers.setdefault(engine, None)
+        name = self.aliases.get(name, name)
         if life is not None:
             if life.clients_count == len(life.names):
                 life.names.append(name)
             name = life.names[life.clients_count]
             life.clients_count += 1
             life.on_death.append(partial(self._bury, name, engine))
-        self.lives[name] = life
+        self.lives[name], self.names[engine] = life, name
         self._engines.append(engine)
         RUNNING_CLIENT.set(name)  # The engine's tasks inherit both.
         RUNNING_LIFE.set(life)
@@ -188,8 +212,10 @@ class Simulation:
         self.network.disconnect(name)
 
     def _notice(self, node: NodeProgram, socket: Socket, request: m.Request) -> None:
-        self._stale[node.process.name].notice(node.node, request)
-        if (sender := self.network.names[socket.peer]) not in NODE_NAMES:
+        liar, sender = self.liars[node.process.name], self.network.names[socket.peer]
+        liar.stale.notice(node.node, request)
+        liar.source = self.address_of(sender)
+        if sender not in self.nodes:
             if isinstance(request, m.Changes):
                 self.idleness.release()
             self.on_request(sender, request)

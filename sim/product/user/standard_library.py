@@ -7,7 +7,10 @@ import concurrent.futures
 import importlib.util
 import inspect
 import os
+import queue
 import random
+import select
+import selectors
 import signal
 import socket
 import subprocess
@@ -18,16 +21,15 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import wraps
 from importlib.machinery import BuiltinImporter
-from types import ModuleType
+from types import GenericAlias, ModuleType
 from typing import Any, Final
 
 from sim.mutants.base import Patches
-from sim.product.user import threads
+from sim.product.user import threads, waits
 from sim.product.user.loop import ProgramLoop, program_loop
 from sim.product.user.places import is_users
 from sim.settings import BadSetting
 
-_FUTURE_POLL_S: Final = 0.001
 _SECOND_LOOP: Final = "a second event loop, as in asyncio.run or in a SyncClient that was made outside the program"
 #: time-machine changes the C code behind these functions.
 _WALL_CLOCKS: Final = ("time", "time_ns", "clock_gettime", "clock_gettime_ns", "gmtime", "localtime", "strftime")
@@ -35,11 +37,11 @@ _WALL_CLOCKS: Final = ("time", "time_ns", "clock_gettime", "clock_gettime_ns", "
 
 @contextmanager
 def replaced_functions() -> Iterator[None]:
-    """Replace functions of the standard library, also where the user has imported them by name.
+    """Replace functions of the standard library, also in the modules of the user, and the locks of these modules.
 
     For callers outside a simulated program, each replacement calls the real function.
     """
-    patches, replacements = Patches(), {}
+    patches, replacements = Patches(), dict[int, object]()
     try:
         for owner, name, simulated in _simulated_functions():
             if (real := getattr(owner, name, None)) is not None:
@@ -50,40 +52,66 @@ def replaced_functions() -> Iterator[None]:
                 for name, value in list(vars(module).items()):
                     if id(value) in replacements:
                         patches.set(module, name, replacements[id(value)])
+                    elif type(value) in waits.REAL_LOCKS:
+                        patches.set(module, name, replacements.setdefault(id(value), waits.VirtualLock(value)))
         yield
     finally:
         patches.undo()
 
 
 def _switch(real: Callable[..., Any], simulated: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(real)
+    @wraps(real, updated=())
     def switch(*arguments: Any, **options: Any) -> Any:
         loop = program_loop()
         return real(*arguments, **options) if loop is None else simulated(loop, *arguments, **options)
 
-    return switch
+    if not isinstance(real, type):
+        return switch
+    kind: type = real
+
+    class Switch(type):
+        """Keeps the replacement of a class fit for annotations and `isinstance`."""
+
+        __call__ = staticmethod(switch)
+
+        def __instancecheck__(cls, thing: object) -> bool:
+            return isinstance(thing, kind)
+
+    return Switch(real.__name__, (), {"__class_getitem__": classmethod(GenericAlias)})
 
 
 def _simulated_functions() -> Iterator[tuple[object, str, Callable[..., Any]]]:
     """Yield the owner and name of each function, and a replacement that takes the loop first."""
-    real_seed, real_start, real_result = random.Random.seed, threading.Thread.start, concurrent.futures.Future.result
+    real_seed, pool = random.Random.seed, concurrent.futures.ThreadPoolExecutor
 
     def seed(loop: ProgramLoop, generator: random.Random, a: Any = None, version: int = 2) -> None:
         real_seed(generator, loop.random.getrandbits(64) if a is None else a, version)
 
     def start(loop: ProgramLoop, thread: threading.Thread) -> None:
-        if not isinstance(thread, threads.Worker):
-            loop.refuse(f"the thread {thread.name!r}, only those of asyncio.to_thread")
-        real_start(thread)
-
-    def result(loop: ProgramLoop, future: concurrent.futures.Future[Any], timeout: float | None = None) -> Any:
-        began_s = loop.time()
-        while not future.done() and (timeout is None or loop.time() < began_s + timeout):
-            loop.calling_worker().sleep(_FUTURE_POLL_S)
-        return real_result(future, 0)
+        if not waits.is_of_anyio(thread):
+            loop.refuse(f"the thread {thread.name!r}, only those of asyncio.to_thread, ThreadPoolExecutor and AnyIO")
+        waits.start_for_anyio(loop, thread)
 
     yield from ((random.Random, "seed", seed), (threading.Thread, "start", start))
-    yield from ((concurrent.futures.Future, "result", result), (time, "sleep", ProgramLoop.sleep))
+    yield time, "sleep", ProgramLoop.sleep
+    yield (
+        pool,
+        "submit",
+        lambda loop, executor, /, *given, **named: waits.Pool.of(loop, executor).submit(*given, **named),
+    )
+    yield (
+        pool,
+        "shutdown",
+        lambda loop, executor, *given, **named: waits.Pool.of(loop, executor).shutdown(*given, **named),
+    )
+    for name in ("Lock", "_allocate_lock"):
+        yield threading, name, lambda loop: waits.VirtualLock()
+    yield threading, "RLock", lambda loop: vars(threading)["_PyRLock"]()
+    yield queue, "SimpleQueue", lambda loop: vars(queue)["_PySimpleQueue"]()
+    # These modules keep the clock of their timeouts under a name of their own.
+    yield from ((threading, "_time", ProgramLoop.time), (queue, "time", ProgramLoop.time))
+    for waiter in (select, selectors.DefaultSelector):
+        yield waiter, "select", lambda loop, *_, **__: loop.refuse("a wait for a real file")
     for name in ("monotonic", "perf_counter"):
         yield time, name, ProgramLoop.time
         yield time, f"{name}_ns", lambda loop: round(loop.time() * 1e6) * 1000

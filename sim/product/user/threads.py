@@ -1,7 +1,8 @@
-"""The threads of `asyncio.to_thread`. Each runs only while the simulation waits for it."""
+"""The threads of a simulated program. Each runs only while the simulation waits for it."""
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import threading
 from collections.abc import Callable
@@ -9,6 +10,12 @@ from typing import Any, Final
 
 #: The program may compute or block for this much real time without an await or a sleep.
 BLOCKED_S_MAX: Final = 20.0
+_THIS_THREAD: Final = threading.local()
+
+
+def running_worker() -> Worker | None:
+    """Return the calling thread if it runs a function of a simulated program."""
+    return getattr(_THIS_THREAD, "worker", None)
 
 
 class Worker(threading.Thread):
@@ -20,7 +27,9 @@ class Worker(threading.Thread):
         super().__init__(name="simulated thread", daemon=True)
         self.loop = future.get_loop()
         self._future, self._function, self._on_blocked = future, function, on_blocked
-        self._may_run, self._has_yielded = threading.Semaphore(0), threading.Semaphore(0)
+        self._may_run, self._has_yielded = _thread.allocate_lock(), _thread.allocate_lock()
+        self._may_run.acquire()
+        self._has_yielded.acquire()
         self._is_asleep = self._must_end = self._is_done = False
 
     def step(self) -> None:
@@ -28,7 +37,7 @@ class Worker(threading.Thread):
         if self._is_asleep:
             self._may_run.release()
         elif self.ident is None and not (self._must_end or self._future.cancelled()):
-            self.start()
+            self._start_really()
         else:
             return
         if not self._has_yielded.acquire(timeout=BLOCKED_S_MAX):
@@ -41,16 +50,18 @@ class Worker(threading.Thread):
         self._must_end = True
         self.step()
 
-    def sleep(self, seconds: float) -> None:
-        """Sleep on virtual time. Call this in the thread."""
-        is_over = threading.Event()
+    def sleep(self, seconds: float, is_over: Callable[[], bool] = bool) -> None:
+        """Sleep on virtual time, unless a `step` finds `is_over` true before. Call this in the thread."""
+        has_rung = False
 
         def wake() -> None:
-            is_over.set()
+            nonlocal has_rung
+            has_rung = True
             self.step()
 
-        self.loop.call_later(seconds, wake)
-        self.wait_until(is_over.is_set)
+        timer = self.loop.call_later(seconds, wake)
+        self.wait_until(lambda: has_rung or is_over())
+        timer.cancel()
 
     def wait_until(self, is_over: Callable[[], bool]) -> None:
         """Let the simulation go on until a `step` finds `is_over` true. Call this in the thread."""
@@ -62,7 +73,17 @@ class Worker(threading.Thread):
         if self._must_end:
             raise asyncio.CancelledError
 
+    def _start_really(self) -> None:
+        """Start the thread from outside the program, because `start` waits for an event on real time."""
+        loop = asyncio._get_running_loop()
+        asyncio._set_running_loop(None)
+        try:
+            self.start()
+        finally:
+            asyncio._set_running_loop(loop)
+
     def run(self) -> None:
+        _THIS_THREAD.worker = self
         asyncio.set_event_loop(self.loop)  # A program may be a plain function that returns `asyncio.gather(...)`.
         try:
             result = self._function()
@@ -73,5 +94,5 @@ class Worker(threading.Thread):
             if not self._future.done():
                 self._future.set_result(result)
         finally:
-            self._is_done = True
+            self._is_done, _THIS_THREAD.worker = True, None
             self._has_yielded.release()

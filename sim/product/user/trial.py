@@ -9,16 +9,17 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.exact.locks import Hold, Lock
+from sim.mutants.base import Patches
 from sim.product.user.blocking import simulate_blocking_clients
-from sim.product.user.faults import ClientCall, PlannedFault
+from sim.product.user.faults import ClientCall, PlannedFault, aimed_at
 from sim.product.user.injector import INJECTOR, Injector
 from sim.product.user.loop import ProgramLoop
 from sim.product.user.places import own_lines, place_of
 from sim.product.user.processes import result_of
-from sim.product.user.simulation import NODE_NAMES, SimulatedCluster, Simulation
+from sim.product.user.simulation import Simulation
 from sim.product.user.standard_library import following
+from sim.settings import BadSetting, SimConfig
 
 #: The limits of a run are checked after this much virtual time.
 _STRIDE_US: Final = 20_000
@@ -30,11 +31,23 @@ class Ending:
 
     calls: list[ClientCall]
     faults: dict[PlannedFault, str]
-    #: The planned faults whose client did not exist, or could not be killed.
-    missed: list[PlannedFault]
+    #: An advice for each planned fault whose client did not exist, or could not be killed.
+    missed: list[str]
+    #: When each of `faults` began, since the start of the run.
+    starts_us: dict[PlannedFault, int]
     value: Any = None
     error: BaseException | None = None
     waits: str = ""
+
+    @property
+    def text(self) -> str:
+        """The places where the program waits, and its error with the user's own lines."""
+        parts = [self.waits]
+        if self.error is not None:
+            told = traceback.TracebackException.from_exception(self.error)
+            told.stack = own_lines(traceback.walk_tb(self.error.__traceback__)) or told.stack
+            parts.append("".join(told.format()))
+        return "\n\n".join(part.rstrip() for part in parts if part)
 
     @property
     def failure(self) -> object:
@@ -49,17 +62,33 @@ class Ending:
 
 @dataclass(frozen=True)
 class Trial:
-    """A program, and the settings of `check` that all its runs share."""
+    """The description that all runs of a program share."""
 
-    program: Callable[[Any], object]
-    writers: Sequence[str]
-    namespaces: Sequence[NamespaceInfo] | None
-    time_s_max: float
-    events_max: int
+    config: SimConfig
 
-    def run(self, seed: int, faults: Sequence[PlannedFault], show: Callable[[str], None] | None = None) -> Ending:
-        """Run the program. Raises BadSetting if it cannot be simulated."""
-        simulation = Simulation(seed, SimulatedCluster(self.writers, self.namespaces))
+    @property
+    def aims(self) -> bool:
+        """Whether a seed aims faults at the calls of a first run."""
+        return self.config.timeline is None and self.config.faults > 0 and not self.config.own_faults
+
+    def faults_after(self, first: Ending, seed: int) -> list[PlannedFault]:
+        """Return the faults that `seed` aims at the calls of its `first` run. A run that has failed needs none."""
+        return [] if first.failure else aimed_at(first.calls, seed, self.config)
+
+    def check_names(self, ending: Ending) -> None:
+        """Raise BadSetting if the run has passed, but a fault of its timeline has hit nobody."""
+        if ending.missed and not (ending.failure or self.aims):
+            raise BadSetting(ending.missed[0])
+
+    def run(
+        self,
+        seed: int,
+        faults: Sequence[PlannedFault],
+        show: Callable[[str], None] | None = None,
+        listen: Callable[[Simulation, Patches], None] = lambda simulation, patches: None,
+    ) -> Ending:
+        """Run the program, with the patches of `listen` until it has ended. Raises BadSetting."""
+        simulation, listening = Simulation(seed, self.config), Patches()
         injector, take = Injector(simulation, faults, show), Lock._take
 
         async def take_and_note(lock: Lock, hold: Hold) -> int:
@@ -71,14 +100,17 @@ class Trial:
             patches.set(Lock, "_take", take_and_note)
             simulate_blocking_clients(patches, simulation)
             try:
+                listen(simulation, listening)
                 simulation.start()
                 return self._play(simulation, injector)
             finally:
+                listening.undo()
                 simulation.end()
 
     async def _main(self, simulation: Simulation, injector: Injector) -> object:
         INJECTOR.set(injector)
-        return await result_of(self.program, simulation.cluster)
+        assert self.config.program is not None
+        return await result_of(self.config.program, simulation.cluster)
 
     def _play(self, simulation: Simulation, injector: Injector) -> Ending:
         world, loop, limit = simulation.world, simulation.loop, ""
@@ -86,14 +118,13 @@ class Trial:
         main.add_done_callback(lambda _: setattr(world, "stopped", True))
         while not (main.done() or simulation.errors or loop.refusal or limit):
             world.run_until(world.next_us + _STRIDE_US)
-            if loop.time() > self.time_s_max:
-                limit = f"time_s_max={self.time_s_max:g}"
-            elif world.event_count > self.events_max or world.stuck:
-                limit = f"events_max={self.events_max}"
+            if loop.time() > self.config.time_s_max:
+                limit = f"time_s_max={self.config.time_s_max:g}"
+            elif world.event_count > self.config.events_max or world.stuck:
+                limit = f"events_max={self.config.events_max:.0f}"
         if loop.refusal:
             raise loop.refusal
-        strangers = [fault for fault in injector.begun if fault.target not in (*NODE_NAMES, *simulation.lives)]
-        ending = Ending(list(injector.calls), dict(injector.begun), injector.missed + strangers)
+        ending = Ending(list(injector.calls), dict(injector.begun), _missed(injector, simulation), injector.starts_us)
         if main.done():
             try:
                 ending.value = main.result()
@@ -104,6 +135,20 @@ class Trial:
         unseen = (task.exception() for task in loop.tasks if task.done() and task._log_traceback)
         ending.error = ending.error or next(iter(simulation.errors), None) or next(unseen, None)
         return ending
+
+
+def _missed(injector: Injector, simulation: Simulation) -> list[str]:
+    strangers = [name for fault in injector.begun for name in fault.clients if name not in simulation.lives]
+    return [
+        *(
+            f"the timeline kills {x.target} at {x.when} s, but no sim.process has connected it by then"
+            for x in injector.missed
+        ),
+        *(
+            f"the timeline names {name}, which never connects. Clients count from 1, in the order of connecting"
+            for name in strangers
+        ),
+    ]
 
 
 def _waits_in(loop: ProgramLoop) -> str:

@@ -11,6 +11,7 @@ import msgspec
 from sim import tracing
 from sim.results import Run
 from sim.settings import BadSetting
+from sim.study.engines import trace_of
 from sim.study.stepper.contents import Contents, key_text, value_text
 from sim.study.tables import faults, outcome_of, process_name
 from sim.world.record import KIND_OF, MESSAGE_KINDS, MISS, OK, Op
@@ -116,7 +117,7 @@ class _Teller:
         self._contents = Contents()
         #: By (time of sending, source, target, kind, id): the message's gist, the name of its lie, and the truth.
         self._said: dict[tuple[int, ...], tuple[str, str, str]] = {}
-        self.trace = tracing.trace(found, self._watch)
+        self.trace = trace_of(found, self._watch)
         self.names = [process_name(found, process) for process in sorted(found.graph.nodes)]
         self.nodes = [name for name in self.names if name.startswith("node")]
         self.ops = [op for op in found.ops if op.start_us <= last_us and (op.end_us or last_us) >= first_us]
@@ -128,7 +129,7 @@ class _Teller:
         self._served: dict[tuple[int, int], list[int]] = {}
 
     def _address(self, op: Op) -> int:
-        return len(self.nodes) + op.client
+        return self._found.address_of(op.client)
 
     def _watch(self, sent: tracing.Sent) -> None:
         message, lie, honest = sent.message, sent.lie, sent.honest

@@ -211,10 +211,10 @@ def test_code_that_blocks_for_ever_is_interrupted(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr("sim.product.user.threads.BLOCKED_S_MAX", 0.1)
     with pytest.raises(sim.BadSetting, match="without an await"):
         sim.check(spin)
-    event = threading.Event()
+    (lock := threading.Lock()).acquire()
     with pytest.raises(sim.BadSetting, match="a thread that waits"):
-        sim.check(lambda _: asyncio.to_thread(event.wait))
-    event.set()
+        sim.check(lambda _: asyncio.to_thread(lock.acquire))
+    lock.release()
     for thread in threading.enumerate():
         if thread.name == "simulated thread":
             thread.join()

@@ -35,7 +35,7 @@ def test_a_node_that_was_away_holds_an_old_value_until_it_is_repaired() -> None:
 @pytest.mark.parametrize(
     ("kind", "first", "results"),
     [
-        ("plain", "Ada 1", {"Ada 3", "Bob 3"}),
+        ("plain", "Ada 1", {"Ada 2", "Bob 2"}),
         ("siblings", "Ada 2", {"Ada 3 + Bob 3"}),
         ("counter", "1", {"3"}),
         ("exact", "Ada 2", {"Ada 3", "Bob 3"}),
@@ -44,7 +44,6 @@ def test_a_node_that_was_away_holds_an_old_value_until_it_is_repaired() -> None:
 def test_one_liar_is_outvoted_and_four_cause_a_wrong_read(kind: str, first: str, results: set[str]) -> None:
     with sim.Lab() as lab:
         lab.use(kind)
-        lab.write()
         lab.collide()
         outcomes = sorted(write.outcome for write in lab.writes.values())
         assert outcomes == ["done", "lost the race" if kind == "exact" else "done"]
@@ -83,6 +82,35 @@ def test_each_lie_has_a_name_and_causes_no_wrong_read(kind: str) -> None:
             assert (lab.vote.has_failed, lab.vote.is_wrong) == (False, False), lie
 
 
+@pytest.mark.parametrize("kind", KEY_KINDS)
+def test_the_answer_of_the_first_exercise_holds_for_each_kind_of_key(kind: str) -> None:
+    with sim.Lab() as lab:
+        lab.use(kind)
+        lab.collide()
+        for lie, flaw in (("stale", "old"), ("forged-value", "forged")):
+            lab.verify(False)
+            for node in lab.nodes:
+                lab.lie(node, lie)
+            assert lab.vote.is_wrong
+            lab.verify()
+            assert (lab.vote.is_wrong, lab.vote.has_failed) == (lie == "stale", lie != "stale")
+            assert {answer.flaw for answer in lab.vote.answers.values()} == {flaw}
+
+
+def test_only_a_side_with_three_nodes_writes() -> None:
+    with sim.Lab() as lab:
+        for with_bob, done in (
+            (["n1", "n2", "n3"], ["Bob"]),
+            (["n2", "n3"], []),
+            (["n3"], ["Ada"]),
+            ([], ["Ada", "Bob"]),
+        ):
+            lab.split(*with_bob)
+            lab.collide()
+            assert [writer for writer, write in lab.writes.items() if write.outcome == "done"] == done
+            assert (lab.vote.has_failed, lab.vote.is_wrong) == ("Ada" not in done, False)
+
+
 def test_the_reader_keeps_asking_all_nodes() -> None:
     with sim.Lab() as lab:
         for _ in range(20):
@@ -117,7 +145,7 @@ def test_controls_and_methods_stay_in_step() -> None:
         nodes[0].children[0].value = "forged-value"
         top[-1].value = True
         top[2].click()
-        assert (lab.nodes["n0"].lie, lab.verifies, lab.vote.result) == ("forged-value", True, "Ada 2 + Bob 2")
+        assert (lab.nodes["n0"].lie, lab.verifies, lab.vote.result) == ("forged-value", True, "Ada 3 + Bob 3")
 
 
 @pytest.mark.parametrize("phases", [[], [(0, 5)], [(5, -1)], [(float("nan"), 1)], [(1e6, 1)], [(1, 1e4)]])

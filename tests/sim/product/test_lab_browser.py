@@ -106,7 +106,29 @@ def test_a_reader_sees_the_controls_and_the_vote(address: str, browser: webdrive
         choose(f"{node} tells the truth")
     choose("counter: both additions count")
     find(browser, "//button[.='Two writers collide']").click()
-    see("The reader gets 2.", "counter")
+    see("The reader gets 3.", "counter")
+    choose("n3 tells the truth")
+    find(browser, "(//label[contains(., 'split')]/input)[4]").click()
+    find(browser, "//button[.='Two writers collide']").click()
+    see("3 of 4 nodes agree. The reader gets 4.", "split")
+
+
+@pytest.mark.parametrize("name", ["11_write_a_reader", "12_write_a_cart"])
+def test_a_student_sees_the_failing_run_and_passes_with_the_answer(
+    name: str, address: str, browser: webdriver.Chrome, tmp_path: Path
+) -> None:
+    open_on_a_laptop(browser, address.format(f"{name}.ipynb"))
+    browser.execute_script("return jupyterapp.commands.execute('notebook:run-all-cells')")
+    browser.execute_script("arguments[0].scrollIntoView({block: 'center'})", picture := find(browser, PICTURE))
+    WebDriverWait(browser, 30).until(lambda _: browser.execute_script(IS_IN_VIEW, picture))
+    browser.save_screenshot(tmp_path / "failed.png")
+    browser.execute_script("""
+        const notebook = jupyterapp.shell.currentWidget.model;
+        notebook.cells.get(1).sharedModel.setSource(notebook.getMetadata('exercise').change);
+        jupyterapp.commands.execute('notebook:run-all-cells');
+    """)
+    find(browser, "//pre[starts-with(., 'Passed: none of')]")
+    browser.save_screenshot(tmp_path / "passed.png")
 
 
 def test_the_stepper_fits_the_screen_and_jumps_to_the_lie(

@@ -43,6 +43,11 @@ def test_timelines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.thorough
+def test_description(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert run_page("simulator/description.md", tmp_path, monkeypatch)["run"].value == 3
+
+
+@pytest.mark.thorough
 def test_replay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     run_page("simulator/replay.md", tmp_path, monkeypatch)
     assert main(["replay", "table.csv"]) == 0

@@ -66,7 +66,9 @@ def test_own_functions_do_not_change_what_seeds_draw() -> None:
 
 
 def test_each_setting_is_a_typed_keyword() -> None:
-    assert set(Settings.__annotations__) == {x for x in sim.SimConfig.__dataclass_fields__ if not x.startswith("own_")}
+    assert set(Settings.__annotations__) == {
+        x for x in sim.SimConfig.__dataclass_fields__ if not x.startswith(("own_", "liars"))
+    }
 
 
 def test_the_constructor_and_but_take_the_same_functions() -> None:

@@ -1,0 +1,41 @@
+"""The keywords that `sim.run`, `sim.check`, `sim.sweep` and `sim.Lab` all take, with their types."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from os import PathLike
+from typing import TYPE_CHECKING, TypedDict
+
+import networkx as nx
+
+from quorumcache.core.config import NamespaceInfo
+from sim.adversary.liar import Lie
+from sim.engine.stage import Fault
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+
+class Description(TypedDict, total=False):
+    """`SimConfig` explains each setting."""
+
+    nodes: int
+    f: int
+    shards: int | None
+    op_time_ms: int | None
+    grace_ms: int | None
+    topology: str | nx.Graph | None
+    round_trip_ms: float | None
+    latencies: str | PathLike[str] | Mapping[tuple[str, str], float] | pd.DataFrame | None
+    places: Sequence[str | int]
+    client_places: Sequence[str | int]
+    faults: int | Sequence[Fault]
+    timeline: str | None
+    lies: Sequence[str | Lie] | Mapping[str, str | Lie] | None
+    byzantine_nodes: int | None
+    lie_percent: int | None
+    over: bool
+    writers: Sequence[str]
+    namespaces: Sequence[NamespaceInfo] | None
+    time_s_max: float
+    events_max: float

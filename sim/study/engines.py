@@ -1,0 +1,35 @@
+"""Chooses the engine of a run: that of the protocol, or that of programs with real clients.
+
+The second one is imported only when it is needed, because it loads the whole client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from sim import results, tracing
+from sim.engine.plan import Plan
+from sim.settings import BadSetting, SimConfig
+
+
+def run_of(config: SimConfig, seed: int, plan: Plan | None = None) -> results.Run:
+    """Run one seed. `plan` replaces the plan that the seed gives."""
+    if config.program is None:
+        return results.run(config, seed, plan=plan)
+    if plan is not None:
+        raise BadSetting("a run has either a program or a plan: leave one of them out")
+    from sim.product.user.recorded_run import record_program
+
+    return record_program(config, seed).run
+
+
+def trace_of(found: results.Run, watch: Callable[[tracing.Sent], None] | None = None) -> tracing.Trace:
+    """Do `tracing.trace` for a run of either engine."""
+    if found.config.program is None:
+        return tracing.trace(found, watch)
+    from sim.product.user.recorded_run import record_program
+
+    again = record_program(found.config, found.seed, watch)
+    if again.run.digest != found.digest:
+        raise BadSetting("the same run went differently another time. Create all of the program's state inside it")
+    return again

@@ -1,0 +1,211 @@
+"""The table of links: how a message travels between two named processes under the present faults.
+
+The network of messages (network.py) and that of a program's connections (sim/product/user/routes.py) both read it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+import networkx as nx
+
+from quorumcache.errors import Misuse
+from quorumcache.testing.timeline import LinkFault
+from sim.world.latencies import Latencies
+from sim.world.topology import Topology
+
+#: Round trips between five regions in milliseconds. Source: IBM Cloud VPC, "Network latency dashboards", averages of
+#: 10 January to 8 February 2026 (github.com/ibm-cloud-docs/vpc, _include-segments/network-latency.md).
+REGIONS: Final = ("washington", "frankfurt", "tokyo", "sydney", "sao-paulo")
+REGION_ROUND_TRIP_MS: Final = {
+    ("washington", "frankfurt"): 86,
+    ("washington", "tokyo"): 139,
+    ("washington", "sydney"): 214,
+    ("washington", "sao-paulo"): 128,
+    ("frankfurt", "tokyo"): 239,
+    ("frankfurt", "sydney"): 251,
+    ("frankfurt", "sao-paulo"): 200,
+    ("tokyo", "sydney"): 115,
+    ("tokyo", "sao-paulo"): 284,
+    ("sydney", "sao-paulo"): 324,
+}
+TOPOLOGIES: Final = ("rack", "zones", "regions")
+ZONES: Final = ("a", "b", "c")
+#: The mean jitter, as a share of the latency.
+_JITTER_SHARE: Final = 0.03
+
+
+class Route(NamedTuple):
+    """The way of a message. The fields are those of an edge in network.py."""
+
+    latency_us: int = 0
+    jitter_us: int = 0
+    loss: float = 0.0
+    bandwidth: int = 0
+
+
+class Links:
+    """The routes between processes such as "n0" and "client 1".
+
+    `distances` is a graph, a table, the name of a topology, one round trip in milliseconds, or None for no distance.
+    """
+
+    def __init__(
+        self,
+        distances: Topology | Latencies | str | float | None,
+        nodes: int,
+        places: Sequence[str] = (),
+        client_places: Sequence[str] = (),
+        first_client: int = 0,
+    ) -> None:
+        self.distances = distances
+        self.faults: list[LinkFault] = []
+        self._graph: nx.DiGraph | None = None
+        self._first_client = first_client
+        self._routes: dict[tuple[str, str], Route | None] = {}
+        known = distances.places if isinstance(distances, Topology | Latencies) else ()
+        self._known = known
+        self._node_places = places or [place for place in known if not place.startswith("client ")] or known
+        taken = {self.place_of(f"n{number}") for number in range(nodes)}
+        free = [place for place in known if place not in taken] if isinstance(distances, Topology) else []
+        self._client_places = client_places or free or self._node_places
+
+    @property
+    def graph(self) -> nx.DiGraph | None:
+        """The edges that are not cut, with their present times. None without a graph."""
+        if self._graph is None and isinstance(self.distances, Topology):
+            self._graph = self._with_faults(self.distances.graph())
+        return self._graph
+
+    def place_of(self, name: str) -> str:
+        """Return the place of a process. The name of a place stands for itself."""
+        if name in self._known or not isinstance(self.distances, Topology | Latencies | str):
+            return name
+        is_client = name.startswith("client ")
+        turn = int(name.removeprefix("client ")) - self._first_client if is_client else int(name[1:])
+        if isinstance(self.distances, str):
+            return places_of(self.distances, turn + 1)[-1]
+        places = self._client_places if is_client else self._node_places
+        return places[turn % len(places)]
+
+    def route(self, source: str, target: str) -> Route | None:
+        """Return the way from one process to another, or None if there is none now."""
+        if (source, target) not in self._routes:
+            self._routes[source, target] = self._find(source, target)
+        return self._routes[source, target]
+
+    def begin(self, fault: LinkFault) -> None:
+        """Let a fault begin. Raises Misuse if it names an edge that the graph lacks."""
+        if isinstance(self.distances, Topology) and fault.kind != "split":
+            edges = [(self.place_of(here), self.place_of(there)) for here, there in fault.directions]
+            if not any(edge[:2] in edges for edge in self.distances.edges):
+                raise Misuse(
+                    f"{fault.kind} {fault.target}: the graph has no edge from {edges[0][0]} to {edges[0][1]}. Name "
+                    "the ends of an edge, or use split"
+                )
+        self.faults.append(fault)
+        self._update()
+
+    def end(self, fault: LinkFault) -> None:
+        """End a fault that has begun."""
+        self.faults.remove(fault)
+        self._update()
+
+    def _update(self) -> None:
+        self._routes.clear()
+        self._graph = None
+
+    def _with_faults(self, graph: nx.DiGraph) -> nx.DiGraph:
+        for fault in self.faults:
+            if fault.kind == "split":
+                graph.remove_edges_from([edge for edge in graph.edges if self._separates(fault, *edge)])
+                continue
+            edges = [(self.place_of(here), self.place_of(there)) for here, there in fault.directions]
+            if fault.kind == "cut":
+                graph.remove_edges_from(edges)
+            for edge in edges:
+                if graph.has_edge(*edge):
+                    graph.edges[edge]["round_trip_ms"] += fault.delay_us / 500
+        return graph
+
+    def _separates(self, split: LinkFault, first: str, second: str) -> bool:
+        sides = self._side_of(split, first), self._side_of(split, second)
+        return None not in sides and sides[0] != sides[1]
+
+    def _side_of(self, split: LinkFault, name: str) -> tuple[str, ...] | None:
+        """Return the side that names `name`. On a graph, an unnamed process or place follows its named residents."""
+        sides = [side for side in split.sides if name in side]
+        if not sides and isinstance(self.distances, Topology):
+            sides = [side for side in split.sides if self.place_of(name) in map(self.place_of, side)]
+        return sides[0] if len(sides) == 1 else None
+
+    def _find(self, source: str, target: str) -> Route | None:
+        if any(fault.kind == "split" and self._separates(fault, source, target) for fault in self.faults):
+            return None
+        here, there = self.place_of(source), self.place_of(target)
+        if self.graph is not None:
+            return _shortest(self.graph, here, there)
+        faults = [fault for fault in self.faults if (source, target) in fault.directions]
+        if any(fault.kind == "cut" for fault in faults):
+            return None
+        route = Route()
+        if isinstance(self.distances, Latencies | str):
+            route = Route(*one_way_us(self.distances, here, there))
+        elif isinstance(self.distances, float):
+            route = _route_of(self.distances * (source != target))
+        return route._replace(latency_us=route.latency_us + sum(fault.delay_us for fault in faults))
+
+
+def graph_of(links: Links, names: Mapping[int, str], loss: float = 0.0, **edge: float) -> nx.DiGraph:
+    """Return the complete graph over the processes in `names`. Each edge has at least this `loss`, and `edge`."""
+    graph = nx.DiGraph(loss=loss)
+    for process, name in names.items():
+        graph.add_node(process, name=name, place=links.place_of(name))
+    edge = {"duplication": 0.0, "reordering": 0.0, "late_us": 0} | edge
+    for source, here in names.items():
+        for target, there in names.items():
+            route = links.route(here, there)
+            assert route is not None, "no fault has begun"
+            graph.add_edge(source, target, **route._asdict() | {"loss": max(loss, route.loss)} | edge)
+    return graph
+
+
+def places_of(topology: str, count: int) -> list[str]:
+    """Return the place (a rack, zone or region) of each of `count` processes. Places are assigned round-robin."""
+    names: tuple[str, ...] = {"rack": ("rack",), "zones": ZONES, "regions": REGIONS}[topology]
+    return [names[i % len(names)] for i in range(count)]
+
+
+def one_way_us(topology: str | Latencies, here: str, there: str) -> tuple[int, int]:
+    """Return (least latency, mean jitter) in microseconds from one place to another."""
+    if isinstance(topology, Latencies) and (listed_ms := topology.round_trip_ms(here, there)):
+        return max(1, round(listed_ms * 500)), round(listed_ms * 15)
+    if topology == "rack":
+        return 100, 50
+    if here == there or isinstance(topology, Latencies):
+        return 200, 100
+    if topology == "zones":
+        return 700, 200
+    round_trip_ms = REGION_ROUND_TRIP_MS.get((here, there)) or REGION_ROUND_TRIP_MS[there, here]
+    return round_trip_ms * 500, round_trip_ms * 15
+
+
+def _route_of(round_trip_ms: float) -> Route:
+    return Route(max(1, round(round_trip_ms * 500)), round(round_trip_ms * 500 * _JITTER_SHARE))
+
+
+def _shortest(graph: nx.DiGraph, here: str, there: str) -> Route | None:
+    if here == there:
+        return Route(*one_way_us("zones", here, there))
+    try:
+        round_trip_ms, path = nx.single_source_dijkstra(graph, here, there, weight="round_trip_ms")
+    except nx.NetworkXNoPath:
+        return None
+    edges = [graph.edges[pair] for pair in pairwise(path)]
+    return _route_of(round_trip_ms)._replace(
+        loss=1 - math.prod(1 - edge["loss"] for edge in edges),
+        bandwidth=math.ceil(min((edge["bandwidth"] for edge in edges if edge["bandwidth"]), default=0)),
+    )
