@@ -131,6 +131,16 @@ def test_a_student_sees_the_failing_run_and_passes_with_the_answer(
     browser.save_screenshot(tmp_path / "passed.png")
 
 
+def test_the_split_graph_and_its_table_fit_one_screen(address: str, browser: webdriver.Chrome, tmp_path: Path) -> None:
+    open_on_a_laptop(browser, address.format("13_split.ipynb"))
+    browser.set_script_timeout(120)
+    browser.execute_script("return jupyterapp.commands.execute('notebook:run-all-cells')")
+    table = find(browser, "//table[contains(., 'after the healing')]")
+    browser.execute_script("arguments[0].scrollIntoView({block: 'start'})", find(browser, PICTURE))
+    browser.save_screenshot(tmp_path / "table.png")
+    WebDriverWait(browser, 30).until(lambda _: browser.execute_script(IS_IN_VIEW, table))
+
+
 def test_the_stepper_fits_the_screen_and_jumps_to_the_lie(
     address: str, browser: webdriver.Chrome, tmp_path: Path
 ) -> None:
