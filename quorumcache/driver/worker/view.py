@@ -46,7 +46,7 @@ class AgentView:
     """The `Facts` of a worker. Its event loop and its blocking driver both add to them."""
 
     is_releasing = False
-    #: Those of the present engine.
+    #: The tickets of the present engine.
     tickets: Tickets
 
     def __init__(self, address: AgentAddress, verify: bool) -> None:
