@@ -92,8 +92,8 @@ def side_of(tree: Path | str, tls: bool) -> Iterator[Side]:
 
 
 @contextlib.contextmanager
-def redis_side() -> Iterator[Side]:
-    """Run a Redis server, with redis-py in this process."""
+def redis_client() -> Iterator[Any]:
+    """Run a Redis server, and yield a client of redis-py."""
     import redis
 
     (port,) = free_ports(1)
@@ -104,6 +104,13 @@ def redis_side() -> Iterator[Side]:
                 if client.ping():
                     break
             time.sleep(0.1)
+        yield client
+
+
+@contextlib.contextmanager
+def redis_side() -> Iterator[Side]:
+    """Run a Redis server, with redis-py in this process."""
+    with redis_client() as client:
         process = client.info("server")["process_id"]
         yield lambda *asked: measure(client, [process], *asked)
 

@@ -26,6 +26,8 @@ from quorumcache.client.backing.behind import QueueStatus
 from quorumcache.client.backing.queue import DeadLetter
 from quorumcache.client.collections import counter, handle, maps, sets, siblings
 from quorumcache.client.loaders.cached import CachedFunction
+from quorumcache.client.outbox.changes import OutboxLetter, OutboxStatus
+from quorumcache.client.outbox.handles import OutboxCounter, OutboxMap, OutboxSet, OutboxSiblings
 from quorumcache.client.sync import handles
 from quorumcache.client.sync.loaders import SyncCachedFunction
 from quorumcache.gateway.redis.execution.table import COMMANDS
@@ -37,7 +39,7 @@ WIDTH_MAX: Final = 88
 
 #: Users get objects of these classes, and do not call their constructors.
 HANDED_OUT: Final = (
-    *(client.Lock, client.Transaction, client.Watch, client.Trace),
+    *(client.Lock, client.Transaction, client.Watch, client.Trace, client.Outbox),
     *(sim.Study, sim.Stage, sim.Checker, sim.Op, sim.SimulatedCluster),
     *(sim.Liar, sim.ByzantineWriter, sim.Proposal, sim.Run, sim.Grade),
 )
@@ -67,6 +69,7 @@ BLOCKING: Final[dict[type, type]] = {
     client.Transaction: client.SyncTransaction,
     client.Watch: handles.SyncWatch,
     client.NearCache: handles.SyncNearCache,
+    client.Outbox: client.SyncOutbox,
     counter.CounterHandle: handles.SyncCounter,
     sets.SetHandle: handles.SyncSet,
     maps.MapHandle: handles.SyncMap,
@@ -90,6 +93,7 @@ PYTHON_PAGES: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
         (
             *(counter.CounterHandle, sets.SetHandle, maps.MapHandle, siblings.SiblingsHandle),
             *(handle.Snapshot, handle.FieldsPage, siblings.Sibling, siblings.Values),
+            *(client.Outbox, OutboxCounter, OutboxSet, OutboxMap, OutboxSiblings, OutboxStatus, OutboxLetter),
         ),
     ),
     "python-databases.md": (

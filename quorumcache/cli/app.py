@@ -33,6 +33,7 @@ SUBCOMMANDS: Final[dict[str, tuple[str, str, str]]] = {
     "delete": (_USE, "quorumcache.cli.data", "delete"),
     "keys": (_USE, "quorumcache.cli.keys", "keys"),
     "watch": (_USE, "quorumcache.cli.watch", "watch"),
+    "outbox": (_USE, "quorumcache.cli.outbox", "outbox"),
     "status": (_USE, "quorumcache.cli.status", "status"),
     "dashboard": (_USE, "quorumcache.cli.dashboard", "dashboard"),
     "verify": (_USE, "quorumcache.cli.verify", "verify"),

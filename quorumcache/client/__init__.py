@@ -8,8 +8,10 @@ from quorumcache.client.client import Client
 from quorumcache.client.collections.siblings import Sibling, Values
 from quorumcache.client.decorator import cached
 from quorumcache.client.near_cache import NearCache
+from quorumcache.client.outbox.outbox import Outbox
 from quorumcache.client.sync.client import SyncClient
 from quorumcache.client.sync.handles import SyncTransaction
+from quorumcache.client.sync.outbox import SyncOutbox
 from quorumcache.client.watch import Change, Gap, Watch
 from quorumcache.driver.exact.compare_and_set import ABSENT
 from quorumcache.driver.exact.locks import Lock
@@ -30,9 +32,11 @@ __all__ = [
     "Lock",
     "NearCache",
     "OpenTelemetry",
+    "Outbox",
     "Page",
     "Sibling",
     "SyncClient",
+    "SyncOutbox",
     "SyncTransaction",
     "Trace",
     "Transaction",

@@ -26,6 +26,8 @@ from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Policy, get_o
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S
 from quorumcache.client.near_cache import NEAR_BYTES_MAX, NEAR_ENTRIES_MAX, NearCache
 from quorumcache.client.options import ClusterSource, ConnectionOptions, KeySource, NamespaceOptions, V
+from quorumcache.client.outbox.couriers import Couriers
+from quorumcache.client.outbox.outbox import OUTBOX_BYTES_MAX, Outbox
 from quorumcache.client.patterns import Selection
 from quorumcache.client.watch import INTERVAL_S, Watch
 from quorumcache.core.client.outcome import Found, Outcome
@@ -195,6 +197,7 @@ class Client(Generic[V]):
         )
         #: The decorated functions of each namespace. The clients from `namespace` share this dict.
         self._known_functions: defaultdict[str, Known] = defaultdict(Known)
+        self._couriers = Couriers()
 
     @classmethod
     async def connect(
@@ -270,7 +273,10 @@ class Client(Generic[V]):
 
         A forked process leaves the sessions of its parent open.
         """
-        await self._operations.connection.close()
+        try:
+            await self._couriers.close()
+        finally:
+            await self._operations.connection.close()
 
     @overload
     def namespace(
@@ -769,6 +775,25 @@ class Client(Generic[V]):
     ) -> NearCache:
         """Return a near cache, which keeps values in this process. By default it is never stale. See `NearCache`."""
         return NearCache(self, staleness=staleness, entries_max=entries_max, bytes_max=bytes_max)
+
+    def outbox(
+        self,
+        directory: str | os.PathLike[str],
+        *,
+        durability: Literal["process", "power"] = "power",
+        max_age: Duration | None = None,
+        bytes_max: int = OUTBOX_BYTES_MAX,
+    ) -> Outbox:
+        """Return an outbox, which takes changes of counters, sets, maps and siblings without the cluster.
+
+        - `directory`: on a local disk. All processes of this host can share it.
+        - `durability`: with "process", a change does not wait for the disk. It survives a kill, but no power cut.
+        - `max_age`: a change of a set or map that has waited longer becomes a dead letter.
+        - `bytes_max`: the room for waiting changes and dead letters, at least 1 MiB.
+
+        Raises Misuse if the directory is damaged, or belongs to another cluster.
+        """
+        return Outbox(self._operations, self._couriers, directory, durability, max_age, bytes_max)._begin()
 
     # --- compare-and-set and locks ---
 

@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from quorumcache.client.client import Client
+from quorumcache.client.outbox.changes import OutboxStatus
+from quorumcache.client.outbox.tables import Tables
 from quorumcache.client.sync.client import SyncClient
-from quorumcache.errors import Misuse
+from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.net.reachability import quorum_margin
 from quorumcache.telemetry.prometheus import Metrics
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
+
+_OUTBOX_METRICS: Final = (
+    ("outbox_waiting", "waiting", "Changes that wait for their delivery."),
+    ("outbox_oldest_seconds", "oldest_s", "The age of the oldest waiting change."),
+    ("outbox_delivered_total", "delivered", "Changes that the cluster has confirmed."),
+    ("outbox_overtaken_total", "overtaken", "Adds whose counter ended during their delivery."),
+    ("outbox_dead_letters", "dead_letters", "Changes that wait for a person's word."),
+    ("outbox_used_bytes", "used_bytes", "The used part of `bytes_max`."),
+)
 
 
 class PrometheusCollector:
@@ -55,4 +67,19 @@ def client_metrics(client: Client) -> Metrics:
         connected = {node.name: node.name not in unreachable for node in client.configuration.nodes}
         by_label("client_peer_reachable", "1 if the client has a session with the node.", "peer", connected)
         number("client_quorum_margin", "Sessions beyond a quorum, in the weakest group.", quorum_margin_of(client))
+    _add_outboxes(metrics, client)
     return metrics
+
+
+def _add_outboxes(metrics: Metrics, client: Client) -> None:
+    statuses: dict[str, OutboxStatus] = {}
+    if not (directories := sorted(client._couriers.directories)):
+        return
+    for directory in directories:
+        with contextlib.suppress(QuorumCacheError):  # The next metric reports it.
+            statuses[directory] = client._couriers.of(directory, client._operations).file.run(Tables.status)
+    readable = {directory: directory in statuses for directory in directories}
+    metrics.by_label("outbox_readable", "1 if the outbox's file can be used.", "directory", readable)
+    for name, attribute, meaning in _OUTBOX_METRICS:
+        values = {directory: getattr(status, attribute) for directory, status in statuses.items()}
+        metrics.by_label(name, meaning, "directory", values)

@@ -47,6 +47,18 @@ def lock(descriptor: int) -> None:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
+def unlock(descriptor: int) -> None:
+    """End the lock of `descriptor`, also for its copies in forked processes. Raises OSError."""
+    if sys.platform == "win32":
+        import msvcrt
+
+        msvcrt.locking(descriptor, msvcrt.LK_UNLCK, 1)
+    else:
+        import fcntl
+
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
+
+
 def replace_file(file: Path, text: str, *, mode: int = 0o666) -> None:
     """Write ASCII text to the file, and replace its old content in one step.
 

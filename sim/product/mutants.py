@@ -39,7 +39,15 @@ from quorumcache.redis_store.keyspace import pages
 from quorumcache.redis_store.records import Record
 from quorumcache.redis_store.structures.long_string import LongString
 from sim.mutants.base import Catalogue, Patches
-from sim.product import agent_mutants, lasting_mutants, load_mutants, nodes, verify_mutants, wear_mutants
+from sim.product import (
+    agent_mutants,
+    lasting_mutants,
+    load_mutants,
+    nodes,
+    outbox_mutants,
+    verify_mutants,
+    wear_mutants,
+)
 from sim.product.day import mutants as day_mutants
 from sim.product.process import current
 
@@ -52,6 +60,7 @@ PRODUCT_MUTANTS.update(
     | agent_mutants.catalogue.mutants
     | day_mutants.catalogue.mutants
     | load_mutants.catalogue.mutants
+    | outbox_mutants.catalogue.mutants
     | verify_mutants.catalogue.mutants
 )
 #: Calls overlap often, and few processes die with a claim that stops the others.

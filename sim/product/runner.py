@@ -69,7 +69,12 @@ def _play(stage: Stage, workload: str) -> None:
     world, report = stage.world, stage.report
     report.event(f"{workload}: {stage.plan}")
     main = stage.spawn(_work_and_check(stage, WORKLOADS[workload]))
-    while not (main.done() or world.stuck or world.now_us > START_US + _RUN_US_MAX or world.event_count > _EVENTS_MAX):
+    while not (
+        main.done()
+        or world.stuck
+        or world.now_us - stage.skipped_us > START_US + _RUN_US_MAX
+        or world.event_count > _EVENTS_MAX
+    ):
         world.run_until(world.now_us + 100_000)
         if report.result.violations:
             return

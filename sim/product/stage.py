@@ -51,6 +51,8 @@ class Stage:
         self.clusters: list[Any] = []
         #: When the last node that was stopped starts again.
         self.outage_until_us = 0
+        #: The time that `skip` has left out.
+        self.skipped_us = 0
         self._draw = world.random("faults")
         self._end_us = 0
         self._directories: list[TemporaryDirectory[str]] = []
@@ -148,6 +150,11 @@ class Stage:
         """Wait until the stage `is_healed`."""
         while not self.is_healed:  # noqa: ASYNC110
             await asyncio.sleep(0.25)
+
+    def skip(self, duration_us: int) -> None:
+        """Let time pass while all machines sleep."""
+        self.skipped_us += duration_us
+        self.world.stall(duration_us)
 
     async def think(self) -> None:
         """Wait as a user does between two calls: often hardly at all, and sometimes for long."""

@@ -129,6 +129,15 @@ def test_the_first_program_keeps_both_changes(name: str, directory: Path, monkey
         assert capsys.readouterr().out == "['milk', 'tea']\n"
 
 
+def test_the_examples_of_the_outbox_run(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    page = DOCS / "python/outbox.md"
+    with LocalCluster(tls=False) as cluster:
+        cache = cluster.sync_client(serializer="json")
+        exec(compile(_code_of(page), page, "exec"), {"cache": cache})
+        assert (cache.counter("visits").value(), cache.siblings("record").values()) == (1, [17])
+
+
 def test_the_examples_of_transactions_run(directory: Path) -> None:
     page, cluster = DOCS / "python/transactions.md", directory / "mycluster"
     with SyncClient(cluster, key=cluster / "keys" / "writer-default.key") as cache:

@@ -16,7 +16,7 @@ from concurrent.futures.thread import _WorkItem
 from multiprocessing.process import BaseProcess
 from typing import Any, Final
 
-from quorumcache.client.backing.sqlite_thread import SqliteThread
+from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.gateway.redis.lua import process as lua_process
 from quorumcache.net.background import Background
 from quorumcache.net.fair_turns import Turns

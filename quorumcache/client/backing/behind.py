@@ -14,12 +14,12 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from quorumcache.client.backing.flusher import Flusher, Pending
-from quorumcache.client.backing.home import Home, drop_task
 from quorumcache.client.backing.queue import DeadLetter, Durability, DurableQueue, Queued, QueueFiles
 from quorumcache.client.backing.repairs import Repairs
 from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.backing.through import ReadThrough, check_store
 from quorumcache.client.client import Client
+from quorumcache.client.home import Home, drop_task
 from quorumcache.driver.runtime.process import leave_to_parent
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, key_bytes, limit_of, seconds_of
 from quorumcache.errors import (

@@ -12,11 +12,11 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from quorumcache.client.backing.home import drop_task
 from quorumcache.client.backing.queue import DurableQueue, Queued
 from quorumcache.client.backing.repairs import Repairs
 from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.client import Client
+from quorumcache.client.home import drop_task
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.line import unrefused

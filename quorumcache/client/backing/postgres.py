@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakSet
 
 from quorumcache.client.backing.dsn import dsn_of
-from quorumcache.client.backing.home import Home, spare_in_forks
 from quorumcache.client.backing.sqlstate import error_of
 from quorumcache.client.backing.store import Change, Columns, Store, TableNames, key_text, latest, quoted
+from quorumcache.client.home import Home, spare_in_forks
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values.arguments import Duration, Key, key_bytes, limit_of, seconds_of
 from quorumcache.driver.values.serializers import Serializer, serializer_of

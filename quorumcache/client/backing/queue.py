@@ -17,8 +17,8 @@ from functools import partial
 from typing import Any, Final, Literal, NamedTuple
 from weakref import WeakValueDictionary
 
-from quorumcache.client.backing.home import drop_task, spare_in_forks
-from quorumcache.client.backing.sqlite_thread import SqliteThread
+from quorumcache.client.home import drop_task, spare_in_forks
+from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values.arguments import Key
 from quorumcache.errors import Misuse, Unavailable

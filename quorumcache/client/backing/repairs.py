@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
-from quorumcache.client.backing.home import Home, drop_task
 from quorumcache.client.client import Client
+from quorumcache.client.home import Home, drop_task
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.values.arguments import Key, key_bytes
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable

@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from quorumcache.client.backing.home import spare_in_forks
-from quorumcache.client.backing.sqlite_thread import SqliteThread
 from quorumcache.client.backing.store import Change, Columns, Store, TableNames, key_text, latest, quoted
+from quorumcache.client.home import spare_in_forks
+from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values.arguments import Key, key_bytes, limit_of
 from quorumcache.driver.values.serializers import Serializer, serializer_of

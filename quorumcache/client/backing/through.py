@@ -14,10 +14,10 @@ from types import TracebackType
 from typing import Any, Final, NamedTuple, Self, TypeVar, overload
 
 from quorumcache.client.backing.copies import Copies, Copy
-from quorumcache.client.backing.home import Home
 from quorumcache.client.backing.repairs import Repairs
 from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.client import Client
+from quorumcache.client.home import Home
 from quorumcache.driver.namespace.lease import Lease, time_of
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
 from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight, new_turn

@@ -21,6 +21,7 @@ from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, policy_of
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S
 from quorumcache.client.near_cache import NEAR_BYTES_MAX, NEAR_ENTRIES_MAX
 from quorumcache.client.options import ClusterSource, ConnectionOptions, KeySource, NamespaceOptions, V
+from quorumcache.client.outbox.outbox import OUTBOX_BYTES_MAX, Outbox
 from quorumcache.client.patterns import Selection
 from quorumcache.client.sync.caller_thread import run_with_blocking_loader
 from quorumcache.client.sync.dispatcher import Dispatcher
@@ -37,6 +38,7 @@ from quorumcache.client.sync.handles import (
 )
 from quorumcache.client.sync.loaders import SyncCachedFunction, SyncDecorator, blocking_get_or_set
 from quorumcache.client.sync.loop_thread import LoopThread
+from quorumcache.client.sync.outbox import SyncOutbox
 from quorumcache.client.sync.wrappers import blocking, documented_as, short
 from quorumcache.client.watch import INTERVAL_S
 from quorumcache.core.config import Configuration, SignedConfiguration
@@ -377,6 +379,17 @@ class SyncClient(Generic[V]):
         """Without staleness, each of the client's two drivers gets half of the room."""
         near = self._twin.near(staleness=staleness, entries_max=entries_max, bytes_max=bytes_max)
         return SyncNearCache(near, self._dispatcher)
+
+    def outbox(
+        self,
+        directory: str | os.PathLike[str],
+        *,
+        durability: Literal["process", "power"] = "power",
+        max_age: Duration | None = None,
+        bytes_max: int = OUTBOX_BYTES_MAX,
+    ) -> SyncOutbox:
+        outbox = Outbox(self._twin._operations, self._twin._couriers, directory, durability, max_age, bytes_max)
+        return SyncOutbox(outbox, self._run)
 
     def transaction(self) -> SyncTransaction:
         return SyncTransaction(self._twin.transaction(), self._run)

@@ -26,6 +26,7 @@ from quorumcache.frameworks.backend import Backend
 from quorumcache.frameworks.entries import Entries
 from quorumcache.wire.keys import SigningKey
 from sim.mutants.base import Patches
+from sim.product.outbox_files import simulate_outboxes
 from sim.product.user.loop import RUNNING_CLIENT, RUNNING_LIFE, Life, ProgramLoop
 from sim.product.user.places import BLOCKED_LINES, calling_lines
 from sim.product.user.simulation import Simulation
@@ -50,6 +51,7 @@ def simulate_blocking_clients(patches: Patches, simulation: Simulation) -> None:
     patches.set(process, "os", SimpleNamespace(getpid=lambda: loop.number))  # Threads and loop are one process.
     patches.set(clients, "_shared", _OfEachLife())
     patches.set(Backend, "_entries", property(entries_of))
+    simulate_outboxes(patches, lambda: life.on_death if (life := RUNNING_LIFE.get()) else loop.on_end)
 
 
 class _LoopThread:

@@ -26,6 +26,7 @@ from sim.product.workloads import (
     lifetimes,
     maps,
     members,
+    outbox,
     peaks,
     plain,
     queues,
@@ -75,6 +76,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "peaks": peaks.run,
     "takeover": takeover.run,
     "windows": windows.run,
+    "outbox": outbox.run,
     "day": day.run,
     "workers-day": partial(day.run, has_agents=True),
     "recipes": recipes.run,
@@ -86,7 +88,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
 #: These workloads have no faults, and run only if they are named.
 WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes")
 #: No seed chooses these workloads.
-ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "agents", "workers")
+ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "agents", "workers", "outbox")
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks", *WITHOUT_FAULTS)
 #: One seed in so many runs another workload than `whole`. They take turns, and the costly ones get fewer turns.

@@ -10,8 +10,8 @@ from typing import Any, Final
 from quorumcache.client import Client
 from quorumcache.client.backing.behind import ADOPT_S, WriteBehind
 from quorumcache.client.backing.queue import DurableQueue
-from quorumcache.client.backing.sqlite_thread import SqliteThread
 from quorumcache.client.backing.store import Change, Store
+from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.driver.values.arguments import Key
 from quorumcache.errors import StoreFailed
 from sim.product.cluster import Cluster

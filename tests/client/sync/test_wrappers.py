@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorumcache.client import Client, NearCache, SyncClient
+from quorumcache.client import Client, NearCache, Outbox, SyncClient, SyncOutbox
 from quorumcache.client.backing import (
     ReadThrough,
     SyncReadThrough,
@@ -35,6 +35,7 @@ TWINS = [
     (SyncClient, Client),
     (SyncNearCache, NearCache),
     (SyncCachedFunction, CachedFunction),
+    (SyncOutbox, Outbox),
     (SyncLock, Lock),
     (SyncWatch, Watch),
     (SyncReadThrough, ReadThrough),

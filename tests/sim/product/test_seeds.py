@@ -32,6 +32,7 @@ CHECKERS = {
     "backends": {"backends"},
     "large": {"model", "pages-freed"},
     "behind": {"write-behind"},
+    "outbox": {"outbox"},
     "leak": {"leaked-key", "pages-whole"},
     "commands": {"linearizable", "listings"},
     "journal": {"journal", "pages-whole", "pages-freed"},

@@ -37,7 +37,7 @@ def spy_on(owner: type, name: str, unused: set[str], monkeypatch: pytest.MonkeyP
 
     @functools.wraps(method)
     def spy(*args: Any, **kwargs: Any) -> Any:
-        if ".whole" in sys._getframe(1).f_globals["__name__"]:
+        if (".workloads.outbox" if name == "outbox" else ".whole") in sys._getframe(1).f_globals["__name__"]:
             given = signature.bind(*args, **kwargs).arguments
             unused.difference_update(f"{title}({x})" for x in given if given[x] is not signature.parameters[x].default)
         return method(*args, **kwargs)
@@ -54,6 +54,7 @@ def test_seeds_use_each_public_method_and_give_each_option_another_value(monkeyp
         for name in dir(owner):
             if not name.startswith("_"):
                 spy_on(owner, name, unused, monkeypatch)
+    assert not run_seed(127, "outbox").violations
     for seed in range(80):
         workload = "workers" if seed % 4 == 3 else "whole"
         result = run_seed(seed, workload, long_chance=0, node_fault_s=0, admin_command="nothing")

@@ -1,0 +1,147 @@
+"""The records in an outbox's file. They are stored data: another layout needs another `OUTBOX_FORMAT`."""
+
+from __future__ import annotations
+
+import math
+import zlib
+from hashlib import blake2b
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+#: The sum of all that was added to a counter, and the sum of all that was subtracted.
+Totals = tuple[int, int]
+Cause = Literal["refused", "undecided", "too old", "damaged"]
+
+_CHECKSUM_BYTES: Final = 4
+
+
+class Target(NamedTuple):
+    """A key."""
+
+    type: str
+    namespace: str
+    key: bytes
+
+
+class Send(msgspec.Struct, frozen=True, array_like=True):
+    """A write of `totals` that nodes may have. It delivers `amounts`, from `count` calls up to the number `last`."""
+
+    field: bytes
+    generation: bytes
+    totals: Totals
+    amounts: Totals
+    count: int
+    last: int
+    time_s: float
+
+
+class Pending(msgspec.Struct, array_like=True):
+    """All waiting changes of one counter, member, name, or key of siblings."""
+
+    target: Target
+    key_ttl_s: float = math.inf
+    #: For a counter. They include the amounts of `send`.
+    amounts: Totals = (0, 0)
+    name: bytes = b""
+    #: None removes the name.
+    data: bytes | None = None
+    ttl_s: float = math.inf
+    #: By the wall clock: when the change is too old, and when the oldest call came.
+    until_s: float = math.inf
+    since_s: float = 0.0
+    #: How many calls are combined here, and the numbers of the first and the last one.
+    count: int = 1
+    first: int = 0
+    last: int = 0
+    send: Send | None = None
+
+    @property
+    def place(self) -> bytes:
+        """A hash that is equal for changes that are combined."""
+        return digest_of(self.target, self.name)
+
+    def after(self, earlier: Pending) -> Pending:
+        """Return this change combined with an earlier one of its place."""
+        return replace(
+            self,
+            amounts=plus(earlier.amounts, self.amounts),
+            count=earlier.count + self.count,
+            since_s=earlier.since_s,
+            first=earlier.first,
+            send=earlier.send,
+        )
+
+    def without(self, part: Pending | Send, time_s: float) -> Pending | None:
+        """Return the changes that came after `part` was read at `time_s`, if any."""
+        if self.last == part.last:
+            return None
+        amounts = self.amounts[0] - part.amounts[0], self.amounts[1] - part.amounts[1]
+        count = self.count - part.count
+        return replace(self, amounts=amounts, count=count, since_s=time_s, first=part.last + 1, send=None)
+
+
+class OutboxLetter(NamedTuple):
+    """A dead letter: a change that the outbox does not deliver without your word.
+
+    - `cause`: "refused", "too old", "damaged", or "undecided" if the change may have counted already.
+    - `type`: "counter", "set", "map" or "siblings". It is empty if the change is lost.
+    - `name`: the member or name. `data`: the serialized value, or None for a removal. `amount`: a counter's sum.
+    - `time`: when the outbox accepted the change, in seconds since 1970.
+    """
+
+    number: int
+    cause: Cause
+    message: str
+    type: str
+    namespace: str
+    key: str
+    name: str
+    data: bytes | None
+    amount: int
+    time: float
+
+
+class OutboxStatus(NamedTuple):
+    """The state of an outbox's directory, for all its processes.
+
+    - `waiting`, `delivered`: numbers of changes, before they were combined.
+    - `overtaken`: adds whose counter was deleted, or expired, during their delivery. They went with the counter.
+    - `oldest_s`: the age of the oldest waiting change, or 0.
+    - `problem`: why this process could not deliver at its last attempt, or "".
+    """
+
+    waiting: int
+    delivered: int
+    overtaken: int
+    dead_letters: int
+    oldest_s: float
+    used_bytes: int
+    problem: str = ""
+
+
+_decode: Final = msgspec.msgpack.Decoder(Pending).decode
+
+
+def plus(one: Totals, other: Totals) -> Totals:
+    """Return the sum of two pairs of totals."""
+    return one[0] + other[0], one[1] + other[1]
+
+
+def digest_of(*parts: object) -> bytes:
+    """Return a hash of 16 bytes."""
+    return blake2b(msgspec.msgpack.encode(parts), digest_size=16).digest()
+
+
+def body_of(change: Pending) -> bytes:
+    """Return the stored form of `change`. It has a checksum, because SQLite does not notice a changed value."""
+    data = msgspec.msgpack.encode(change)
+    return zlib.crc32(data).to_bytes(_CHECKSUM_BYTES) + data
+
+
+def change_in(body: object) -> Pending | None:
+    """Return the change in its stored form, or None if that is damaged."""
+    if not isinstance(body, bytes) or not (data := body[_CHECKSUM_BYTES:]):
+        return None
+    return _decode(data) if zlib.crc32(data) == int.from_bytes(body[:_CHECKSUM_BYTES]) else None

@@ -1,0 +1,170 @@
+"""The task that delivers an outbox in the background. A client has one for each directory and process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections import OrderedDict
+from typing import Final
+
+from quorumcache.client.home import drop_task
+from quorumcache.client.outbox.changes import OutboxStatus, Target
+from quorumcache.client.outbox.delivery import KEY_PAUSE_S_MAX, Delivery
+from quorumcache.client.outbox.file import OutboxFile
+from quorumcache.client.outbox.handles import MergeRule
+from quorumcache.client.outbox.intake import Intake
+from quorumcache.client.outbox.tables import Tables
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.backoff import backoff_s
+from quorumcache.errors import DeadlineExceeded, Misuse, QuorumCacheError
+
+#: After a pass, changes gather for this many times its length, within these bounds. That keeps its cost low.
+_GATHER_FACTOR: Final = 8
+GATHER_S_MIN: Final = 0.25
+GATHER_S_MAX: Final = 3.0
+#: An idle courier looks for the changes of dead processes at least so often.
+ORPHANS_S_MAX: Final = 30.0
+#: The shortest pause while a `flush` waits.
+_FLUSH_PAUSE_S: Final = 0.02
+
+_log: Final = logging.getLogger("quorumcache.outbox")
+
+
+class Courier:
+    """All that one process has of an outbox."""
+
+    def __init__(self, directory: str, operations: Operations, rules: OrderedDict[Target, MergeRule]) -> None:
+        self.file = OutboxFile(directory)
+        self.intake = Intake(self.file)
+        self._delivery = Delivery(self.file, operations, rules)
+        self._task: asyncio.Task[None] | None = None
+        self._alarm = asyncio.Event()
+        #: Whether the next change has to end the present pause.
+        self._listens = False
+        #: The calls of `flush`, each with the number of the last change that it waits for.
+        self._flushes: dict[asyncio.Future[None], int] = {}
+        self._vain_count = 0
+        self._spent_s = 0.0
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the task exists."""
+        return self._task is not None and not self._task.done()
+
+    def start(self) -> None:
+        """Deliver in the running event loop. Raises Misuse if another one does that, and still runs."""
+        loop = asyncio.get_running_loop()
+        if self._task is not None and not self._task.done():
+            if self._task.get_loop() is loop:
+                return
+            self._abandon()
+        self._alarm, self._flushes = asyncio.Event(), {}
+        self._task = loop.create_task(self._run(), name="delivering an outbox")
+
+    async def stop(self) -> None:
+        """End the task. Waiting changes stay in the file."""
+        if self._task is not None and self._task.get_loop() is asyncio.get_running_loop():
+            self._task.cancel()
+            await asyncio.wait([self._task])
+            for flush in self._flushes:
+                if not flush.done():
+                    flush.set_exception(Misuse("this client was closed: the changes stay in the outbox"))
+        else:
+            self._abandon()
+        await self.file.thread.run(self.file.close)
+        self.file.thread.stop()
+
+    def notify(self) -> None:
+        """Tell the task of a further change. Any thread may call this."""
+        if self._listens and self._task is not None:
+            self._listens = False
+            with contextlib.suppress(RuntimeError):  # The loop is closed. The change waits for the next one.
+                self._task.get_loop().call_soon_threadsafe(self._alarm.set)
+
+    def status(self, tables: Tables) -> OutboxStatus:
+        """Return the numbers of the file, with this process's problem."""
+        status = tables.status()
+        return status._replace(problem=self._delivery.problem) if status.waiting else status
+
+    async def flush(self, timeout_s: float | None) -> None:
+        """Wait until no change waits that any process has stored before. Raises DeadlineExceeded."""
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        try:
+            async with asyncio.timeout(timeout_s):
+                if not (last := await self.file.call(lambda tables: tables.has_waiting() and tables.fact("last"))):
+                    return
+                if not self.is_running:
+                    raise Misuse("this client was closed: the changes stay in the outbox")
+                self._flushes[done], self._vain_count, self._delivery.is_impatient = last, 0, True
+                self._alarm.set()
+                await done
+        except TimeoutError:
+            why = self._delivery.problem or "a delivery is still under way"
+            raise DeadlineExceeded(f"changes still wait after {timeout_s:g} s, and stay in the outbox: {why}") from None
+        finally:
+            self._flushes.pop(done, None)
+
+    def _abandon(self) -> None:
+        """End the task of another loop. Raises Misuse if that loop runs."""
+        if self._task is not None and self._task.get_loop().is_running():
+            raise Misuse("this outbox works in another event loop, which still runs: make a client for each loop")
+        drop_task(self._task)
+        self._task = None
+        self.file.end_turn()
+
+    async def _run(self) -> None:
+        while True:
+            self._alarm.clear()
+            try:
+                pause_s = await self._step()
+            except Exception as error:  # noqa: BLE001 - the delivery has to go on, even after a bug
+                if not isinstance(error, QuorumCacheError):
+                    _log.exception("the delivery of an outbox has failed")
+                elif not self._delivery.problem:
+                    _log.warning("an outbox cannot deliver, and keeps its changes: %s", error)
+                self._delivery.problem, self._listens = str(error), False
+                pause_s = self._longer_pause_s(KEY_PAUSE_S_MAX)
+            timer = asyncio.get_running_loop().call_later(pause_s, self._alarm.set)
+            try:
+                await self._alarm.wait()
+            finally:
+                timer.cancel()
+
+    async def _step(self) -> float:
+        """Run a round if changes wait, and return the pause before the next one."""
+        self._listens = True
+        if not await self._end_flushes():
+            self._delivery.problem = ""
+            return self._longer_pause_s(ORPHANS_S_MAX)
+        self._listens, began_s = False, time.monotonic()
+        self._alarm.clear()
+        if (round_ := await self._delivery.run_round()) is None:
+            return self._longer_pause_s(GATHER_S_MIN if self._flushes else GATHER_S_MAX)
+        if round_.ended_count:
+            self._vain_count = 0
+            self._spent_s += time.monotonic() - began_s
+        elif round_.failures or not self._delivery.is_amid_pass:
+            return self._longer_pause_s(GATHER_S_MAX)
+        if self._delivery.is_amid_pass:
+            return 0
+        spent_s, self._spent_s = self._spent_s, 0.0
+        return 0 if self._flushes else min(max(_GATHER_FACTOR * spent_s, GATHER_S_MIN), GATHER_S_MAX)
+
+    async def _end_flushes(self) -> bool:
+        """End the calls of `flush` whose changes have left. Return whether any change waits."""
+        flushes = dict(self._flushes)
+
+        def look(tables: Tables) -> tuple[bool, set[int]]:
+            return tables.has_waiting(), {last for last in set(flushes.values()) if not tables.has_waiting(last)}
+
+        has_waiting, reached = await self.file.call(look)
+        for flush, last in flushes.items():
+            if last in reached and not flush.done():
+                flush.set_result(None)
+        return has_waiting
+
+    def _longer_pause_s(self, most_s: float) -> float:
+        self._vain_count += 1
+        return backoff_s(self._vain_count, _FLUSH_PAUSE_S if self._flushes else GATHER_S_MIN, most_s)

@@ -1,0 +1,58 @@
+"""The outboxes of one client."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Final
+
+from quorumcache.client.outbox.changes import Target
+from quorumcache.client.outbox.handles import MergeRule
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.process import leave_to_parent, this_process
+from quorumcache.errors import Misuse
+
+if TYPE_CHECKING:
+    from quorumcache.client.outbox.courier import Courier
+
+#: A client keeps the merge rules of so many keys.
+RULES_MAX: Final = 16_384
+
+
+class Couriers:
+    """The couriers of all clients over one connection."""
+
+    def __init__(self) -> None:
+        self._couriers: dict[tuple[int, str], Courier] = {}
+        self._rules: OrderedDict[Target, MergeRule] = OrderedDict()
+        self._is_closed = False
+        #: The directories that were opened, also before a fork.
+        self.directories: set[str] = set()
+
+    def of(self, directory: str, operations: Operations) -> Courier:
+        """Return this process's courier. Raises Misuse if the client is closed."""
+        if self._is_closed:
+            raise Misuse("this client is closed")
+        name = this_process(), directory
+        if name not in self._couriers:
+            from quorumcache.client.outbox.courier import Courier  # Other clients need no SQLite.
+
+            for other in list(self._couriers):
+                if other[0] != name[0]:
+                    leave_to_parent(self._couriers.pop(other, None))
+            self._couriers.setdefault(name, Courier(directory, operations, self._rules))
+        return self._couriers[name]
+
+    def keep_rule(self, target: Target, rule: MergeRule) -> None:
+        """Let deliveries make room in a key of siblings."""
+        self._rules.pop(target, None)
+        self._rules[target] = rule
+        if len(self._rules) > RULES_MAX:
+            self._rules.popitem(last=False)
+
+    async def close(self) -> None:
+        """Stop this process's couriers."""
+        self._is_closed = True
+        self.directories.clear()
+        for (process, _), courier in list(self._couriers.items()):
+            if process == this_process():
+                await courier.stop()

@@ -1,0 +1,132 @@
+"""Goes through the waiting changes page by page, and decides when a key that has failed is tried again."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from quorumcache.client.outbox.changes import Target
+from quorumcache.client.outbox.counters import CounterDelivery
+from quorumcache.client.outbox.file import OutboxFile
+from quorumcache.client.outbox.handles import MergeRule
+from quorumcache.client.outbox.members import deliver_members, deliver_siblings
+from quorumcache.client.outbox.rounds import Parcel, Round, may_pass
+from quorumcache.client.outbox.tables import Tables
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.backoff import backoff_s
+from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
+
+#: The pause of a key after a failure doubles between these.
+KEY_PAUSE_S_MIN: Final = 1.0
+KEY_PAUSE_S_MAX: Final = 10.0
+#: A refusal is permanent if it comes so often in a row. A dead process's promise or a change of epoch can cause one.
+REFUSALS_MAX: Final = 3
+#: Replaces the client's time limit, which is meant for single calls.
+_BATCH_S_MAX: Final = 60.0
+
+
+class _Pause(NamedTuple):
+    until_s: float = float("-inf")
+    failures: int = 0
+    refusals: int = 0
+
+
+class Delivery:
+    """A *pass* is a row of rounds over the whole file. A key that fails is left out for the rest of its pass."""
+
+    def __init__(self, file: OutboxFile, operations: Operations, rules: Mapping[Target, MergeRule]) -> None:
+        self._file, self._operations, self._rules = file, operations, rules
+        self.problem = ""
+        #: Whether the next pass also tries the keys that pause after an outage.
+        self.is_impatient = False
+        self._after = self._pass_last = 0
+        self._pass_s = float("-inf")
+        #: By the key's slot. It has only keys that waited in the last pass.
+        self._pauses: dict[bytes, _Pause] = {}
+
+    @property
+    def is_amid_pass(self) -> bool:
+        """Whether further pages follow."""
+        return bool(self._after)
+
+    async def run_round(self) -> Round | None:
+        """Deliver the next page. Return None if another process delivers. Raises QuorumCacheError."""
+        await self._operations.open()
+        self._check_writer()
+        with self._file.turn() as is_own:
+            if not is_own:
+                return None
+            round_ = await self._file.call(self._read)
+            if not self._after:
+                self._begin_pass(round_)
+            await self._deliver(round_)
+            self._judge(round_)
+            await round_.finish()
+        self._after = round_.following if round_.following < self._pass_last else 0
+        return round_
+
+    def _check_writer(self) -> None:
+        """The changes have to wait for a process with a valid key, and must not become dead letters."""
+        writer = self._operations.configuration.writer_by_key(self._operations.writer or b"")
+        if writer is None or writer.status != "active":
+            raise PermissionDenied("this client has no active writer's key: open the outbox with one")
+
+    def _read(self, tables: Tables) -> Round:
+        tables.bind(self._operations.configuration.cluster_id)
+        return Round(self._file, tables, self._after)
+
+    def _begin_pass(self, round_: Round) -> None:
+        pauses = {base: pause for base, pause in self._pauses.items() if pause.until_s > self._pass_s}
+        self._pauses = {base: pause for base, pause in pauses.items() if pause.refusals or not self.is_impatient}
+        self._pass_s, self._pass_last, self.is_impatient = time.monotonic(), round_.last, False
+        if not self._pauses:
+            self.problem = ""
+
+    async def _deliver(self, round_: Round) -> None:
+        operations = self._operations.with_settings(serializer="bytes", timeout=_BATCH_S_MAX, attempts=1)
+        counters: list[Parcel] = []
+        others: defaultdict[bytes, list[Parcel]] = defaultdict(list)
+        spaces: dict[str, Operations] = {}
+        for change in round_.changes:
+            kind, name, key = change.target
+            try:
+                if name not in spaces:
+                    spaces[name] = operations.with_settings(name=name)
+                if (space := spaces[name]).type != kind:
+                    raise Misuse(f"the namespace {name!r} is no longer of type {kind}")
+                space.check_size(len(change.data or b""), space.value_bytes_max)
+            except Misuse as error:
+                round_.bury(change, "refused", str(error))
+                continue
+            base = space.base_slot(key)
+            if change.until_s < round_.read_s:
+                round_.bury(change, "too old", "it was not confirmed within max_age")
+            elif self._pauses.get(base, _Pause()).until_s <= self._pass_s:
+                (counters if kind == "counter" else others[base]).append(Parcel(change, space, base))
+        await CounterDelivery(round_, operations).deliver(counters)
+        if round_.follows_doubt:  # The next stamps have to be above that write's.
+            await asyncio.sleep(2 * operations.configuration.max_skew_us / 1e6)
+        await asyncio.gather(*(self._deliver_key(round_, parcels) for parcels in others.values()))
+
+    async def _deliver_key(self, round_: Round, parcels: list[Parcel]) -> None:
+        if (target := parcels[0].change.target).type == "siblings":
+            await deliver_siblings(round_, parcels, self._rules.get(target))
+        else:
+            await deliver_members(round_, parcels)
+
+    def _judge(self, round_: Round) -> None:
+        """Let the keys that have failed pause, and bury the changes whose refusal is permanent."""
+        pauses, now_s = {}, time.monotonic()
+        for (change, _, base), error in round_.failures:
+            before = self._pauses.get(base, _Pause())
+            refusals = 0 if may_pass(error) else before.refusals + 1
+            self.problem = str(error) if isinstance(error, QuorumCacheError) else repr(error)
+            if refusals >= REFUSALS_MAX:
+                round_.bury(change, "refused", self.problem)
+            else:
+                pause_s = backoff_s(before.failures + 1, KEY_PAUSE_S_MIN, KEY_PAUSE_S_MAX)
+                pauses[base] = _Pause(now_s + pause_s, before.failures + 1, refusals)
+        self._pauses |= pauses

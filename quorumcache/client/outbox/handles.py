@@ -1,0 +1,137 @@
+"""The counters, sets, maps and siblings of an outbox. They check their arguments as those of a client do."""
+
+from __future__ import annotations
+
+import inspect
+import math
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
+
+from quorumcache.client.collections.counter import AMOUNT_MAX
+from quorumcache.client.collections.handle import FIELDS_IN_CALL_MAX, Name, name_bytes
+from quorumcache.client.collections.siblings import Merge, Sibling, Values
+from quorumcache.client.outbox.changes import Pending, Target
+from quorumcache.client.outbox.tables import Combine
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.values.arguments import Duration, Key, integer_of, key_bytes
+from quorumcache.driver.values.serializers import Serializer
+from quorumcache.errors import Misuse
+
+#: The result of a change: a coroutine for `Client`, and None for `SyncClient`.
+R = TypeVar("R")
+
+
+class MergeRule(NamedTuple):
+    """A program's rule for one key, and the serializer of its values."""
+
+    merge: Merge
+    serializer: Serializer
+
+
+class Inlet(NamedTuple, Generic[R]):
+    """The part of an outbox that its handles use."""
+
+    operations: Operations
+    max_age_s: float
+    store: Callable[[Sequence[Pending], Combine | None], R]
+
+
+class OutboxHandle(Generic[R]):
+    """One key in an outbox."""
+
+    type: ClassVar[str]
+
+    def __init__(self, inlet: Inlet[R], key: Key, ttl: Duration | None) -> None:
+        """Internal: use `Outbox.counter`, `set_`, `map_` or `siblings`."""
+        operations = inlet.operations
+        operations.base_slot(key)  # Raises InvalidKey.
+        self._inlet = inlet
+        self._target = Target(self.type, operations.namespace, bytes(key_bytes(key)))
+        self._ttl = ttl
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._target.key!r}>"
+
+    def _change(self, items: Mapping[Name, bytes | None], ttl: Duration | None = None) -> R:
+        if len(items) > FIELDS_IN_CALL_MAX:
+            raise Misuse(f"{len(items)} fields in one call; at most {FIELDS_IN_CALL_MAX} are allowed: split it")
+        key_ttl_s = math.inf if None in items.values() else self._lifetime_s(self._ttl)  # A removal creates no key.
+        ttl_s = math.inf if ttl in (None, math.inf) else self._lifetime_s(ttl)
+        until_s = time.time() + self._inlet.max_age_s
+        named = {name_bytes(name, self.type): data for name, data in items.items()}
+        changes = [Pending(self._target, key_ttl_s, (0, 0), *item, ttl_s, until_s) for item in named.items()]
+        return self._inlet.store(changes, None)
+
+    def _lifetime_s(self, ttl: Duration | None) -> float:
+        return self._inlet.operations.lifetime_us(ttl) / 1e6 or math.inf
+
+    def _serialize(self, value: Any) -> bytes:
+        return self._inlet.operations.serialize(value)
+
+
+class OutboxCounter(OutboxHandle[R]):
+    """A counter in an outbox. With `Client`, await its method."""
+
+    type: ClassVar[str] = "counter"
+
+    def add(self, amount: int = 1) -> R:
+        """Add `amount`, which may be negative. It counts exactly once."""
+        amount = integer_of(amount, "amount", -AMOUNT_MAX, AMOUNT_MAX)
+        change = Pending(self._target, self._lifetime_s(self._ttl), (amount, 0) if amount > 0 else (0, -amount))
+        return self._inlet.store([change] if amount else [], None)
+
+
+class OutboxSet(OutboxHandle[R]):
+    """A set in an outbox. With `Client`, await its methods."""
+
+    type: ClassVar[str] = "set"
+
+    def add(self, *elements: Name, ttl: Duration | None = None) -> R:
+        """Add `elements`. With `ttl`, each expires so long after its delivery."""
+        return self._change(dict.fromkeys(elements, b""), ttl)
+
+    def remove(self, *elements: Name) -> R:
+        """Remove `elements`, also if others add them before the delivery."""
+        return self._change(dict.fromkeys(elements))
+
+
+class OutboxMap(OutboxHandle[R]):
+    """A map in an outbox. With `Client`, await its methods."""
+
+    type: ClassVar[str] = "map"
+
+    def set(self, name: Name, value: Any, *, ttl: Duration | None = None) -> R:
+        """Set the value of `name`. With `ttl`, the name expires so long after its delivery."""
+        return self.set_many({name: value}, ttl=ttl)
+
+    def set_many(self, items: Mapping[Name, Any], *, ttl: Duration | None = None) -> R:
+        """Set many names. The outbox accepts all or none, but readers may see them arrive one by one."""
+        return self._change({name: self._serialize(value) for name, value in items.items()}, ttl)
+
+    def remove(self, *names: Name) -> R:
+        """Remove `names`, also if others set them before the delivery."""
+        return self._change(dict.fromkeys(names))
+
+
+class OutboxSiblings(OutboxHandle[R]):
+    """A key of siblings in an outbox. With `Client`, await its method."""
+
+    type: ClassVar[str] = "siblings"
+
+    def __init__(self, inlet: Inlet[R], key: Key, ttl: Duration | None, merge: Merge) -> None:
+        """Internal: use `Outbox.siblings`."""
+        super().__init__(inlet, key, ttl)
+        if inspect.iscoroutinefunction(merge) or not callable(merge):
+            raise Misuse("an outbox needs a merge rule: a function that takes a list of values, and is not async")
+        self._merge = merge
+
+    def write(self, value: Any) -> R:
+        """Add `value` to the key's values. The rule merges it with a waiting one, and this call raises its errors."""
+        change = Pending(self._target, self._lifetime_s(self._ttl), data=self._serialize(value))
+        return self._inlet.store([change], self._combine)
+
+    def _combine(self, *changes: Pending) -> bytes:
+        loads = self._inlet.operations.serializer.loads
+        values = Values(Sibling(loads(each.data or b""), "", round(each.since_s * 1e6)) for each in changes)
+        return self._serialize(self._merge(values))

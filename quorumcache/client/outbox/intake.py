@@ -1,0 +1,80 @@
+"""Stores the changes of one process's callers. Calls that come during a commit share the next one."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from copy import copy
+from functools import partial
+
+from quorumcache.client.outbox.file import OutboxFile
+from quorumcache.client.outbox.tables import Tables
+from quorumcache.driver.values.interrupts import is_interrupt
+from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
+
+
+class Deposit:
+    """One call. If its `work` raises an error of its own, it has stored nothing."""
+
+    __slots__ = ("error", "is_settled", "syncs", "work")
+
+    def __init__(self, work: Callable[[Tables], None], syncs: bool) -> None:
+        self.work, self.syncs = work, syncs
+        self.is_settled = False
+        self.error: Exception | None = None
+
+
+class Intake:
+    """Each caller queues its deposit. The next one that gets the file commits all of them."""
+
+    def __init__(self, file: OutboxFile) -> None:
+        self._file = file
+        #: It has at most one item for each caller that waits.
+        self._queued: dict[Deposit, bool] = {}
+
+    def store_blocking(self, work: Callable[[Tables], None], syncs: bool) -> None:
+        """Return when `work` is committed."""
+        deposit = Deposit(work, syncs)
+        try:
+            self._queued[deposit] = True
+            self._settle(deposit)
+        finally:
+            self._queued.pop(deposit, None)
+
+    async def store(self, work: Callable[[Tables], None], syncs: bool) -> None:
+        """Do `store_blocking` outside the event loop."""
+        deposit = Deposit(work, syncs)
+        try:
+            self._queued[deposit] = True
+            await self._file.thread.run(partial(self._settle, deposit))
+        finally:
+            self._queued.pop(deposit, None)
+
+    def _settle(self, deposit: Deposit) -> None:
+        with self._file.thread.busy:
+            if self._file.is_in_transaction:
+                raise Unavailable("a merge rule or signal handler has called the outbox within another call")
+            if deposit in self._queued:
+                self._commit([each for each in list(self._queued) if self._queued.pop(each, False)])
+        if deposit.error is not None:
+            raise deposit.error
+        if not deposit.is_settled:
+            raise OutcomeUnknown("the thread that stored this change was interrupted: it may be in the outbox or not")
+
+    def _commit(self, deposits: list[Deposit]) -> None:
+        def work(tables: Tables) -> None:
+            for deposit in deposits:
+                try:
+                    deposit.work(tables)
+                except Exception as error:  # A merge rule may raise anything. Only its own caller gets that.
+                    if isinstance(error, sqlite3.Error | MemoryError) or is_interrupt(error):
+                        raise
+                    deposit.error = error
+
+        try:
+            self._file.run(work, syncs=any(deposit.syncs for deposit in deposits))
+        except QuorumCacheError as error:
+            for deposit in deposits:
+                deposit.error = copy(error)
+        for deposit in deposits:
+            deposit.is_settled = True

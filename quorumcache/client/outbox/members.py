@@ -1,0 +1,73 @@
+"""Delivers the changes of one set, map or key of siblings, through its handle. Such a change can be repeated."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Sequence
+
+from quorumcache.client.collections.maps import MapHandle
+from quorumcache.client.collections.sets import SetHandle
+from quorumcache.client.collections.siblings import SiblingsHandle
+from quorumcache.client.outbox.handles import MergeRule
+from quorumcache.client.outbox.rounds import Parcel, Round
+from quorumcache.core.client.outcome import Reason
+from quorumcache.errors import PermissionDenied, QuorumCacheError, Unavailable
+
+
+async def deliver_members(round_: Round, parcels: Sequence[Parcel]) -> None:
+    """Deliver the changes of one set or map. Removals come first, because they make room."""
+    removals: list[Parcel] = []
+    by_ttl: defaultdict[float, list[Parcel]] = defaultdict(list)
+    for parcel in parcels:
+        (removals if parcel.change.data is None else by_ttl[parcel.change.ttl_s]).append(parcel)
+    if removals:
+        await _deliver_alike(round_, removals)
+    await asyncio.gather(*(_deliver_alike(round_, alike) for alike in by_ttl.values()))
+
+
+async def _deliver_alike(round_: Round, parcels: list[Parcel]) -> None:
+    first, operations, _ = parcels[0]
+    items: dict[str | bytes, bytes | None] = {parcel.change.name: parcel.change.data for parcel in parcels}
+    failed: dict[str | bytes, QuorumCacheError] = {}
+    key, is_set = first.target.key, first.target.type == "set"
+    try:
+        if first.data is None:
+            await (SetHandle if is_set else MapHandle)(operations, key, None).remove(*items)
+        elif is_set:
+            await SetHandle(operations, key, first.key_ttl_s).add(*items, ttl=first.ttl_s)
+        else:
+            await MapHandle(operations, key, first.key_ttl_s).set_many(items, ttl=first.ttl_s)
+    except QuorumCacheError as error:
+        failed = dict(error.failed) or dict.fromkeys(items, error)
+    for parcel in parcels:
+        if parcel.change.name in failed:
+            round_.fail(parcel, failed[parcel.change.name])
+        else:
+            round_.end(parcel.change)
+
+
+async def deliver_siblings(round_: Round, parcels: Sequence[Parcel], rule: MergeRule | None) -> None:
+    """Deliver the values of one key, until one fails."""
+    for parcel in parcels:
+        try:
+            await _write_sibling(parcel, rule)
+        except Exception as error:  # noqa: BLE001 - a rule or serializer may raise anything. The dead letter shows it
+            round_.fail(parcel, error)
+            return
+        round_.end(parcel.change)
+
+
+async def _write_sibling(parcel: Parcel, rule: MergeRule | None) -> None:
+    change, operations, _ = parcel
+    key, data = change.target.key, change.data or b""
+    if rule is not None:
+        typed = operations.with_settings(serializer=rule.serializer)
+        await SiblingsHandle(typed, key, change.key_ttl_s, rule.merge).write(rule.serializer.loads(data))
+        return
+    try:
+        await SiblingsHandle(operations, key, change.key_ttl_s).write(data)
+    except PermissionDenied as denied:
+        if denied._reason is not Reason.KEY_IS_FULL:
+            raise
+        raise Unavailable(f"{key!r} is full, and waits for its rule: call outbox.siblings(key, merge=...)") from denied

@@ -1,0 +1,88 @@
+"""One round of delivery: a page of changes, and their fates."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import NamedTuple, TypeVar
+
+from quorumcache.client.outbox.changes import Cause, Pending
+from quorumcache.client.outbox.file import OutboxFile
+from quorumcache.client.outbox.tables import Tables
+from quorumcache.core.client.outcome import Reason
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.errors import OutcomeUnknown, Unavailable
+
+T = TypeVar("T")
+
+
+class Parcel(NamedTuple):
+    """A change, with the operations of its namespace and the slot of its key."""
+
+    change: Pending
+    operations: Operations
+    base: bytes
+
+
+class Round:
+    """Make it in a transaction, while this process has the turn. It reads the page that follows `after`."""
+
+    def __init__(self, file: OutboxFile, tables: Tables, after: int) -> None:
+        self._file = file
+        tables.increase("turn")
+        self.changes, self.following = tables.page(after)
+        #: Whether a write of a set or map from an earlier round may still arrive.
+        self.follows_doubt = bool(tables.fact("doubt"))
+        self._has_members = any(change.target.type != "counter" for change in self.changes)
+        tables.note("doubt", self.follows_doubt or self._has_members)
+        self.read_s = time.time()
+        self._turn: int = tables.fact("turn")
+        self.last: int = tables.fact("last")
+        #: Tells the fields of this file from all others.
+        self.identity: tuple[bytes, str] = tables.fact("id"), tables.fact("host")
+        self.failures: list[tuple[Parcel, Exception]] = []
+        #: The steps of the round's last transaction.
+        self.steps: list[Callable[[Tables], None]] = []
+        self.ended_count = 0
+
+    async def call(self, work: Callable[[Tables], T], *, syncs: bool = False) -> T:
+        """Run a transaction. Raises Unavailable if a later round has begun, as it may after a cancellation."""
+
+        def in_turn(tables: Tables) -> T:
+            if tables.fact("turn") != self._turn:
+                raise Unavailable("the outbox's file has changed during a delivery")
+            if syncs:
+                tables.increase("sends")
+            return work(tables)
+
+        return await self._file.call(in_turn, syncs=syncs)
+
+    def end(self, change: Pending, count_as: str = "delivered") -> None:
+        """Let `change` leave the file, or only its send if it has one."""
+        self._remove(change)
+        self.steps.append(lambda tables: tables.increase(count_as, (change.send or change).count))
+
+    def bury(self, change: Pending, cause: Cause, message: str) -> None:
+        """Make a dead letter of `change`, or only of its send if it has one."""
+        self._remove(change)
+        self.steps.append(lambda tables: tables.bury(change, "undecided" if change.send else cause, message))
+
+    def fail(self, parcel: Parcel, error: Exception) -> None:
+        """Leave a change in the file."""
+        self.failures.append((parcel, error))
+
+    async def finish(self) -> None:
+        """Store the fates. Only a counter's send can be repeated without harm, so all others need a sync."""
+        syncs = self._has_members and bool(self.steps)
+        has_doubt = self._has_members and any(isinstance(error, OutcomeUnknown) for _, error in self.failures)
+        self.steps.append(lambda tables: tables.note("doubt", has_doubt))
+        await self.call(lambda tables: [step(tables) for step in self.steps], syncs=syncs)
+
+    def _remove(self, change: Pending) -> None:
+        self.ended_count += 1
+        self.steps.append(lambda tables: tables.remove(change, self.read_s))
+
+
+def may_pass(error: Exception) -> bool:
+    """Return whether waiting can end the cause of a failure."""
+    return isinstance(error, Unavailable | OutcomeUnknown) or getattr(error, "_reason", None) is Reason.ROOM_COMES

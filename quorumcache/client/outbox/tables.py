@@ -1,0 +1,278 @@
+"""The tables of an outbox. Each method runs within a transaction of file.py."""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from quorumcache.client.outbox.changes import (
+    Cause,
+    OutboxLetter,
+    OutboxStatus,
+    Pending,
+    Send,
+    Target,
+    Totals,
+    body_of,
+    change_in,
+)
+from quorumcache.core.types.counter import TOTAL_MAX
+from quorumcache.errors import Misuse, QueueFull
+
+if TYPE_CHECKING:
+    import sqlite3
+
+OUTBOX_FORMAT: Final = 1
+#: docs/internals/outbox.md explains the columns.
+OUTBOX_SCHEMA: Final = """
+CREATE TABLE about (id BLOB, host TEXT, inode TEXT, cluster TEXT, last INTEGER DEFAULT 0, sends INTEGER DEFAULT 0,
+                    turn INTEGER DEFAULT 0, doubt INTEGER DEFAULT 0,
+                    delivered INTEGER DEFAULT 0, overtaken INTEGER DEFAULT 0);
+CREATE TABLE waiting (number INTEGER PRIMARY KEY, place BLOB UNIQUE, first INTEGER, since REAL, count INTEGER,
+                      body BLOB);
+CREATE TABLE letters (number INTEGER PRIMARY KEY AUTOINCREMENT, place BLOB UNIQUE, cause TEXT, message TEXT, body BLOB);
+CREATE TABLE fields (number INTEGER PRIMARY KEY, digest BLOB UNIQUE, added INTEGER, taken INTEGER)
+"""
+#: The file remembers the totals of so many fields, to notice that a copy of it has written them.
+REMEMBERED_FIELDS_MAX: Final = 8192
+#: One round delivers so many rows, or about so many bytes.
+ROUND_ROWS_MAX: Final = 512
+ROUND_BYTES_MAX: Final = 1 << 20
+_MESSAGE_LENGTH_MAX: Final = 300
+#: About the room that a row takes beside its body.
+_ROW_BYTES: Final = 70
+_LOST: Final = Pending(Target("", "", b""))
+
+#: Makes one serialized value of a waiting change and a later one.
+Combine = Callable[[Pending, Pending], bytes]
+
+
+class Tables:
+    """The waiting changes, the dead letters, and the facts about one file."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._execute = database.execute
+        #: The causes and messages of this transaction's dead letters, for the log.
+        self.buried: dict[Cause, str] = {}
+
+    # --- facts ---
+
+    def fact(self, name: str) -> Any:
+        """Return a column of the table `about`."""
+        return self._one(f"SELECT {name} FROM about")
+
+    def note(self, name: str, value: object) -> None:
+        """Set a column of the table `about`."""
+        self._execute(f"UPDATE about SET {name} = ?", (value,))
+
+    def increase(self, name: str, amount: int = 1) -> None:
+        """Add to a column of the table `about`."""
+        self._execute(f"UPDATE about SET {name} = {name} + ?", (amount,))
+
+    def bind(self, cluster_id: str) -> None:
+        """Let the file belong to a cluster. Raises Misuse if it belongs to another one."""
+        if (owner := self.fact("cluster")) is None:
+            self.note("cluster", cluster_id)
+        elif owner != cluster_id:
+            raise Misuse(f"this outbox belongs to cluster {owner}, not {cluster_id}: give each its own directory")
+
+    def status(self) -> OutboxStatus:
+        """Return the numbers of the file."""
+        count, since_s = self._execute("SELECT sum(count), min(since) FROM waiting").fetchone()
+        oldest_s = max(0.0, time.time() - since_s) if count else 0.0
+        ended = self.fact("delivered"), self.fact("overtaken"), self._one("SELECT count(*) FROM letters")
+        return OutboxStatus(count or 0, *ended, oldest_s, self._used_bytes())
+
+    def has_waiting(self, up_to: float = math.inf) -> bool:
+        """Return whether a change waits whose number is at most `up_to`."""
+        return bool(self._one("SELECT EXISTS (SELECT 1 FROM waiting WHERE first <= ?)", up_to))
+
+    # --- waiting changes ---
+
+    def accept(self, changes: Sequence[Pending], bytes_max: float, combine: Combine | None = None) -> None:
+        """Store all `changes`, whose places differ, or none. Raises QueueFull, and the errors of `combine`."""
+        last, now_s, rows, growth = self.fact("last"), time.time(), [], 0
+        for given in changes:
+            last += 1
+            change, place = replace(given, first=last, last=last, since_s=now_s), given.place
+            if (earlier := self._at(place)) is None:
+                growth += _ROW_BYTES + len(body_of(change))
+            else:
+                if combine is not None:
+                    change.data = combine(earlier, change)
+                change = change.after(earlier)
+                growth += len(change.data or b"") - len(earlier.data or b"")
+            if max(change.amounts) > TOTAL_MAX:
+                raise QueueFull("the waiting amounts of this counter would exceed 2^63-1: wait for their delivery")
+            rows.append((place, change, earlier is not None))
+        if growth > 0 and self._used_bytes() + growth > bytes_max:
+            raise QueueFull(
+                f"the outbox has no room within its {bytes_max} bytes: wait for the delivery, drop dead letters, or "
+                "raise bytes_max"
+            )
+        for place, change, has_row in rows:
+            if has_row:
+                self._update(place, change)
+            else:
+                row = change.last, place, change.first, change.since_s, change.count, body_of(change)
+                self._execute("INSERT INTO waiting VALUES (?, ?, ?, ?, ?, ?)", row)
+        self.note("last", last)
+
+    def page(self, after: int) -> tuple[list[Pending], int]:
+        """Return the changes for one round, in their order, and the `after` of the next page. That is 0 at the end."""
+        rows, size, following = [], 0, 0
+        cursor = self._execute("SELECT number, body FROM waiting WHERE number > ? ORDER BY number", (after,))
+        for number, body in cursor:
+            rows.append((number, body))
+            size += len(body) if isinstance(body, bytes) else 0
+            if len(rows) == ROUND_ROWS_MAX or size >= ROUND_BYTES_MAX:
+                following = number
+                break
+        cursor.close()
+        return [change for row in rows if (change := self._checked(*row)) is not None], following
+
+    def set_send(self, change: Pending, send: Send | None) -> None:
+        """Record the write that is about to deliver `change`, or that there is none."""
+        if (present := self._present(change)) is not None:
+            self._update(change.place, replace(present, send=send))
+
+    def remove(self, change: Pending, read_s: float) -> None:
+        """Remove `change` as it was read at `read_s`, or only its send if it has one. Later changes stay."""
+        if (present := self._present(change)) is None:
+            return
+        send = change.send
+        if (rest := present.without(send or change, send.time_s if send else read_s)) is None:
+            self._execute("DELETE FROM waiting WHERE place = ?", (change.place,))
+        else:
+            self._update(change.place, rest)
+
+    # --- the fields of counters ---
+
+    def totals(self, digest: bytes) -> Totals | None:
+        """Return the confirmed totals of a field, if the file remembers them."""
+        row: Totals | None = self._execute("SELECT added, taken FROM fields WHERE digest = ?", (digest,)).fetchone()
+        return row
+
+    def remember(self, digest: bytes, totals: Totals) -> None:
+        """Store the confirmed totals of a field."""
+        self._execute("INSERT OR REPLACE INTO fields VALUES (NULL, ?, ?, ?)", (digest, *totals))
+
+    def trim_fields(self) -> bool:
+        """Forget the fields that were not used for longest. Return whether the file has never forgotten any."""
+        excess: int = self._one("SELECT count(*) FROM fields") - REMEMBERED_FIELDS_MAX
+        if excess > 0:
+            self._execute("DELETE FROM fields WHERE number IN (SELECT number FROM fields ORDER BY 1 LIMIT ?)", [excess])
+        return excess < 0
+
+    def renew_fields(self) -> None:
+        """Use other fields for all further sends."""
+        self.note("id", os.urandom(16))
+
+    def distrust(self, message: str) -> None:
+        """Make dead letters of all waiting changes, because another copy of the file may deliver them too."""
+        while self.has_waiting():
+            for change in self.page(0)[0]:
+                self._execute("DELETE FROM waiting WHERE number = (SELECT min(number) FROM waiting)")
+                self.bury(replace(change, send=None), "undecided", message)
+        self.renew_fields()
+        self.increase("turn")
+
+    # --- dead letters ---
+
+    def bury(self, change: Pending, cause: Cause, message: str) -> None:
+        """Add a dead letter for `change`, or only for its send if it has one."""
+        if change.send is not None:
+            change = replace(change, amounts=change.send.amounts, count=change.send.count, send=None)
+            self.renew_fields()  # The send may still arrive, and change the totals of its field.
+        place = None
+        if (change.target.type, cause) == ("counter", "refused"):  # One such counter must not fill the outbox.
+            earlier = change_in(self._one("SELECT (SELECT body FROM letters WHERE place = ?)", change.place))
+            both = change if earlier is None else change.after(earlier)
+            if max(both.amounts) <= TOTAL_MAX:
+                place, change = change.place, both
+        self.buried[cause] = message = message[:_MESSAGE_LENGTH_MAX]
+        row = cause, message, body_of(change), place
+        if not self._execute("UPDATE letters SET cause = ?, message = ?, body = ? WHERE place = ?", row).rowcount:
+            self._execute("INSERT INTO letters (cause, message, body, place) VALUES (?, ?, ?, ?)", row)
+
+    def note_loss(self, message: str, remains: bytes | None = None) -> None:
+        """Add a dead letter that stands for changes which cannot be read."""
+        self.bury(replace(_LOST, data=remains, since_s=time.time()), "damaged", message)
+
+    def letters(self, limit: int) -> list[OutboxLetter]:
+        """Return the oldest dead letters."""
+        rows = self._execute("SELECT number, cause, message, body FROM letters ORDER BY number LIMIT ?", (limit,))
+        return [_letter_of(*row) for row in rows]
+
+    def retry(self, numbers: Sequence[int] | None) -> int:
+        """Let these dead letters wait again, or all that have certainly not counted. Return how many do."""
+        count, last = 0, self.fact("last")
+        for number, cause, body in self._chosen(numbers):
+            change = change_in(body) or _LOST
+            needs_word = numbers is None and cause == "undecided"
+            if needs_word or not change.target.type:
+                continue
+            if change.target.type == "siblings":
+                change.name = number.to_bytes(8)  # No merge rule is at hand, so the value gets its own place.
+            waiting = None if change.target.type == "counter" else self._at(change.place)
+            if waiting is None or waiting.last > last:  # A later change that waits already replaces the letter.
+                self.accept([replace(change, until_s=math.inf)], math.inf)
+            count += self.drop([number])
+        return count
+
+    def drop(self, numbers: Sequence[int] | None) -> int:
+        """Delete these dead letters, or all. Return how many there were."""
+        if numbers is None:
+            return self._execute("DELETE FROM letters").rowcount
+        return sum(self._execute("DELETE FROM letters WHERE number = ?", (number,)).rowcount for number in numbers)
+
+    # --- internals ---
+
+    def _chosen(self, numbers: Sequence[int] | None) -> Iterator[tuple[int, Cause, bytes]]:
+        if numbers is None:
+            numbers = [number for (number,) in self._execute("SELECT number FROM letters")]
+        for number in sorted(numbers):
+            yield from self._execute("SELECT number, cause, body FROM letters WHERE number = ?", (number,)).fetchall()
+
+    def _one(self, query: str, *values: object) -> Any:
+        return self._execute(query, values).fetchone()[0]
+
+    def _used_bytes(self) -> int:
+        pages_count = self._one("PRAGMA page_count") - self._one("PRAGMA freelist_count")
+        return int(pages_count * self._one("PRAGMA page_size"))
+
+    def _at(self, place: bytes) -> Pending | None:
+        row = self._execute("SELECT number, body FROM waiting WHERE place = ?", (place,)).fetchone()
+        return None if row is None else self._checked(*row)
+
+    def _present(self, change: Pending) -> Pending | None:
+        """Return the row that includes `change`. There is none if it was damaged meanwhile."""
+        present = self._at(change.place)
+        return present if present is not None and present.first == change.first else None
+
+    def _checked(self, number: int, body: object) -> Pending | None:
+        if (change := change_in(body)) is None:
+            self._execute("DELETE FROM waiting WHERE number = ?", (number,))
+            self.note_loss("a change has a wrong checksum: check the disk", body if isinstance(body, bytes) else None)
+            self.renew_fields()  # It may have had a send.
+        return change
+
+    def _update(self, place: bytes, change: Pending) -> None:
+        row = change.first, change.since_s, change.count, body_of(change), place
+        self._execute("UPDATE waiting SET first = ?, since = ?, count = ?, body = ? WHERE place = ?", row)
+
+
+def _letter_of(number: int, cause: Cause, message: str, body: bytes) -> OutboxLetter:
+    if (change := change_in(body)) is None:
+        change, cause = _LOST, "damaged"
+    kind, (added, taken) = change.target.type, change.amounts
+    texts = change.target.key, b"" if kind == "siblings" else change.name
+    key, name = (text.decode("utf-8", "surrogateescape") for text in texts)
+    return OutboxLetter(
+        number, cause, message, kind, change.target.namespace, key, name, change.data, added - taken, change.since_s
+    )

@@ -1,0 +1,394 @@
+"""An outbox with real files, threads and nodes."""
+
+import asyncio
+import json
+import os
+import pickle
+import shutil
+import sqlite3
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from quorumcache import Client, DeadlineExceeded, Misuse, QueueFull, SyncClient, Unavailable
+from quorumcache.cli.app import app
+from quorumcache.client.collections.counter import AMOUNT_MAX
+from quorumcache.client.metrics import client_metrics
+from quorumcache.client.outbox import counters, delivery, file, tables
+from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.errors import ConfigurationError
+from quorumcache.testing import LocalCluster
+from tests.support.agents import LocalAgent
+
+SAMPLE = Path(__file__).parents[2] / "stored/outbox-1.sql"
+
+
+def union(values: list[list[int]]) -> list[int]:
+    return sorted(set().union(*values))
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(delivery, "KEY_PAUSE_S_MIN", 0.001)
+
+
+@contextmanager
+def held(directory: Path) -> Iterator[None]:
+    """Let nobody deliver."""
+    directory.mkdir(exist_ok=True)
+    with OutboxFile(str(directory)).turn() as is_own:
+        assert is_own
+        yield
+
+
+async def leave_add(cluster: LocalCluster, directory: Path, amount: int) -> None:
+    with held(directory):
+        async with await cluster.client() as client:
+            await client.outbox(directory).counter("n").add(amount)
+
+
+async def deliver(cluster: LocalCluster, directory: Path) -> tuple[int, list[tuple[str, int]]]:
+    """Return the counter and the dead letters after a flush by a fresh client."""
+    async with await cluster.client() as client:
+        await client.outbox(directory).flush(30)
+        letters = await client.outbox(directory).dead_letters()
+        return await client.counter("n").value(), [(letter.cause, letter.amount) for letter in letters]
+
+
+def execute(directory: Path, script: str) -> None:
+    with closing(sqlite3.connect(directory / OUTBOX_FILE)) as database:
+        database.executescript(script)
+
+
+# --- delivery ---
+
+
+async def test_waiting_adds_take_one_row_and_show_in_the_metrics(client: Client, tmp_path: Path) -> None:
+    with held(tmp_path):
+        outbox = client.outbox(tmp_path)
+        empty = await outbox.status()
+        await asyncio.gather(*(outbox.counter("n", ttl=500).add(amount) for amount in [3, -1] * 200))
+        assert (await outbox.status()).used_bytes == empty.used_bytes
+        assert f'outbox_waiting{{directory="{tmp_path}"}} 400.0' in client_metrics(client).page().decode()
+        with pytest.raises(DeadlineExceeded, match="stay in the outbox"):
+            await outbox.flush(0.01)
+    assert (await outbox.flush())[:4] == (0, 400, 0, 0)
+    assert await client.counter("n").value() == 400
+    assert 0 < await client.counter("n").ttl() <= 500
+
+
+@pytest.mark.parametrize("rows_max", [1, 512])
+async def test_the_last_change_of_a_host_wins(
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, rows_max: int
+) -> None:
+    monkeypatch.setattr(tables, "ROUND_ROWS_MAX", rows_max)
+    client = await cluster.client()
+    with held(tmp_path):
+        one, other = client.outbox(tmp_path), (await cluster.client(namespace="maps")).outbox(tmp_path)
+        await one.map_("m").set_many({"a": b"1", "b": b"1"})
+        await other.map_("m").remove("a", "b")
+        await one.map_("m").set("b", b"", ttl=500)
+        await asyncio.gather(one.counter("n").add(), other.counter("n").add())
+    await one.flush()
+    assert (await client.map_("m").items(), await client.counter("n").value()) == ({"b": b""}, 2)
+
+
+async def test_cancelled_calls_count_at_most_once_and_leave_nothing_behind(client: Client, tmp_path: Path) -> None:
+    outbox = client.outbox(tmp_path)
+    tasks = [asyncio.create_task(outbox.counter("n").add(amount)) for amount in [1, 1000] * 500]
+    flushes = [asyncio.create_task(outbox.flush()) for _ in range(50)]
+    await asyncio.sleep(0)
+    for task in tasks[::2] + flushes:
+        task.cancel()
+    await asyncio.wait(tasks + flushes)
+    status = await outbox.flush()
+    assert divmod(await client.counter("n").value(), 1000) == (500, status.delivered - 500)
+    assert not outbox._courier().intake._queued
+    assert not outbox._courier()._flushes
+
+
+async def test_a_flush_ends_although_changes_keep_coming(client: Client, tmp_path: Path) -> None:
+    outbox = client.outbox(tmp_path, durability="process")
+    await outbox.counter("n").add(10**9)
+    flush = asyncio.create_task(outbox.flush(30))
+    while not flush.done():
+        await asyncio.gather(outbox.counter("n").add(), outbox.set_("s").add("a"))
+    await flush
+    assert await client.counter("n").value() >= 10**9
+
+
+async def test_restarts_leave_no_further_fields(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:
+    for number in range(1, 5):
+        await leave_add(cluster, tmp_path, 1)
+        assert await deliver(cluster, tmp_path) == (number, [])
+    assert len(await client.counter("n")._fields()) <= 2  # A period may end during the test.
+
+
+async def test_full_and_forgotten_fields_lose_nothing(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
+    monkeypatch.setattr(counters, "TOTAL_MAX", 2 * AMOUNT_MAX)
+    monkeypatch.setattr(tables, "REMEMBERED_FIELDS_MAX", 1)
+    outbox = client.outbox(tmp_path)
+    for key in "ababab":
+        await outbox.counter(key).add(AMOUNT_MAX)
+        await outbox.flush()
+    assert await client.counter_values(["a", "b"]) == dict.fromkeys("ab", 3 * AMOUNT_MAX)
+
+
+async def test_a_deletion_just_before_a_send_brings_no_old_add_back(
+    client: Client, tmp_path: Path, monkeypatch: Any
+) -> None:
+    outbox = client.outbox(tmp_path)
+    await outbox.counter("n").add(100)
+    await outbox.flush()
+    with monkeypatch.context() as patch:
+        patch.setattr(counters.CounterDelivery, "_begin", lambda *_: client.counter("n").delete())
+        await outbox.counter("n").add(10)
+        assert (await outbox.flush()).overtaken == 1
+    await outbox.counter("n").add(1)
+    await outbox.flush()
+    assert await client.counter("n").value() == 1
+
+
+async def test_a_full_key_of_siblings_waits_for_its_rule(cluster: LocalCluster, tmp_path: Path) -> None:
+    with held(tmp_path):
+        async with await cluster.client(serializer="json") as first:
+            for number in range(64):
+                await first.siblings("k").write([number])
+            await first.outbox(tmp_path).siblings("k", merge=union).write([64])
+            with pytest.raises(TypeError):
+                await first.outbox(tmp_path).siblings("k", merge=union).write(65)
+    client = await cluster.client(serializer="json")
+    outbox = client.outbox(tmp_path)
+    while "waits for its rule" not in (status := await outbox.status()).problem:
+        assert status.waiting == 1
+    outbox.siblings("k", merge=union)
+    await outbox.flush(30)
+    assert await client.siblings("k", merge=union).value() == list(range(65))
+
+
+# --- dead letters ---
+
+
+async def test_a_refused_counter_is_one_dead_letter_and_holds_up_no_other_key(tmp_path: Path) -> None:
+    spaces = [NamespaceInfo("open", type="counter"), NamespaceInfo("closed", type="counter", writers=("b",))]
+    async with LocalCluster(tls=False, writers=("a", "b"), namespaces=spaces) as cluster:
+        async with await cluster.client("a") as client:
+            for _ in range(2):
+                await client.namespace("closed").outbox(tmp_path).counter("n").add(5)
+                await client.outbox(tmp_path).counter("n").add()
+                await client.outbox(tmp_path).flush(30)
+        assert await deliver(cluster, tmp_path) == (2, [("refused", 10)])
+        client = await cluster.client("b", namespace="closed")
+        assert await client.outbox(tmp_path).retry_dead() == 1
+        assert not (await client.outbox(tmp_path).flush(30)).dead_letters
+        assert await client.counter("n").value() == 10
+
+
+async def test_the_command_lists_repeats_and_drops_old_changes(client: Client, tmp_path: Path) -> None:
+    def command(*words: str) -> Any:
+        return CliRunner().invoke(app, ["outbox", str(tmp_path), *words])
+
+    assert command().exit_code == 2
+    outbox = client.outbox(tmp_path, max_age=1e-9)
+    await outbox.set_("s").add("a", "b", "c")
+    assert (await outbox.flush()).dead_letters == 3
+    assert "2  too old  set 's', add 'b'" in command().stdout
+    assert command("--drop", "some").exit_code == 2
+    assert "Repeated: 1\nDropped: 1\n" in command("--retry", "1", "--drop", "2,9").stdout
+    assert [letter["name"] for letter in json.loads(command("--json").stdout)["letters"]] == ["c"]
+    await outbox.flush()
+    assert await client.set_("s").members() == {"a"}
+    assert await outbox.drop_dead() == 1
+
+
+# --- the file ---
+
+
+async def test_a_full_outbox_or_disk_refuses_the_whole_call(client: Client, tmp_path: Path) -> None:
+    with held(tmp_path):
+        outbox = client.outbox(tmp_path, bytes_max=1 << 20)
+        await outbox.map_("m").set("a", bytes(600_000))
+        with pytest.raises(QueueFull, match="bytes_max"):
+            await outbox.map_("m").set_many({"b": b"", "c": bytes(600_000)})
+        outbox._courier().file.run(lambda tables: tables._one("PRAGMA max_page_count=1"))
+        with pytest.raises(QueueFull, match="disk"):
+            await outbox.map_("m").set_many({"b": b"", "c": bytes(100_000)})
+    await outbox.flush()
+    await outbox.map_("m").set("d", bytes(500_000))
+    await outbox.flush()
+    assert await client.map_("m").names() == ["a", "d"]
+
+
+async def test_a_copy_needs_a_persons_word_and_takes_other_fields(cluster: LocalCluster, tmp_path: Path) -> None:
+    await leave_add(cluster, tmp_path / "a", 5)
+    shutil.copytree(tmp_path / "a", tmp_path / "b")
+    await leave_add(cluster, tmp_path / "b", 3)
+    assert await deliver(cluster, tmp_path / "b") == (3, [("undecided", 5)])
+    assert await deliver(cluster, tmp_path / "a") == (8, [])
+    outbox = (await cluster.client()).outbox(tmp_path / "b")
+    assert await outbox.retry_dead() == 0
+    assert await outbox.retry_dead(letters=await outbox.dead_letters()) == 1
+    assert await deliver(cluster, tmp_path / "b") == (13, [])
+
+
+@pytest.mark.parametrize("names", [[OUTBOX_FILE], [OUTBOX_FILE, "progress"]])
+async def test_an_older_file_in_the_same_inode_does_not_count_again(
+    cluster: LocalCluster, tmp_path: Path, names: list[str]
+) -> None:
+    await leave_add(cluster, tmp_path, 5)
+    older = {name: (tmp_path / name).read_bytes() for name in names}
+    assert await deliver(cluster, tmp_path) == (5, [])
+    for name, data in older.items():
+        (tmp_path / name).write_bytes(data)
+    assert await deliver(cluster, tmp_path) == (5, [("undecided", 5)])
+
+
+async def test_the_next_container_delivers_the_same_volume(
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any
+) -> None:
+    await leave_add(cluster, tmp_path, 5)
+    monkeypatch.setattr(file, "_host", lambda: "another")
+    assert await deliver(cluster, tmp_path) == (5, [])
+
+
+@pytest.mark.parametrize("damage", [lambda data: data.replace(b"\x12\x34\x56", b"\x12\x35\x56"), lambda data: b""])
+async def test_a_changed_bit_or_an_emptied_file_is_a_dead_letter(
+    cluster: LocalCluster, tmp_path: Path, damage: Any
+) -> None:
+    await leave_add(cluster, tmp_path, 0x123456)
+    (tmp_path / OUTBOX_FILE).write_bytes(damage((tmp_path / OUTBOX_FILE).read_bytes()))
+    assert await deliver(cluster, tmp_path) == (0, [("damaged", 0)])
+
+
+async def test_a_foreign_later_or_broken_file_is_refused(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:
+    await leave_add(cluster, tmp_path, 1)
+    for script, text in [("UPDATE about SET cluster = 'x'", "belongs to"), ("PRAGMA user_version=2", "later version")]:
+        execute(tmp_path, script)
+        with pytest.raises(Misuse, match=text):
+            client.outbox(tmp_path)
+    os.truncate(tmp_path / OUTBOX_FILE, 3000)
+    with pytest.raises(Misuse, match="damaged"):
+        client.outbox(tmp_path)
+
+
+async def test_a_locked_file_refuses_the_call_in_time(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
+    monkeypatch.setattr(file, "FILE_WAIT_S_MAX", 0.01)
+    outbox = client.outbox(tmp_path)
+    with (tmp_path / "progress").open() as progress:
+        file.disk.lock(progress.fileno())
+        with pytest.raises(Unavailable, match="locked"):
+            await outbox.counter("n").add()
+    assert (await outbox.flush())[:2] == (0, 0)
+
+
+async def test_a_file_of_format_1_is_delivered(cluster: LocalCluster, tmp_path: Path) -> None:
+    """Never make the sample again. A further format gets a further one."""
+    execute(tmp_path, SAMPLE.read_text())
+    execute(tmp_path, f"UPDATE about SET inode = {(tmp_path / OUTBOX_FILE).stat().st_ino}")
+    client = await cluster.client(serializer="json")
+    outbox = client.outbox(tmp_path)
+    assert await outbox.retry_dead() == 1
+    await outbox.counter("n").add(100)
+    assert (await outbox.flush(30)).overtaken == 1  # Its send is for a generation that this cluster lacks.
+    assert await client.counter("n").value() == 107
+    assert await client.set_("s").members() == {"ada", "old"}
+    assert await client.map_("m").items() == {"a": 1}
+    assert await client.siblings("k").values() == [[1, 2]]
+
+
+@pytest.mark.parametrize("kind", ["counter", "set", "map", "siblings"])
+def test_no_type_of_an_outbox_can_be_encrypted(kind: str) -> None:
+    """If that changes, the outbox has to encrypt the values and keys in its file."""
+    with pytest.raises(ConfigurationError, match="registers only"):
+        LocalCluster(namespaces=[NamespaceInfo("secret", type=kind, encryption="client")])
+
+
+async def test_misuse_is_refused_at_once(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:
+    outbox, reader = client.outbox(tmp_path), await cluster.client(None)
+    for call in (
+        lambda: client.outbox(""),
+        lambda: client.outbox(tmp_path / OUTBOX_FILE),
+        lambda: client.outbox(tmp_path, durability="disk"),
+        lambda: client.outbox(tmp_path, bytes_max=5),
+        lambda: reader.outbox(tmp_path),
+        lambda: outbox.counter(""),
+        lambda: outbox.counter("n").add(0.5),
+        lambda: outbox.set_("s").add("a", ttl=-1),
+        lambda: outbox.map_("m").set("a", bytes(2 << 20)),
+        lambda: outbox.siblings("k", merge=asyncio.sleep),
+    ):
+        with pytest.raises(Misuse):
+            call()
+    await client.close()
+    with pytest.raises(Misuse, match="closed"):
+        await outbox.counter("n").add()
+
+
+# --- processes and event loops ---
+
+
+def test_an_outbox_works_in_one_event_loop_after_the_other(distant_cluster: LocalCluster, tmp_path: Path) -> None:
+    client = Client(distant_cluster.signed, key=distant_cluster.writers["default"])
+    outbox = client.outbox(tmp_path)
+    for _ in range(3):
+        asyncio.run(outbox.counter("loops").add())
+    asyncio.run(outbox.flush(30))
+    assert asyncio.run(client.counter("loops").value()) == 3
+    asyncio.run(client.close())
+
+
+async def test_workers_go_on_counting_while_their_agent_is_dead(tmp_path: Path) -> None:
+    async with LocalCluster(tls=False) as cluster:
+        agent = await LocalAgent(cluster).start()
+        first = await agent.worker()
+        await first.outbox(tmp_path).counter("n").add()
+        await agent.kill()
+        with closing(SyncClient(agent=agent.path)) as second:
+            second.outbox(tmp_path).counter("n").add(10)
+        await first.outbox(tmp_path).counter("n").add(100)
+        await agent.start()
+        await first.outbox(tmp_path).flush(30)
+        assert await first.counter("n").value() == 111
+
+
+def test_a_client_without_an_outbox_needs_no_sqlite() -> None:
+    program = "import sys, quorumcache.client; print('sqlite3' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", program]).strip() == b"False"
+
+
+WORKERS = """
+import os, pickle, signal, sys
+from concurrent.futures import ThreadPoolExecutor
+from quorumcache import SyncClient
+from quorumcache.wire.keys import SigningKey
+
+signed, seed = pickle.load(sys.stdin.buffer)
+counter = SyncClient(signed, key=SigningKey(seed)).outbox(sys.argv[1], durability="process").counter("n")
+for _ in range(4):
+    counter.add(1000)
+    if not os.fork():
+        list(ThreadPoolExecutor(4).map(counter.add, [1] * 200))
+        break
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+@pytest.mark.parametrize("down", [[], [0, 1]])
+async def test_the_adds_of_forked_and_killed_workers_count_once(tmp_path: Path, down: list[int]) -> None:
+    async with LocalCluster(tls=False, storage="sqlite") as cluster:
+        for node in down:
+            await cluster.kill(node)
+        given = pickle.dumps((cluster.signed, cluster.writers["default"].seed))
+        command = [sys.executable, "-c", WORKERS, tmp_path]
+        ended = await asyncio.to_thread(subprocess.run, command, input=given, capture_output=True)
+        assert b"Traceback" not in ended.stderr
+        for node in down:
+            await cluster.restart(node)
+        assert await deliver(cluster, tmp_path) == (4800, [])
