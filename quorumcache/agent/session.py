@@ -32,6 +32,8 @@ CONNECTIONS_MAX: Final = 4096
 OPEN_BYTES_MAX: Final = 2 * w.FRAME_BYTES_MAX
 #: While a worker has left so many bytes unread, none of its requests begins.
 UNREAD_BYTES_MAX: Final = 16 << 20
+#: Answers need no further `Beat` within this time.
+_BEAT_US_MIN: Final = 20_000
 
 _WITHDRAWN: Final = Failed(UNKNOWN, "the caller has stopped waiting")
 _TOO_OLD: Final = Failed(UNAVAILABLE, "nothing was sent, because the call took too long to reach the agent: try again")
@@ -54,7 +56,7 @@ class Session(asyncio.Protocol):
         self._turns = WorkerTurns(shared.engine, shared.working)
         self._watches: dict[int, r.AwaitChanges] = {}
         self._answers: list[bytes] = []
-        self._open_bytes = self._beats_count = 0
+        self._open_bytes = self._beats_count = self._beat_us = self._share = 0
         self._is_greeted = self._is_over = self.is_blocked = False
         #: The news that the worker has.
         self._epoch_frame = self._state_frame = b""
@@ -172,7 +174,7 @@ class Session(asyncio.Protocol):
     def _begin(self, job: Job, message: Any) -> Outcome | None:
         """Begin a request, or return its outcome."""
         shared = self.shared
-        if isinstance(message, w.WaitForTurn | w.Listen | w.AskFeeds):
+        if isinstance(message, (w.WaitForTurn, w.Listen, w.AskFeeds)):
             return self._begin_wait(job, message)
         request = job.request = shared.requests.of(message, job.note_root)
         if type(request) is r.WriteSlot:
@@ -287,9 +289,13 @@ class Session(asyncio.Protocol):
         if self._state_frame is not shared.state_frame:
             frames.append(shared.state_frame)
         self._epoch_frame, self._state_frame, self._version = shared.epoch_frame, shared.state_frame, shared.version
-        at_us = now_us()
-        beat = w.Beat(engine.knowledge.cluster_us_at(at_us), shared.rota.share, engine.window.delay_s)
-        self._transport.write(b"".join([*frames, w.frame_of(beat, 0, at_us), *answers]))
+        at_us, share = now_us(), shared.rota.share
+        has_fresh_beat = at_us - self._beat_us < _BEAT_US_MIN and share == self._share
+        if frames or not answers or not has_fresh_beat:
+            beat = w.Beat(engine.knowledge.cluster_us_at(at_us), share, engine.window.delay_s)
+            frames.append(w.frame_of(beat, 0, at_us))
+            self._beat_us, self._share = at_us, share
+        self._transport.write(b"".join(frames + answers))
 
 
 def _range_of(job: Job) -> StampRange | None:

@@ -195,7 +195,7 @@ class State(_Message, frozen=True):
 
 
 class Beat(_Message, frozen=True):
-    """Goes before each group of answers. `share` is the worker's part of the agent's window."""
+    """Goes before answers, unless the last one is fresh. `share` is the worker's part of the agent's window."""
 
     cluster_us: int
     share: int
