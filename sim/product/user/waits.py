@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from sim.product.user.loop import RUNNING_CLIENT, RUNNING_LIFE, ProgramLoop, program_loop
+from sim.product.user.threads import running_worker
 
 REAL_LOCKS: Final = (type(threading.Lock()), type(threading.RLock()))
 
@@ -116,12 +117,12 @@ class Pool:
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Do `ThreadPoolExecutor.shutdown`."""
+        """Do `ThreadPoolExecutor.shutdown`. The event loop does not wait, because the jobs need it."""
         self._is_shut = True
         while cancel_futures and self._jobs:
             self._jobs.popleft()[0].cancel()
         self._waiters.wake()
-        if wait and not self._loop.is_over:
+        if wait and running_worker() is not None and not self._loop.is_over:
             self._waiters.wait(self._loop, lambda: not self._busy_count and all(job.done() for job, _ in self._jobs))
 
     def _work(self) -> None:

@@ -76,6 +76,17 @@ def test_a_pool_of_one_runs_its_jobs_in_order_in_each_run_and_leaves_no_thread()
     assert threading.enumerate() == threads
 
 
+def test_async_code_can_leave_a_pool_whose_job_still_runs() -> None:
+    async def program(_cluster):
+        with futures.ThreadPoolExecutor(1) as pool:
+            job = asyncio.get_running_loop().run_in_executor(pool, time.sleep, 3)
+            await asyncio.wait([job], timeout=1)
+        await job
+        return round(time.monotonic())
+
+    assert once(program) == 3
+
+
 def test_an_event_wakes_a_thread_and_a_deadlock_shows_its_line() -> None:
     async def program(_cluster):
         asyncio.get_running_loop().call_later(1, (event := threading.Event()).set)
