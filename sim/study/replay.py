@@ -66,12 +66,19 @@ def _differences(old: Mapping[str, Any], new: Mapping[str, Any]) -> str:
 
 
 def _is_same(old: Any, new: Any) -> bool:
-    if isinstance(new, str):
-        return bool(new == (old if isinstance(old, str) else ""))
+    if isinstance(old, str) and isinstance(new, str):
+        return old == new
     try:
+        old, new = _number_of(old), _number_of(new)
         return math.isclose(old, new, abs_tol=0.0051) or (math.isnan(old) and math.isnan(new))
-    except TypeError:
+    except (TypeError, ValueError):
         return False
+
+
+def _number_of(cell: Any) -> float:
+    """Return a cell as a number, or NaN if it is empty. CSV does not keep the type of a program's result."""
+    text = str(cell).lower()
+    return math.nan if text in ("", "none", "<na>") else float({"true": 1, "false": 0}.get(text, cell))
 
 
 def add_parser(commands: Any) -> None:

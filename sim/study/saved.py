@@ -162,6 +162,8 @@ def _csv(text: str, file: Path) -> pd.DataFrame:
     table = table.fillna("").map(_as_saved).rename(columns=lambda name: _as_saved(name.strip()))
     table = table.loc[(table != "").any(axis=1), ~table.columns.str.startswith("Unnamed: ")].reset_index(drop=True)
     figures = table.columns.difference(_TEXT_COLUMNS)
+    if {"digest", "value"} <= set(table.columns):  # In a table of runs, `value` is a program's result.
+        figures = figures.union(["value"])
     has_commas = separator != "," and any(table[name].str.fullmatch(_DECIMAL_COMMA).any() for name in figures)
     for name in figures:
         table[name] = _typed_column(table[name], has_commas)

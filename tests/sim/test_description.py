@@ -233,6 +233,21 @@ def test_a_program_goes_into_a_sweep_that_replays(tmp_path: Path) -> None:
     assert list(sim.replay(tmp_path / "table.csv", code=[program, forger], jobs=1)["differs"]) == ["", ""]
 
 
+async def returning(_cluster, value):
+    return value
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("value", "saved"), [(3, 3), (True, True), ("tea", "tea"), ("007", 7)])
+def test_the_result_of_a_program_replays_from_csv(value, saved, tmp_path: Path) -> None:
+    own = partial(returning, value=value)
+    sim.save_table(sim.sweep({"faults": [0]}, [0], program=own, jobs=1), tmp_path / "table.csv")
+    table = sim.read_table(tmp_path / "table.csv")
+    assert list(table["value"]) == [saved]
+    assert list(sim.replay(table, code=[returning], jobs=1)["differs"]) == [""]
+    assert list(sim.replay(table.assign(value=4), code=[returning], jobs=1)["differs"]) == ["value"]
+
+
 @pytest.mark.parametrize(
     ("settings", "words"),
     [
