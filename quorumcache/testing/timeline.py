@@ -99,7 +99,7 @@ class LinkEnds(NamedTuple):
     def fault(self, kind: str, text: str, delay_us: int = 0) -> LinkFault:
         """Return the fault of a link such as "n0 -> n1", or of the sides "n0 n1 | n2 n3". Raises Misuse."""
         if kind == "split":
-            sides = tuple(tuple(map(self._name_of, _names_in(side))) for side in text.split("|"))
+            sides = tuple(tuple(map(self._name_of, self._names_on(side))) for side in text.split("|"))
             fault = LinkFault(kind, sides)
             if len(sides) < 2 or not all(sides):
                 raise Misuse("name two sides or more, as in: split client 1 n0 | n1 n2 n3")
@@ -113,6 +113,12 @@ class LinkEnds(NamedTuple):
         if kind == "slow" and delay_us <= 0:
             raise Misuse("a link can only be slowed by a time above 0")
         return fault
+
+    def _names_on(self, side: str) -> list[str]:
+        """Return the names on one side of a split. That of a place may have spaces or commas."""
+        places = "|".join(map(re.escape, sorted(self.places, key=len, reverse=True)))
+        parts = re.split(rf"(?<![^ ,])(?<!client )({places})(?![^ ,])", side) if places else [side]
+        return [name for part in parts for name in ([part] if part in self.places else _names_in(part))]
 
     def _name_of(self, name: str) -> str:
         if name in self.places:

@@ -15,6 +15,7 @@ from quorumcache import OutcomeUnknown, Unavailable
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import Misuse
 from quorumcache.testing import LocalCluster
+from quorumcache.testing.timeline import LinkEnds
 from sim.engine.own_parts import plan_for
 from sim.product.lab.picture import figure_of
 
@@ -246,6 +247,12 @@ def test_the_result_of_a_program_replays_from_csv(value, saved, tmp_path: Path) 
     assert list(table["value"]) == [saved]
     assert list(sim.replay(table, code=[returning], jobs=1)["differs"]) == [""]
     assert list(sim.replay(table.assign(value=4), code=[returning], jobs=1)["differs"]) == ["value"]
+
+
+def test_a_split_can_name_places_with_spaces_and_commas() -> None:
+    ends = LinkEnds(4, range(1, 3), ["York", "New York", "(0, 1)", "1"])
+    sides = ends.fault("split", "New York, client 1 and n1 | (0, 1) York 1").sides
+    assert sides == (("New York", "client 1", "n1"), ("(0, 1)", "York", "1"))
 
 
 @pytest.mark.parametrize(
