@@ -11,6 +11,7 @@ from typing import Final
 
 _PID_BITS: Final = 32
 _forks = 0
+_copies: Final[list[object]] = []
 
 
 def this_process() -> int:
@@ -21,10 +22,12 @@ def this_process() -> int:
 
 def leave_to_parent(copy: object) -> None:
     """Keep an object that a fork copied, so that the garbage collector does not close what the parent still uses."""
-    import ctypes  # Few processes need it.
+    _copies.append(copy)
+    if _copies[0] is copy:  # During this import, a finalizer may call the function again.
+        import ctypes  # Few processes need it.
 
-    # A list would not do, because Python empties it when the process ends.
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(copy))
+        # Otherwise Python frees the list when the process ends.
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(_copies))
 
 
 def _count_fork() -> None:
