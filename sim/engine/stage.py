@@ -90,6 +90,11 @@ class Stage:
         for span in self.spans.heal(self._since_start_us(), self._numbers(nodes or self.nodes)):
             self._change(span)
 
+    def end(self) -> None:
+        """Heal all nodes, and stop the user's faults."""
+        self._is_over = True
+        self.heal()
+
     def _change(self, span: Span | LinkSpan) -> None:
         """Carry out the start or the end of a fault. This class only notes them."""
 
@@ -165,11 +170,6 @@ class ClusterStage(Stage):
             for event in (*story.events, Event(story.end_us, "heal", ())):
                 cluster.world.at(self._start_us + event.at_us, self._happen, event)
         self._start_faults()
-
-    def end(self) -> None:
-        """Heal all nodes, and stop the user's faults."""
-        self._is_over = True
-        self.heal()
 
     def _happen(self, event: Event, _second: object) -> None:
         if event.verb not in ("lie", "shift"):

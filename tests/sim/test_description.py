@@ -249,6 +249,18 @@ def test_the_result_of_a_program_replays_from_csv(value, saved, tmp_path: Path) 
     assert list(sim.replay(table.assign(value=4), code=[returning], jobs=1)["differs"]) == ["value"]
 
 
+@both_engines
+def test_a_fault_can_end_all_faults(engine) -> None:
+    def ending(stage):
+        stage.cut("n0")
+        yield 0.1
+        stage.end()
+        yield 0.1
+        stage.kill("n1")
+
+    assert list(sim.run(**engine, faults=[ending]).faults["kind"]) == ["cut"]
+
+
 def test_a_split_can_name_places_with_spaces_and_commas() -> None:
     ends = LinkEnds(4, range(1, 3), ["York", "New York", "(0, 1)", "1"])
     sides = ends.fault("split", "New York, client 1 and n1 | (0, 1) York 1").sides
