@@ -47,8 +47,8 @@ class TypedSerializer:
             raise InvalidValue(f"a {type(value).__name__} that is no valid {self._name}: {_reason(fault)}") from None
         if not is_same:
             raise InvalidValue(
-                f"a {type(value).__name__} that would come back from JSON as an unequal {self._name}: check the types "
-                "of its fields, or give the client a serializer of your own"
+                f"a {type(value).__name__} that would come back from JSON as an unequal {self._name}: look for fields "
+                "with a wrong type, a secret or an alias for one direction, or give the client a serializer of your own"
             )
         return data
 
