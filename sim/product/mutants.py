@@ -351,11 +351,7 @@ def _backend_touches_without_lock(patches: Patches) -> None:
 
 @_mutant("frameworks: a loader's result is stored without the lock", workload="backends", **_MANY_RACES)
 def _backend_loads_without_lock(patches: Patches) -> None:
-    async def store(self: Entries, lease: Lease, values: dict[bytes, tuple[bytes, int]]) -> None:
-        for slot, (data, expires_at_us) in values.items():
-            await self._operations.write(slot, PUT, data, expires_at_us)
-
-    patches.set(Entries, "_store_loaded", store)
+    patches.set(Entries, "_store_loaded", lambda self, lease, values: lease.store(values))
 
 
 @_mutant("frameworks: changes take turns only within one process", workload="backends")
