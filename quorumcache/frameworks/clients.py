@@ -10,6 +10,7 @@ from typing import Any, Final
 from quorumcache.client import SyncClient
 from quorumcache.client.connecting import VARIABLES, options_in_environment
 from quorumcache.errors import Misuse
+from quorumcache.files.founding import writer_key_paths
 from quorumcache.frameworks.entries import Entries
 
 CLIENT_OPTIONS: Final = (
@@ -75,10 +76,7 @@ def _open(options: Mapping[str, Any]) -> Entries:
 
 def _only_key_of(cluster: object) -> Path:
     """Return the key file of the only writer in the cluster's directory. Raises Misuse if there is none, or several."""
-    found: list[Path] = []
-    if isinstance(cluster, (str, os.PathLike)):
-        path = Path(cluster)
-        found = list((path if path.is_dir() else path.parent).glob("keys/writer-*.key"))
+    found = writer_key_paths(Path(cluster)) if isinstance(cluster, (str, os.PathLike)) else []
     if len(found) != 1:
         raise Misuse(f"which writer's key? Name its file in the cache's option key, or in {VARIABLES['key']}")
     return found[0]

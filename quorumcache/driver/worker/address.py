@@ -1,4 +1,4 @@
-"""Where a worker finds its agent: a Unix socket, and a description beside it. The simulator has a subclass."""
+"""An agent's address: a Unix socket, and a description beside it. The simulator has a subclass."""
 
 from __future__ import annotations
 

@@ -169,9 +169,8 @@ class Channel:
                     return  # The answer came together with the timeout, after a pause of this process.
                 self._lose(line)
                 self.problem = line.refusal or self._view.address.unreachable(fault)
-                if line.refusal or self._loop.time() >= self.lost_s + (
-                    op_time_s if self._view.has_met_agent else AGENT_GRACE_S
-                ):
+                grace_s = op_time_s if self._view.has_met_agent else AGENT_GRACE_S
+                if line.refusal or self._loop.time() >= self.lost_s + grace_s:
                     self._fail_unsent(self.problem)
                     return
                 await asyncio.sleep(RECONNECT_PAUSE_S)
