@@ -75,11 +75,11 @@ def _any_tombstone_overtakes(patches: Patches) -> None:
 
 
 @add(
-    "6, read: an entry that more than f nodes refuse as REVOKED does not count as an answer",
+    "6, read: an entry that enough nodes refuse as revoked, or as an orphan, does not count as an answer",
     scenario="revoked_tombstone",
 )
 def _revoked_base_hides(patches: Patches) -> None:
-    patches.set(FullKeyRead, "_ban", lambda self, digest, node: None)
+    patches.set(FullKeyRead, "_leave_banned", lambda self, nodes: None)
 
 
 @add("6, write: EVICTED never confirms the write of a field", features_add=(*TYPED, "evict", "wipe"), byzantine_nodes=0)

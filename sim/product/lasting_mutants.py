@@ -72,7 +72,7 @@ def _held_back_end_of_one_report(patches: Patches) -> None:
     admin_command="rotation",
 )
 def _lone_end_refused(patches: Patches) -> None:
-    patches.set(adoption, "may_take_from_one", lambda node, entry, latest_us: False)
+    patches.set(adoption, "may_take_from_one", lambda node, entry, latest_us, now_us: False)
 
 
 @add("redis-storage, large values 5: a sweep frees the pages of an announced root", workload="roots")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import WRITER_AT, header_is_delete, header_slot, slot_parts
+from quorumcache.core.model import WRITER_AT, header_slot, slot_parts
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FieldEntry, is_base_slot, tombstone_of
 from quorumcache.core.types.checkpoints import is_checkpoint
@@ -24,7 +24,7 @@ def is_dropped(configuration: Configuration, raw: bytes) -> bool:
     namespace = configuration.namespace(slot_parts(slot)[0])
     if namespace is None or (kind := FIELD_TYPES.get(namespace.type)) is None:
         return True
-    return header_is_delete(raw) if is_base_slot(slot) else isinstance(kind, Counter)
+    return isinstance(kind, Counter) and not is_base_slot(slot)
 
 
 def header_as_read(raw: bytes, revoked: Collection[bytes]) -> bytes:

@@ -18,13 +18,16 @@ LIAR = 3
 
 
 def after_retirement(
-    holders: set[int], nodes: tuple[int, ...] = (0, 1, 2, 3), *, ttl_s: int = 0, new_ttl_s: int = 0
+    holders: set[int],
+    nodes: tuple[int, ...] = (0, 1, 2, 3),
+    *,
+    ttl_s: int = 0,
+    new_ttl_s: int = 0,
+    leave=amend.retire_writer,
 ) -> tuple[Move, m.Commit]:
     """Let only `holders` get w2's deletion of a set, or its `new_ttl_s`. Retire w2, and return the commit."""
     before = configuration(shards=1)
-    after = amend.successor_of(
-        before, nodes=with_nodes(before, list(nodes)).nodes, writers=amend.retire_writer(before, "w2").writers
-    )
+    after = amend.successor_of(before, nodes=with_nodes(before, list(nodes)).nodes, writers=leave(before, "w2").writers)
     move, kept = Move(after, before), []
     staying, leaving, answer = move.old.client("w1"), move.old.client("w2"), move.old.answer
     finish(staying, put(staying, "set", b"early"))
@@ -46,8 +49,8 @@ def after_retirement(
     for step in (move.seal, move.activate):
         for index in range(4):
             step(index)
-    assert kept[0].bundles[0].certificate.writer == key_of("w2").public
-    return move, m.Commit(1, after.digest, kept[0].bundles)
+    own = next(each for each in kept if each.bundles[0].certificate.writer == key_of("w2").public)
+    return move, m.Commit(1, after.digest, own.bundles)
 
 
 def write_much_later(cluster: Cluster, absent: int) -> None:
@@ -110,15 +113,36 @@ def test_a_deletion_that_no_node_holds_is_not_taken() -> None:
     assert value_of(move.new.client(), "set") == {b"early"}
 
 
+@pytest.mark.parametrize("leave", [amend.retire_writer, amend.revoke_writer])
 @pytest.mark.parametrize("ttl_s", [0, 1000])
-def test_a_lone_deletion_without_later_fields_spreads_while_a_node_is_down(ttl_s: int) -> None:
-    cluster = after_retirement({0}, ttl_s=ttl_s)[0].new
+def test_a_lone_deletion_without_later_fields_spreads_while_a_node_is_down(ttl_s: int, leave) -> None:
+    cluster = after_retirement({0}, ttl_s=ttl_s, leave=leave)[0].new
     cluster.down = {3}
     keep_up(cluster, 90)
     assert not any(cluster.nodes[index].slots.keys for index in range(3))
     client = cluster.client()
     finish(client, put(client, "set", b"new"))
     assert value_of(client, "set") == {b"new"}
+
+
+@pytest.mark.parametrize("new_ttl_s", [0, 1])
+def test_a_revoked_writers_lone_end_is_undone_if_all_other_nodes_have_the_key(new_ttl_s: int) -> None:
+    cluster = after_retirement({0}, new_ttl_s=new_ttl_s, leave=amend.revoke_writer)[0].new
+    keep_up(cluster, 120)
+    cluster.down = {3}
+    assert value_of(cluster.client(), "set") == {b"early"}
+
+
+@pytest.mark.parametrize("new_ttl_s", [0, 55])
+def test_a_liar_cannot_keep_a_revoked_writers_end_until_a_node_is_down(new_ttl_s: int) -> None:
+    move, commit = after_retirement({LIAR}, new_ttl_s=new_ttl_s, leave=amend.revoke_writer)
+    cluster = move.new
+    cluster.down = {0}
+    cluster.now_us += 60 * S
+    for index in (1, 2):
+        cluster.answer(index, commit)
+        cluster.ask_questions(index)
+        assert cluster.answer(index, commit).codes[0] == m.ORPHAN
 
 
 @pytest.mark.parametrize(("ttl_s", "spreads"), [(0, False), (3000, False), (1000, True)])
@@ -173,3 +197,12 @@ def test_mutant_that_ignores_the_fields_of_its_peers_is_caught(monkeypatch: pyte
     monkeypatch.setattr(adoption.LaterEntries, "_has_quorum", lambda *_: True)
     with pytest.raises(AssertionError, match="is_deleted"):
         test_a_node_that_missed_the_later_fields_does_not_become_the_liars_second_holder()
+
+
+def test_mutants_that_take_a_revoked_writer_for_a_retired_one_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(adoption, "REVOKED_END_AGES", 1000)
+    with pytest.raises(AssertionError, match="ORPHAN"):
+        test_a_liar_cannot_keep_a_revoked_writers_end_until_a_node_is_down(0)
+    monkeypatch.setattr(adoption.Adoption, "_is_outvoted", lambda *_: False)
+    with pytest.raises(AssertionError):
+        test_a_revoked_writers_lone_end_is_undone_if_all_other_nodes_have_the_key(0)

@@ -5,17 +5,18 @@
 | an orphan (§9, former keys), or a late end (§6, commit 8) | f+1 holders |
 | a late base (§6, commit 7) | q holders |
 | the end of a key by a former writer (§9) | f+1 holders, or one if q nodes have no later entry |
+| the same by a revoked writer | the same, but one only while the end is young, and no q nodes have the key |
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import ABSENT_DIGEST, Entry, Header, header_expires_at
+from quorumcache.core.model import ABSENT_DIGEST, DELETE, Entry, Header, header_expires_at, header_time, header_writer
 from quorumcache.core.node import commit, fields
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeState
@@ -23,6 +24,10 @@ from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 from quorumcache.core.types.base import generation_of, rank_of
+
+#: A revoked writer's end is young for so many times `op_time` + 2 `max_skew`. That allows for several rounds of
+#: anti-entropy with a silent peer.
+REVOKED_END_AGES: Final = 8
 
 
 def vouched_entry(header: bytes, shown: Sequence[Entry], too_few: int) -> Entry | None:
@@ -36,8 +41,11 @@ def is_vouched_lock(lock: m.Locked, shown: Sequence[m.Locked], f: int) -> bool:
     return sum(each.header == lock.header and each.ballot >= lock.ballot for each in shown) > f
 
 
-def may_take_from_one(node: NodeState, entry: Entry, latest_us: int) -> bool:
+def may_take_from_one(node: NodeState, entry: Entry, latest_us: int, now_us: int) -> bool:
     """Return whether an `entry` that needs holders can do with one, in a key whose latest entry is of `latest_us`."""
+    is_young = now_us < header_time(entry.header) + REVOKED_END_AGES * node.slots.promise_age_us
+    if node.configuration.is_revoked(header_writer(entry.header)) and not is_young:
+        return False
     is_orphan = node.verifier.is_orphan(entry.certificate, entry.position)
     return not is_orphan and not node.slots.outlives(latest_us, entry.stamp)
 
@@ -74,8 +82,17 @@ class Adoption(Question):
                 self._take_entry(peer, slot, answer.entry, now_us)
 
     def conclude(self, now_us: int) -> list[Question]:
-        ends = {slot: end for slot, end in self._ends.items() if _is_harmless(self.node, end, now_us)}
+        harmless = (end for end in self._ends.values() if _is_harmless(self.node, end, now_us))
+        ends = {end.header.slot: end for end in harmless if not self._is_outvoted(end.header, now_us)}
         return [LaterEntries(self.node, ends)] if ends else []
+
+    def _is_outvoted(self, end: Header, now_us: int) -> bool:
+        """Return whether a revoked writer's `end` would remove a key that q nodes can serve without its holders."""
+        configuration, own = self.node.configuration, self.node.slots.current.get(end.slot)
+        removes_key = end.kind == DELETE or end.expires_at_us <= now_us
+        if own is None or not removes_key or not configuration.is_revoked(end.writer):
+            return False
+        return 1 + sum(each.header == own.header for each in self._shown[end.slot]) >= configuration.q
 
     def _take_entry(self, peer: int, slot: bytes, entry: Entry, now_us: int) -> None:
         node, notes = self.node, self._shown[slot]
@@ -134,9 +151,10 @@ def _is_harmless(node: Node, end: _End, now_us: int) -> bool:
     if header.expires_at_us > now_us and not _prolongs(header, key):
         return False  # It would end fields that have yet to be written.
     if key is None:
-        return may_take_from_one(node, entry, 0)
+        return may_take_from_one(node, entry, 0, now_us)
     is_news = rank_of(header.raw) > rank_of(key.base.header)
-    return is_news and may_take_from_one(node, entry, key.newest_us) and not fields.is_late_base(node, header, now_us)
+    may_take = is_news and may_take_from_one(node, entry, key.newest_us, now_us)
+    return may_take and not fields.is_late_base(node, header, now_us)
 
 
 def _prolongs(base: Header, key: Key | None) -> bool:

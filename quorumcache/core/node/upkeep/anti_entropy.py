@@ -166,7 +166,7 @@ class AntiEntropy:
             self._taken = self._useless = self._wasted_bytes = 0
             self._leaves_out = False
             self._wanted_in.clear()
-            self._catch_up.begin_round()
+            self._catch_up.begin_round(now_us)
             if self.exact is not None:
                 self.exact.begin_round(peer, now_us)
             return

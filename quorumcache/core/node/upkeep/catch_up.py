@@ -30,12 +30,14 @@ class CatchUp:
         self._unspread_us: dict[int, int] = {}
         #: For the node's keys with fields that differ at the present round's peer: the peer's latest time.
         self._latest_us: dict[bytes, int] = {}
+        self._round_us = 0
         self.stranded = StrandedKeys(node)
         for number in self._compared_us:
             node.slots.floors.begin_comparing(node.slots.shards[number])
 
-    def begin_round(self) -> None:
+    def begin_round(self, now_us: int) -> None:
         """Forget what the previous peer has shown."""
+        self._round_us = now_us
         self._unspread_us.clear()
         self._latest_us.clear()
         self.stranded.begin_round()
@@ -72,7 +74,7 @@ class CatchUp:
         """Return whether the peer, which has the base `shown`, would take the node's base from the node alone."""
         node, base, latest_us = self._node, self._node.slots.current[shown.slot], self._latest_us.get(shown.slot, 0)
         if node.verifier.needs_holders(base.header, base.batch.certificate, base.position):
-            return may_take_from_one(node, base.entry(), latest_us)
+            return may_take_from_one(node, base.entry(), latest_us, self._round_us)
         return not node.slots.outlives_end(latest_us, generation_of(shown.raw), base.header)
 
     def compared(self, number: int, peer: int, began_us: int) -> None:
