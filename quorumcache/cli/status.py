@@ -207,6 +207,8 @@ def _print_disputed(disputed: Disputed) -> None:
         if left >= 0:
             state = f"[yellow]is blocked if {left + 1} more node{'s fail' if left else ' fails'}[/yellow]"
         sides = f"It is on {', '.join(each.holders)}, and not on {', '.join(each.refusers)}."
+        if each.is_about_ttl:
+            sides = f"A former writer's time to live has reached only {', '.join(each.refusers)}. Set one again."
         console.print(f"Key {name} {state}. {sides}")
     if (more := len(disputed.keys) - KEYS_SHOWN_MAX) > 0:
         console.print(f"--json has {more} more such keys.")

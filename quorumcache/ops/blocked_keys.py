@@ -8,7 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from itertools import product
 from typing import Final
 
 from quorumcache.core import messages as m
@@ -16,8 +17,9 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.config.model import EXACT
 from quorumcache.core.model import Header, Malformed, header_is_delete, slot_of, slot_parts
 from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.core.proofs.orphans import is_end_by_former_writer
 from quorumcache.core.types import FIELD_TYPES
-from quorumcache.core.types.base import generation_of
+from quorumcache.core.types.base import generation_of, rank_of
 from quorumcache.ops.sessions import Sessions, open_sessions
 from quorumcache.wire.keys import SigningKey
 
@@ -35,6 +37,8 @@ class DisputedKey:
     refusers: tuple[str, ...]
     #: How many more nodes may fail before nobody can write the key. Below 0, it is blocked.
     failures_left: int
+    #: True if the `refusers` have the key too, but with a time to live that a former writer left unfinished.
+    is_about_ttl: bool = False
 
 
 @dataclass(slots=True)
@@ -57,12 +61,12 @@ async def disputed_keys(
 ) -> Disputed:
     """Search `shards` for about `timeout_s` seconds. The nodes in `doubting` do not vote on keys that they lack.
 
-    The nodes in `stranding` report stranded keys. Without any, keys with fields are left out.
+    The nodes in `stranding` report stranded keys. Without any, the first epoch leaves out keys with fields.
     """
     found = Disputed()
-    types = {EXACT, *FIELD_TYPES} if stranding else {EXACT}
-    namespaces = [info.name.encode() for info in configuration.namespaces if info.type in types]
-    places = [(namespace, shard) for shard in sorted(shards) for namespace in namespaces]
+    types = [EXACT, *FIELD_TYPES] if stranding or configuration.epoch > 1 else [EXACT]
+    namespaces = [info.name.encode() for kind in types for info in configuration.namespaces if info.type == kind]
+    places = list(product(namespaces, sorted(shards)))
     if not places:
         return found
     async with open_sessions(configuration, key, timeout_s=timeout_s / 4) as sessions:
@@ -100,6 +104,7 @@ async def _search(
                     disputed = judge(configuration, verifier, slot, answers, doubting, now_us)
                 else:
                     disputed = judge_stranded(configuration, verifier, slot, answers, stranding, now_us)
+                    disputed = disputed or judge_lone_ttl(configuration, verifier, slot, answers, now_us)
                 if disputed is not None:
                     found.keys.append(disputed)
 
@@ -174,6 +179,21 @@ def judge_stranded(
     if len(holders) <= configuration.f or not refusers:
         return None
     return _disputed(configuration, slot, holders, refusers, len(holders))
+
+
+def judge_lone_ttl(
+    configuration: Configuration, verifier: Verifier, slot: bytes, answers: Mapping[int, m.FullAnswer], now_us: int
+) -> DisputedKey | None:
+    """Return the dispute about a key whose latest time to live is a former writer's, and has too few holders (§9)."""
+    bases = _headers_in(verifier, slot, answers)
+    latest = max(bases.values(), key=lambda base: rank_of(base.raw), default=None)
+    if latest is None or not (_is_live(latest, now_us) and is_end_by_former_writer(configuration, latest.raw)):
+        return None
+    lone = [node for node, base in bases.items() if base.digest == latest.digest]
+    others = [node for node, base in bases.items() if node not in lone and _is_live(base, now_us)]
+    if not len(lone) <= configuration.f < len(others):
+        return None
+    return replace(_disputed(configuration, slot, others, lone, len(others)), is_about_ttl=True)
 
 
 def _headers_in(verifier: Verifier, slot: bytes, answers: Mapping[int, m.FullAnswer]) -> dict[int, Header]:

@@ -13,13 +13,17 @@ from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.core.model import slot_of
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.ops import divergence, spot_check
-from quorumcache.ops.blocked_keys import judge, judge_stranded
+from quorumcache.ops.blocked_keys import judge, judge_lone_ttl, judge_stranded
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import verify
+from tests.core.epochs.test_held_back_ends import after_retirement
 from tests.core.node.upkeep import test_stranded_keys as stranded
 from tests.support.batches import Draft
 from tests.support.cluster import START_US, configuration_of, slot
 from tests.support.command_line import run
+from tests.support.fields import base_slot, expire_key
+from tests.support.group import keep_up
+from tests.support.steps import finish
 
 FOUR = configuration_of()
 ENTRY = Draft(FOUR).put("k", expires_at_us=START_US + 10).entry()
@@ -119,3 +123,19 @@ async def test_status_names_a_stranded_key_and_no_evicted_one(tmp_path: Path, mo
         _, output = await asyncio.to_thread(run, "status", "--deep", "--cluster", tmp_path)
     assert "Key sets/waiting is blocked: nobody can write it. It is on n0, n1, and not on n2, n3." in output
     assert "sets/evicted" not in output
+
+
+def test_a_former_writers_lone_time_to_live_is_named_until_a_writer_sets_one() -> None:
+    cluster, key = after_retirement({0}, new_ttl_s=2000)[0].new, base_slot("set")
+
+    def verdict():
+        keep_up(cluster, 10)
+        request = m.ReadFull(1, cluster.configuration.digest, [key])
+        answers = {node: cluster.answer(node, request).answers[0] for node in cluster.nodes}
+        found = judge_lone_ttl(cluster.configuration, cluster.nodes[0].verifier, key, answers, cluster.now_us)
+        return found and (found.refusers, found.failures_left, found.is_about_ttl)
+
+    assert verdict() == (("n0",), 0, True)
+    client = cluster.client()
+    finish(client, expire_key(client, "set", cluster.now_us + 10**9))
+    assert verdict() is None
