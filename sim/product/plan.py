@@ -96,6 +96,8 @@ class Plan:
     #: For the workload `whole`: one of FOCUSES, and one of ADMIN_COMMANDS.
     focus: str = "plain"
     admin_command: str = "nothing"
+    #: For `whole`: the nodes are kept full of values that they may evict, in this many KiB. With 0, they have room.
+    ballast_kib: int = 0
     #: Nodes keep ended exact entries for an absent peer until they are this full. With 0, they never do.
     roomy_percent: int = 50
     #: For the workloads `day` and `recipes`: one of ACTIVITIES, of RECIPES and of IMPATIENCES.
@@ -162,6 +164,7 @@ def plan_of(seed: int) -> Plan:
         focus=draw.choice((*FOCUSES, "exact", "collections", "collections", "collections")),
         admin_command=draw.choice((*ADMIN_COMMANDS, "nothing", "nothing")),
         roomy_percent=draw.choice((50, 0)),
+        ballast_kib=random.Random(f"{seed} ballast").choice((0, 0, 0, 0, 0, 2048)),
     )
     return _with_day(replace(plan, node_fault_s=3) if plan.long_chance else plan, draw)
 

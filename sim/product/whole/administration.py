@@ -131,6 +131,8 @@ class Administrator:
     async def revocation(self) -> None:
         """Let a guest fill keys of its own, and revoke it. Others can then write these keys as if new."""
         records = self._records
+        if self._stage.plan.focus == "collections":
+            await self._revoke_amid_shared_writes()
         await self._change(amend.add_writer, "guest", FastKey("guest").public)
         guest = Program(records, "guest")
         families = [Family(x, next(records.numbers)) for x in dict.fromkeys(self._users.spaces) if x != "locks"]
@@ -144,6 +146,26 @@ class Administrator:
         await self._stage.healed()
         for family in families:
             await self._users.insist(_WRITES.get(family.space, values.set_value), family)
+
+    async def _revoke_amid_shared_writes(self) -> None:
+        """Revoke a partner while it creates, changes and deletes the users' keys. Their own fields stay."""
+        records, users, name = self._records, self._users, collections.PARTNER
+        await self._change(amend.add_writer, name, FastKey(name).public)
+        records.new_family(space := users.spaces[0])
+        family, partner = records.family(space), Program(records, name)
+
+        async def take_part() -> None:
+            for act in self._draw.choices((_WRITES[space], collections.delete), (7, 1), k=4):
+                await users.attempt(act, family, self._draw.choice(family.keys), partner)
+
+        await asyncio.gather(take_part(), *(users.insist(_WRITES[space], family, key) for key in family.keys))
+        calls = [self._stage.spawn(take_part()), self._stage.spawn(users.rush())]
+        await asyncio.sleep(self._draw.uniform(0, 8 * self._stage.plan.latency_us / 1e6))
+        t = Turn(records, partner, family, "revocation")
+        with t.writing({key: collections.revoke_partner(t, key) for key in family.keys}):
+            await self._cluster.change(lambda last: amend.revoke_writer(last, name))
+        await asyncio.gather(*calls)
+        partner.process.kill()
 
     async def rights(self) -> None:
         """Give a writer some rights to a prefix, and take them away."""

@@ -13,6 +13,8 @@ from sim.product.whole.turn import MISSING, Actions, Turn
 
 ACTIONS: Final = Actions()
 _NAMES: Final = ("x", "xy", "", "\udcff", "n1", "n2", "n3", "n4")
+#: A writer that shares keys with the others until it is revoked. The model tells its fields by their names.
+PARTNER: Final = "partner"
 _HANDLES: Final = {"counters": "counter", "sets": "set_", "maps": "map_", "siblings": "siblings"}
 
 
@@ -22,7 +24,8 @@ def _handle(t: Turn, ttl: object = None) -> Any:
 
 
 def _names(t: Turn) -> list[str]:
-    return t.draw.sample(_NAMES, t.draw.choice((0, 1, 1, 1, 1, 2, 2, 3)))
+    names = t.draw.sample(_NAMES, t.draw.choice((0, 1, 1, 1, 1, 2, 2, 3)))
+    return [PARTNER + name for name in names] if t.program.writer == PARTNER else names
 
 
 def _fields(value: Value | None) -> dict[Any, Any]:
@@ -48,9 +51,17 @@ def _put(t: Turn, name: Any, content: Any, life: Life, replaced: Collection[Any]
 
     step = t.may(key, f"[{name!r}] = {content!r:.40} for {life.ttl_s} {[*replaced] or ''}", effect, names, is_news=True)
     key.note_life(life)
+    if t.program.writer == PARTNER:
+        key.of_partner.add(name)
     t.beside(key, step, lambda old: old or Value((), life))
     t.beside(key, step, again)
     return step
+
+
+def revoke_partner(t: Turn, key: Key) -> Step:
+    """Note that `key` loses the fields of `PARTNER`, and nothing else."""
+    names = tuple(sorted(key.of_partner))
+    return t.may(key, "loses the partner's fields", lambda old: old and _without(old, key.of_partner), names)
 
 
 def _busy_names(t: Turn, key: Key) -> list[Any]:

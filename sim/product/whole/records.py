@@ -52,6 +52,8 @@ class Key:
     tokens: list[tuple[Span, int]] = field(default_factory=list)
     #: The times to live that may end a key with fields during the run.
     lives: list[Life] = field(default_factory=list)
+    #: The fields that a writer has written which is then revoked.
+    of_partner: set[Any] = field(default_factory=set)
 
     def note_life(self, life: Life) -> None:
         """Note a time to live that the key may get."""

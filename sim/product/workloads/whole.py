@@ -17,6 +17,7 @@ from quorumcache.redis_store.listings import stored_keys
 from sim.product.cluster import Cluster
 from sim.product.stage import Stage
 from sim.product.whole.administration import Administrator
+from sim.product.whole.ballast import Ballast
 from sim.product.whole.limits import draw_limits
 from sim.product.whole.records import COLLECTIONS, MORE_SPACES, VALUES, Records
 from sim.product.whole.turn import Turn
@@ -58,7 +59,12 @@ async def run(stage: Stage, *, has_agents: bool = False) -> None:
     draw_limits(stage)
     draw, plan = stage.world.random("workload"), stage.plan
     main, other = draw.choice(_SPACES[plan.focus]), draw.choice((*VALUES, "exact", *COLLECTIONS))
-    records = Records(Cluster(stage, more=MORE_SPACES))
+    ballast = None
+    if plan.ballast_kib:
+        is_exact = main in ("exact", "locks")
+        ballast, other = Ballast(stage, fills_nodes=is_exact), "exact" if is_exact else other
+        await ballast.fill()
+    records = Records(ballast.cluster if ballast else Cluster(stage, more=MORE_SPACES))
     records.has_agents = has_agents
     users = Users(records, (main, other) if main == "locks" else (main, main, other))
     watchers = [Watcher(records, space) for space in (main, other) if space != "locks" and draw.random() < 0.3]
@@ -75,7 +81,7 @@ async def run(stage: Stage, *, has_agents: bool = False) -> None:
     stage.hasten(plan.load_s / _LOAD_S)
     stage.start_faults()
     records.cluster.start_faults()
-    await asyncio.gather(use(), administer())
+    await asyncio.gather(use(), administer(), *([ballast.churn()] if ballast else []))
     await stage.healed()
     await users.finish()
     await users.read_all()  # The tour may delete all keys.
