@@ -15,7 +15,7 @@ from tests.machine.guest import COMMAND, Guest, running, until
 
 pytestmark = [pytest.mark.machine, pytest.mark.timeout(3600)]
 
-NODE, GATEWAY = "quorumcache-node@alice", "quorumcache-gateway"
+NODE, GATEWAY, AGENT = "quorumcache-node@alice", "quorumcache-gateway", "quorumcache-agent"
 REDIS = "runuser -u www-data -- redis-cli -s /run/quorumcache/redis.sock"
 OTHERS = ("bob", "carol", "dave")
 
@@ -69,7 +69,8 @@ def guest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guest]:
         guest.run(f"echo OPTIONS={listen} > /etc/default/quorumcache-node")
         guest.run(manual("deployment", "journalctl").replace("n0", "alice").replace("-fu", "-u"))
         guest.run("mv keys/writer-alice.key /var/lib/quorumcache/keys/")
-        guest.run(manual("deployment", "usermod"))
+        for unit in (GATEWAY, AGENT):
+            guest.run(manual("deployment", f"--now {unit}"))
         yield guest
 
 
@@ -90,7 +91,7 @@ def test_the_node_brings_its_data_under_the_unit(guest: Guest) -> None:
 
 
 def test_the_units_are_confined(guest: Guest) -> None:
-    for unit in (NODE, GATEWAY):
+    for unit in (NODE, GATEWAY, AGENT):
         assert float(re.findall(r": (\d+\.\d)", guest.run(f"systemd-analyze security {unit} | tail -1"))[0]) < 2.5
     assert guest.attempt("runuser -u www-data -- cat /var/lib/quorumcache/keys/writer-alice.key").returncode
     assert "Permission denied" in guest.attempt(f"{REDIS.replace('www-data', 'nobody')} ping").stderr
@@ -102,6 +103,13 @@ def test_the_confinement_allows_scripts_landlock_and_the_boot_id(guest: Guest) -
     filters = f"$(sed -n 's/^SystemCall.*/-p \"&\"/p' /etc/systemd/system/{GATEWAY}.service)"
     program = "from quorumcache.gateway.lua_worker.confinement import *; print(leave_file_system())"
     assert guest.run(f"eval systemd-run -qP {filters} /opt/quorumcache/bin/python", program) == "True"
+
+
+def test_the_agent_serves_another_user_after_a_restart_of_the_gateway(guest: Guest) -> None:
+    until(lambda: not guest.attempt(f"systemctl restart {GATEWAY}").returncode)
+    client = "SyncClient(agent='/run/quorumcache/agent.sock', namespace='exact', connect_timeout=60)"
+    program = f"from quorumcache import SyncClient; print({client}.get('hello'))"
+    assert guest.run("cd /; runuser -u www-data -- /opt/quorumcache/bin/python", program) == "b'world'"
 
 
 def test_sighup_ends_no_service(guest: Guest) -> None:

@@ -17,6 +17,7 @@ from quorumcache.net.http_server import free_ports
 from tests.support.command_line import run
 
 OLDEST_COMMIT = "1330996"
+LATER_COMMITS = ("84f6b815", "7996843f", "d0320b9b")
 #: Old clients reconnect to a restarted node within this time. The test sleeps that long, because old nodes do not
 #: report their number of clients to `admin wait`.
 RECONNECT_S = 5
@@ -58,7 +59,7 @@ def _python(code: Path, *arguments: object, stderr: int | None = None) -> Iterat
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("commit", "storage"),
-    [(OLDEST_COMMIT, "sqlite"), (OLDEST_COMMIT, "memory"), ("84f6b815", "sqlite"), ("7996843f", "sqlite")],
+    [(OLDEST_COMMIT, "sqlite"), (OLDEST_COMMIT, "memory"), *((each, "sqlite") for each in LATER_COMMITS)],
 )
 def test_no_call_fails_and_no_key_is_lost_in_a_rolling_upgrade(
     old: Path, tmp_path: Path, storage: str, commit: str
