@@ -92,6 +92,20 @@ def test_both_readmes_have_the_same_tables() -> None:
     assert rows("README.zh-CN.md") == rows("README.md")
 
 
+def test_the_readme_has_the_figures_of_the_page_on_performance() -> None:
+    rates = re.compile(r"[\d,]+ / [\d,]+ / [\d,]+")
+    shown = set(rates.findall(text_of("README.md")))
+    assert shown
+    assert shown <= set(rates.findall(text_of("docs/reference/performance.md")))
+
+
+def test_pages_that_messages_and_alerts_name_exist() -> None:
+    for path in (*ROOT.glob("quorumcache/**/*.py"), *ROOT.glob("deploy/**/*.y*ml"), *ROOT.glob("notebooks/*.ipynb")):
+        for page, anchor in re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", path.read_text(encoding="utf-8")):
+            assert (ROOT / page).exists(), f"{path}: {page}"
+            assert not anchor or anchor in anchors_of(text_of(page)), f"{path}: {page}#{anchor}"
+
+
 def test_the_encoding_example_is_what_the_code_makes() -> None:
     """§12: the example's bytes are the ones that the code produces."""
     slot = model.slot_of(b"default", b"greeting")
@@ -137,7 +151,7 @@ def test_the_documented_codes_match_the_source() -> None:
 def test_the_documented_limits_match_the_code() -> None:
     limits = NodeLimits()
     defaults = Configuration.__dataclass_fields__
-    page = text_of("docs/reference/limits.md")
+    page = text_of("docs/reference/limits.md") + text_of("docs/internals/architecture.md")
     for row in (
         f"| key, field | {model.KEY_BYTES_MAX:,} bytes each |",
         f"| namespace | {model.NAMESPACE_BYTES_MAX} bytes |",
@@ -154,7 +168,7 @@ def test_the_documented_limits_match_the_code() -> None:
         f"| open promises | {limits.promises_max:,} a node, and {limits.open_max} for each writer in one slot |",
         f"| faulty nodes | f up to {rules.F_MAX} |",
         f"| nodes in a cluster | {rules.NODES_MAX:,} |",
-        f"| shards | [chosen by `init`](../operate/placement.md#shards), {rules.SHARDS_MAX:,} at most |",
+        f"| shards | [chosen by `init`](../operate/plan.md#settings), {rules.SHARDS_MAX:,} at most |",
     ):
         assert row in page, row
     assert model.KEY_BYTES_MAX == model.FIELD_BYTES_MAX

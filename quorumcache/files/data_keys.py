@@ -48,8 +48,8 @@ class DataKeys:
 
     `names` is a further secret. With it, a client can hide the keys of entries from nodes too.
 
-    docs/operate/keys.md says how to replace a data key. Never replace `names`: with another secret, clients no longer
-    find the existing entries.
+    docs/operate/configuration.md says how to replace a data key. Never replace `names`: with another secret, clients
+    no longer find the existing entries.
     """
 
     __slots__ = ("_for_values", "_ids", "_keys", "_names")

@@ -1,4 +1,4 @@
-"""Replaces a dead or convicted node by a spare, as a signed plan allows (docs/operate/supervise.md).
+"""Replaces a dead or convicted node by a spare, as a signed plan allows (docs/operate/nodes.md).
 
 `decide` has the rules and does no IO. `Supervisor` asks the cluster, and carries the decision out.
 """

@@ -1,8 +1,10 @@
-"""Each example on the pages about the client library runs against a cluster, exactly as it is printed."""
+"""Each example on the pages about the client library runs against a cluster, exactly as it is printed.
+
+Readers repeat examples, so each runs a second time on the data of the first.
+"""
 
 from __future__ import annotations
 
-import ast
 import inspect
 import re
 from collections.abc import Iterator
@@ -105,20 +107,23 @@ def directory(files: Path) -> Path:
 def test_the_examples_of_the_manual_run(heading: str, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The manual's first example creates the client that the others use, so it always runs first."""
     monkeypatch.chdir(directory)
-    scope: dict[str, Any] = {"__name__": "__main__", "check": _check, "raises": _raises}
-    exec(compile(_code_of(MANUAL, START), MANUAL, "exec"), scope)
-    with closing(scope["cache"]):
-        if heading != START:
-            exec(compile(_with_checks(_code_of(MANUAL, heading)), MANUAL, "exec"), scope)
-        for value in scope.values():
-            if isinstance(value, SyncClient):
-                value.close()
+    for _ in range(2):
+        scope: dict[str, Any] = {"__name__": "__main__", "check": _check, "raises": _raises}
+        exec(compile(_code_of(MANUAL, START), MANUAL, "exec"), scope)
+        with closing(scope["cache"]):
+            if heading != START:
+                exec(compile(_with_checks(_code_of(MANUAL, heading)), MANUAL, "exec"), scope)
+            for value in scope.values():
+                if isinstance(value, SyncClient):
+                    value.close()
 
 
-def test_the_merge_rule_of_the_manual_runs_and_obeys_its_laws(directory: Path) -> None:
-    page, cluster = DOCS / "concepts/conflicts.md", directory / "mycluster"
-    with SyncClient(cluster, key=cluster / "keys" / "writer-default.key", serializer="json") as cache:
-        exec(compile(_with_checks(_code_of(page)), page, "exec"), {"cache": cache, "check": _check})
+@pytest.mark.parametrize("name", ["concepts/conflicts.md", "concepts/namespaces.md", "python/transactions.md"])
+def test_the_examples_of_other_pages_run_with_the_manuals_client(name: str, directory: Path) -> None:
+    page, cluster = DOCS / name, directory / "mycluster"
+    for _ in range(2):
+        with SyncClient(cluster, key=cluster / "keys" / "writer-default.key", serializer="json") as cache:
+            exec(compile(_with_checks(_code_of(page)), page, "exec"), {"cache": cache, "check": _check})
 
 
 @pytest.mark.parametrize("name", ["README.md", "README.zh-CN.md"])
@@ -133,24 +138,18 @@ def test_the_examples_of_the_outbox_run(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     page = DOCS / "python/outbox.md"
     with LocalCluster(tls=False) as cluster:
-        cache = cluster.sync_client(serializer="json")
-        exec(compile(_code_of(page), page, "exec"), {"cache": cache})
-        assert (cache.counter("visits").value(), cache.siblings("record").values()) == (1, [17])
+        for runs in (1, 2):
+            with closing(cluster.sync_client(serializer="json")) as cache:
+                exec(compile(_code_of(page), page, "exec"), {"cache": cache})
+                assert (cache.counter("visits").value(), cache.siblings("record", merge=max).value()) == (runs, 17)
 
 
-def test_the_examples_of_transactions_run(directory: Path) -> None:
-    page, cluster = DOCS / "python/transactions.md", directory / "mycluster"
-    with SyncClient(cluster, key=cluster / "keys" / "writer-default.key") as cache:
-        exec(compile(_code_of(page), page, "exec"), {"cache": cache})
-
-
-@pytest.mark.parametrize(
-    "name", [node.name for node in ast.parse(_code_of(DATABASES)).body if isinstance(node, ast.AsyncFunctionDef)]
-)
-async def test_the_examples_with_a_database_run(name: str, client: Client, tmp_path: Path) -> None:
+async def test_the_examples_with_a_database_run(client: Client, tmp_path: Path) -> None:
     """Each async function of the page is an example. Its parameters say what it needs."""
     scope: dict[str, Any] = {"__name__": "examples"}
     exec(compile(_code_of(DATABASES), DATABASES, "exec"), scope)
-    function = scope[name]
+    examples = [value for value in scope.values() if inspect.iscoroutinefunction(value)]
+    assert examples
     offered = {"client": client, "path": tmp_path}
-    await function(*(offered[parameter] for parameter in inspect.signature(function).parameters))
+    for function in examples * 2:
+        await function(*(offered[parameter] for parameter in inspect.signature(function).parameters))

@@ -24,6 +24,7 @@ FIRST_PORT, PORT_COUNT = 7411, 5
 STEP_S_MAX = 120.0
 END = "end of the step"
 _SAVED = re.compile(r"Save this as `([\w.]+)`:\n\n```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_REPEATED = re.compile(r"quorumcache (set|get|add) |python hello")
 _STEP = re.compile(r"^```sh\n([^`]*)```\n(?:\n```text\n(.*?)^```$)?", re.MULTILINE | re.DOTALL)
 
 
@@ -110,6 +111,8 @@ def test_the_tutorial_works_as_printed(shell: subprocess.Popen[str], tmp_path: P
     for name, code in saved:
         (tmp_path / name).write_text(code, encoding="utf-8")
 
+    # A reader may repeat the steps that write and read, and has to see the same.
+    steps = [step for step in steps for _ in range(2 if _REPEATED.match(step[0]) else 1)]
     for commands, shown in steps:
         end_s = time.monotonic() + STEP_S_MAX
         while True:

@@ -20,7 +20,7 @@ class NodeInfo:
     address: str
     zone: str = ""
     weight: int = 1
-    #: Nodes of one team serve the same shards (docs/operate/placement.md). 0 means no team.
+    #: Nodes of one team serve the same shards (docs/operate/plan.md). 0 means no team.
     team: int = 0
 
 

@@ -1,4 +1,4 @@
-"""A plan of spare nodes: the replacements that administrators allow in advance (docs/operate/supervise.md).
+"""A plan of spare nodes: the replacements that administrators allow in advance (docs/operate/nodes.md).
 
 The plan stands for a tree of configurations. Each one replaces one node of its predecessor by the next spare.
 """
