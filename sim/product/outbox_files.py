@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+import shutil
+import sqlite3
 from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 from quorumcache.client.outbox import courier, file  # noqa: F401 - only loaded modules get simulated clocks
-from quorumcache.client.outbox.file import OutboxFile
+from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
 from quorumcache.client.sqlite_thread import SqliteThread
 from sim.mutants.base import Patches
+
+
+def clone_outbox(source: Path, target: Path) -> None:
+    """Copy an outbox as a snapshot of its disk would: the file still has the inode that it has noted."""
+    shutil.copytree(source, target, ignore=shutil.ignore_patterns("*-shm"), dirs_exist_ok=True)
+    with closing(sqlite3.connect(target / OUTBOX_FILE)) as database, database:
+        database.execute("UPDATE about SET inode = ?", (str((target / OUTBOX_FILE).stat().st_ino),))
 
 
 def simulate_outboxes(patches: Patches, on_death: Callable[[], list[Callable[[], None]]]) -> None:
@@ -25,5 +36,5 @@ def simulate_outboxes(patches: Patches, on_death: Callable[[], list[Callable[[],
     patches.set(SqliteThread, "_begin", lambda thread: False)
     patches.set(OutboxFile, "__init__", make_mortal)
     patches.set(OutboxFile, "_transact", transact_quickly)
-    patches.set(file, "_host", lambda: "simulated")
+    patches.set(file, "home_of", lambda path: path)
     patches.set(file, "_release_copies", lambda: None)  # The other processes' files are no copies from a fork.

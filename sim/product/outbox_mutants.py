@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
-from quorumcache.client.outbox import counters
-from quorumcache.client.outbox.changes import Pending
+from quorumcache.client.outbox import lives
+from quorumcache.client.outbox.changes import Pending, Run
 from quorumcache.client.outbox.counters import CounterDelivery
 from quorumcache.client.outbox.handles import OutboxSiblings
 from quorumcache.client.outbox.rounds import Round
@@ -17,12 +18,19 @@ add = catalogue.add
 
 
 def _forget_send(self: CounterDelivery, share: Any, *_send: object) -> None:
-    self._round.steps += [lambda tables: tables.set_send(share.parcel.change, None), Tables.renew_fields]
+    change = share.parcel.change
+    self._round.steps += [lambda file: file.set_send(change, None), lambda file: file.remember(change, Run())]
+
+
+def _name_fields_at_random(patches: Patches) -> None:
+    named = CounterDelivery._field_from
+    patches.set(CounterDelivery, "_field_from", lambda self, row, _: named(self, row, int.from_bytes(os.urandom(7))))
 
 
 @add("outbox, counters 5: an unconfirmed send is repeated in a fresh field", workload="outbox", stop_chance=0.8)
 def _outbox_counts_twice(patches: Patches) -> None:
     patches.set(CounterDelivery, "_is_open", _forget_send)
+    _name_fields_at_random(patches)
 
 
 @add("outbox, counters 5: an unconfirmed send counts as delivered", workload="outbox", stop_chance=0.8)
@@ -37,12 +45,22 @@ def _outbox_undoes_deletion(patches: Patches) -> None:
 
 @add("outbox, counters 1: a lease is shorter than the promised outage", workload="outbox")
 def _outbox_lease_short(patches: Patches) -> None:
-    patches.wrap(counters, "FIELD_PERIOD_US", lambda period_us: period_us // 5)
+    patches.wrap(lives, "PERIOD_S", lambda period_s: period_s // 5)
 
 
 @add("outbox, counters 7: an undecided send is dropped silently", workload="outbox")
 def _outbox_drops_undecided(patches: Patches) -> None:
     patches.set(Round, "bury", lambda self, change, cause, message: self.end(change))
+
+
+@add("outbox, lives: a clone goes on with the life of its original", workload="outbox", think_s=0.4)
+def _outbox_clone_shares_life(patches: Patches) -> None:
+    patches.wrap(Tables, "begin_life", lambda begin: lambda self: self.fact("life") or begin(self))
+
+
+@add("outbox, lives: clones send the adds that waited to different fields", workload="outbox", think_s=0.4)
+def _outbox_clone_counts_again(patches: Patches) -> None:
+    _name_fields_at_random(patches)
 
 
 @add("outbox, rounds: changes that came during a round leave with it", workload="outbox", think_s=0.4)

@@ -134,14 +134,13 @@ def test_the_first_program_keeps_both_changes(name: str, directory: Path, monkey
         assert capsys.readouterr().out == "['milk', 'tea']\n"
 
 
-def test_the_examples_of_the_outbox_run(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    page = DOCS / "python/outbox.md"
-    with LocalCluster(tls=False) as cluster:
-        for runs in (1, 2):
-            with closing(cluster.sync_client(serializer="json")) as cache:
-                exec(compile(_code_of(page), page, "exec"), {"cache": cache})
-                assert (cache.counter("visits").value(), cache.siblings("record", merge=max).value()) == (runs, 17)
+def test_the_examples_of_the_outbox_run(directory: Path, monkeypatch) -> None:
+    monkeypatch.chdir(directory)
+    page, scope = DOCS / "python/outbox.md", dict[str, Any]()
+    for runs in (1, 2):
+        exec(compile(_code_of(page), page, "exec"), scope)
+        with closing(scope["cache"]) as cache:
+            assert (cache.counter("visits").value(), cache.siblings("record", merge=max).value()) == (runs, 17)
 
 
 async def test_the_examples_with_a_database_run(client: Client, tmp_path: Path) -> None:

@@ -37,8 +37,19 @@ class Send(msgspec.Struct, frozen=True, array_like=True):
     time_s: float
 
 
+class Run(NamedTuple):
+    """The field that takes one life's adds to one counter, and its confirmed totals. An ended run is empty."""
+
+    #: The field's name after the writer's key.
+    name: bytes = b""
+    writer_tag: bytes = b""
+    generation_tag: bytes = b""
+    added: int = 0
+    taken: int = 0
+
+
 class Pending(msgspec.Struct, array_like=True):
-    """All waiting changes of one counter, member, name, or key of siblings."""
+    """All waiting changes of one counter and life, member, name, or key of siblings."""
 
     target: Target
     key_ttl_s: float = math.inf
@@ -56,16 +67,21 @@ class Pending(msgspec.Struct, array_like=True):
     first: int = 0
     last: int = 0
     send: Send | None = None
+    #: For a counter: the life that has accepted the amounts, and until when that life has brief periods.
+    life: bytes = b""
+    brief_until_s: float = 0.0
+    #: For a removal: whether it replaces a write of its name, which may still create the key.
+    undoes_write: bool = False
 
     @property
     def place(self) -> bytes:
         """A hash that is equal for changes that are combined."""
-        return digest_of(self.target, self.name)
+        return digest_of(self.target, self.life or self.name)
 
     def after(self, earlier: Pending) -> Pending:
         """Return this change combined with an earlier one of its place."""
         return replace(
-            self,
+            self.undoing(earlier),
             amounts=plus(earlier.amounts, self.amounts),
             count=earlier.count + self.count,
             since_s=earlier.since_s,
@@ -73,12 +89,17 @@ class Pending(msgspec.Struct, array_like=True):
             send=earlier.send,
         )
 
+    def undoing(self, earlier: Pending) -> Pending:
+        """Return this change. If it removes what `earlier` writes, it creates the key as `earlier` would."""
+        if self.data is None and (earlier.data is not None or earlier.undoes_write):
+            return replace(self, undoes_write=True, key_ttl_s=earlier.key_ttl_s)
+        return self
+
     def without(self, part: Pending | Send, time_s: float) -> Pending | None:
         """Return the changes that came after `part` was read at `time_s`, if any."""
         if self.last == part.last:
             return None
-        amounts = self.amounts[0] - part.amounts[0], self.amounts[1] - part.amounts[1]
-        count = self.count - part.count
+        amounts, count = minus(self.amounts, part.amounts), self.count - part.count
         return replace(self, amounts=amounts, count=count, since_s=time_s, first=part.last + 1, send=None)
 
 
@@ -127,6 +148,16 @@ _decode: Final = msgspec.msgpack.Decoder(Pending).decode
 def plus(one: Totals, other: Totals) -> Totals:
     """Return the sum of two pairs of totals."""
     return one[0] + other[0], one[1] + other[1]
+
+
+def minus(one: Totals, other: Totals) -> Totals:
+    """Return the difference of two pairs of totals."""
+    return one[0] - other[0], one[1] - other[1]
+
+
+def exceeds(one: Totals, other: Totals) -> bool:
+    """Return whether either total of `one` is higher."""
+    return one[0] > other[0] or one[1] > other[1]
 
 
 def digest_of(*parts: object) -> bytes:

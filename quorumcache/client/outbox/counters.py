@@ -2,35 +2,56 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from quorumcache.client.outbox.changes import Send, Totals, digest_of, plus
+from quorumcache.client.outbox.changes import Run, Send, Totals, digest_of, exceeds, minus, plus
+from quorumcache.client.outbox.lives import lease_end_for
 from quorumcache.client.outbox.rounds import Parcel, Round
 from quorumcache.client.outbox.tables import Tables
 from quorumcache.core.client.fields.generations import OnlyIn
-from quorumcache.core.client.outcome import UNKNOWN, Failed, Found, Missed, Outcome, Written
+from quorumcache.core.client.outcome import UNKNOWN, Failed, Found, Outcome, Written
 from quorumcache.core.model import PUT, header_slot
-from quorumcache.core.types.base import field_slot, generation_of
-from quorumcache.core.types.counter import TOTAL_MAX, encode_totals, has_totals, lease_end_us, totals_of
+from quorumcache.core.types.base import field_of, field_slot, generation_of
+from quorumcache.core.types.counter import (
+    COUNTER_FIELD_BYTES,
+    TOTAL_MAX,
+    encode_totals,
+    has_totals,
+    lease_end_us,
+    totals_of,
+)
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.requests import WriteSlot
 from quorumcache.errors import QuorumCacheError, Unavailable
 
-#: A field takes fresh sends for one period, and its lease lasts for one more.
-FIELD_PERIOD_US: Final = 15 * 86_400_000_000
 _NOTHING: Final = (0, 0)
+_KEY_BYTES: Final = 32
 _COPY_HAS_WRITTEN: Final = "a copy or a later state of this file has delivered changes, perhaps this one too"
+#: Nodes deny a write with these words if a clone's write of the same field is ahead of it.
+_OUTRUN: Final = "a counter's totals "
+
+_log: Final = logging.getLogger("quorumcache.outbox")
+
+
+def _tag(data: bytes) -> bytes:
+    return digest_of(data)[:8]
 
 
 @dataclass
 class _Share:
-    """The outbox's field in one counter, as the nodes have it. A missing key has no generation."""
+    """A row's field in its counter."""
 
     parcel: Parcel
     field: bytes
+    #: The field's totals without the row's amounts. None if only the nodes know them.
+    before: Totals | None = _NOTHING
+    #: The run that the field continues.
+    run: Run | None = None
+    #: As the nodes have them. A missing key has no generation.
     generation: bytes = b""
     totals: Totals = _NOTHING
     #: Whether a write of the field is complete in this generation.
@@ -41,8 +62,35 @@ class _Share:
         return field_slot(self.parcel.base, self.field)
 
     @property
-    def digest(self) -> bytes:
-        return digest_of(self.slot, self.generation)
+    def goal(self) -> Totals:
+        """The field's totals with all amounts of the row."""
+        return plus(self.before or self.totals, self.parcel.change.amounts)
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether the nodes lack the run, or the generation of the send."""
+        if (send := self.parcel.change.send) is not None:
+            return send.generation != self.generation
+        if (run := self.run) is None:
+            return False
+        return run.generation_tag != _tag(self.generation) or exceeds((run.added, run.taken), self.totals)
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether the field has totals that this file has not sent."""
+        send = self.parcel.change.send
+        is_sent = send is not None and send.totals == self.totals
+        return not (is_sent or self.is_gone) and exceeds(self.totals, self.before or self.totals)
+
+    def mark(self, totals: Totals) -> bytes:
+        """Return the slot of an empty field, which says that a later life has sent `totals`."""
+        name = digest_of(self.field, totals)[:8]
+        return field_slot(self.parcel.base, self.field[:_KEY_BYTES] + name + self.field[COUNTER_FIELD_BYTES:])
+
+
+def _totals_at(slot: bytes, found: Found | None) -> Totals | None:
+    fields = () if found is None else found.fields or ()
+    return max((totals_of(raw) for raw, _ in fields if header_slot(raw) == slot and has_totals(raw)), default=None)
 
 
 class CounterDelivery:
@@ -54,76 +102,121 @@ class CounterDelivery:
 
     async def deliver(self, parcels: Sequence[Parcel]) -> None:
         """Tell the round the fate of each parcel. Raises Unavailable."""
-        if not (shares := await self._read(parcels)):
+        if not parcels:
             return
-        if not await self._round.call(lambda tables: self._are_own(tables, shares)):
-            raise Unavailable(_COPY_HAS_WRITTEN)
+        shares = await self._read(await self._round.call(lambda tables: self._choose(tables, parcels)))
+        gone, shares = [x for x in shares if x.is_gone], [x for x in shares if not x.is_gone]
+        await self._give_up([share for share in gone if share.parcel.change.send])
+        shares += await self._read([self._new_run(share.parcel) for share in gone if not share.parcel.change.send])
+        shares = [x for x in shares if not x.is_ahead] + await self._explained([x for x in shares if x.is_ahead])
         repeated = [share for share in shares if (send := share.parcel.change.send) and self._is_open(share, send)]
         fresh = [share for share in shares if share.parcel.change.send is None and self._fits(share)]
         await self._begin([share for share in fresh if not share.is_begun])
-        if fresh := [share for share in fresh if share.is_begun]:
+        repeated, fresh = await self._marked(repeated), await self._marked([x for x in fresh if x.is_begun])
+        if fresh:
             await self._round.call(lambda tables: self._record(tables, fresh), syncs=True)
         sent = [*fresh, *repeated]
         outcomes = await self._operations.run_many(list(map(self._write_of, sent)), is_write=True)
         for index, (share, outcome) in enumerate(zip(sent, outcomes, strict=True)):
             self._settle(share, outcome, is_first=index < len(fresh))
 
-    def _field_for(self, parcel: Parcel) -> bytes:
-        if parcel.change.send is not None:
-            return parcel.change.send.field
-        end_us = (self._operations.cluster_us() // FIELD_PERIOD_US + 2) * FIELD_PERIOD_US
-        return self._writer + digest_of(self._round.identity)[:8] + end_us.to_bytes(8)
+    # --- choosing the field ---
 
-    async def _read(self, parcels: Sequence[Parcel]) -> list[_Share]:
-        shares, known = [_Share(parcel, self._field_for(parcel)) for parcel in parcels], []
-        for share, outcome in zip(shares, await self._operations.read_many([x.slot for x in shares]), strict=True):
-            if isinstance(outcome, Found):
-                own = (raw for raw, _ in outcome.fields or () if header_slot(raw) == share.slot and has_totals(raw))
-                share.generation, share.totals = generation_of(outcome.header), max(map(totals_of, own), default=(0, 0))
-            else:
-                try:
+    def _choose(self, tables: Tables, parcels: Sequence[Parcel]) -> list[_Share]:
+        has_room = tables.trim_runs()
+        return [self._share_for(parcel, tables.run_of(parcel.change), has_room) for parcel in parcels]
+
+    def _share_for(self, parcel: Parcel, run: Run | None, has_room: bool) -> _Share:
+        if (send := parcel.change.send) is not None:
+            return _Share(parcel, send.field, minus(send.totals, send.amounts))
+        if run is not None and run.writer_tag == _tag(self._writer):
+            field = self._writer + run.name
+            lasts = (lease_end_us(field) or 0) >= self._lease_end_us(parcel)
+            return _Share(parcel, field, (run.added, run.taken), run) if lasts else self._new_run(parcel)
+        may_be_forgotten = not has_room if run is None else bool(run.name)
+        if may_be_forgotten and not self._is_inherited(parcel):  # Otherwise each send could leave a further field.
+            return _Share(parcel, self._field_from(parcel, 0), None)
+        return self._new_run(parcel)
+
+    def _new_run(self, parcel: Parcel) -> _Share:
+        return _Share(parcel, self._field_from(parcel, parcel.change.first))
+
+    def _field_from(self, parcel: Parcel, first: int) -> bytes:
+        return self._writer + digest_of(parcel.change.life, first)[:8] + self._lease_end_us(parcel).to_bytes(8)
+
+    def _lease_end_us(self, parcel: Parcel) -> int:
+        return lease_end_for(parcel.change.since_s, parcel.change.brief_until_s, self._operations.cluster_us())
+
+    def _is_inherited(self, parcel: Parcel) -> bool:
+        return parcel.change.life != self._round.life
+
+    # --- reading ---
+
+    async def _look(self, shares: list[_Share], slots: list[bytes]) -> list[tuple[_Share, Found | None]]:
+        """Read one slot for each share. Leave out the shares whose read fails."""
+        known = []
+        for share, outcome in zip(shares, await self._operations.read_many(slots) if slots else (), strict=True):
+            try:
+                if not isinstance(outcome, Found):
                     share.parcel.operations.check_miss(outcome, strict=True)
-                except QuorumCacheError as error:
-                    self._round.fail(share.parcel, error)
-                    continue
-            known.append(share)
+                known.append((share, outcome if isinstance(outcome, Found) else None))
+            except QuorumCacheError as error:
+                self._round.fail(share.parcel, error)
         return known
 
-    def _are_own(self, tables: Tables, shares: list[_Share]) -> bool:
-        """Return whether this file has sent all that its fields hold. Otherwise give up its waiting changes."""
-        remembers_all = tables.trim_fields()
-        for share in shares:
-            send, most = share.parcel.change.send, tables.totals(share.digest)
-            share.is_begun = most is not None or share.totals != _NOTHING
-            if send is not None and send.generation == share.generation:
-                most = send.totals
-            elif most is None:
-                most = _NOTHING if remembers_all else share.totals
-            if share.totals[0] > most[0] or share.totals[1] > most[1]:
-                tables.distrust(_COPY_HAS_WRITTEN)
-                return False
-        return True
+    async def _read(self, shares: list[_Share]) -> list[_Share]:
+        known = await self._look(shares, [share.slot for share in shares])
+        for share, found in known:
+            if found is not None:
+                share.generation, share.totals = generation_of(found.header), _totals_at(share.slot, found) or _NOTHING
+                share.is_begun = share.totals != _NOTHING
+        return [share for share, _ in known]
+
+    async def _give_up(self, shares: list[_Share]) -> None:
+        """End the sends whose generations are over. A field without a lease shows that the key was restored."""
+        for share, found in await self._look(shares, [share.parcel.base for share in shares]):
+            fields = () if found is None else found.fields or ()
+            if any(len(field_of(header_slot(raw))) == COUNTER_FIELD_BYTES for raw, _ in fields):
+                self._round.bury(share.parcel.change, "undecided", "its counter was restored during its delivery")
+            else:
+                self._overtake(share)
+
+    async def _explained(self, shares: list[_Share]) -> list[_Share]:
+        """Return the shares that are ahead only by a part of their own rows, which a clone has sent. Bury the rest."""
+        explained = []
+        for share, found in await self._look(shares, [share.mark(share.totals) for share in shares]):
+            if found is None or generation_of(found.header) != share.generation:
+                continue  # The next round finds the deletion.
+            if _totals_at(share.mark(share.totals), found) is not None and not exceeds(share.totals, share.goal):
+                explained.append(share)
+            elif self._is_inherited(share.parcel):
+                share.parcel.change.send = None  # The amounts after the send may have counted too.
+                self._round.bury(share.parcel.change, "undecided", _COPY_HAS_WRITTEN)
+            else:
+                await self._round.call(lambda tables: tables.distrust(_COPY_HAS_WRITTEN))
+                raise Unavailable(_COPY_HAS_WRITTEN)
+        return explained
 
     def _is_open(self, share: _Share, send: Send) -> bool:
         """Return whether the send of an earlier round has to be repeated. Otherwise end it."""
         change = share.parcel.change
-        if share.generation != send.generation:
-            self._overtake(share)
-        elif share.totals == send.totals:
+        if not exceeds(send.totals, share.totals):
             self._confirm(share, send)
         elif not send.field.startswith(self._writer):
             self._round.bury(change, "undecided", "it was sent with another writer's key, and never confirmed")
         elif (lease_end_us(send.field) or 0) <= self._operations.cluster_us():
-            self._round.bury(change, "undecided", "it was sent more than 15 days ago, and never confirmed")
+            self._round.bury(change, "undecided", "it was sent, and not confirmed before its field's lease ended")
         else:
             return True
         return False
 
     def _fits(self, share: _Share) -> bool:
-        if max(plus(share.totals, share.parcel.change.amounts)) <= TOTAL_MAX:
+        if max(share.goal) <= TOTAL_MAX:
             return True
-        self._round.steps.append(Tables.renew_fields)
+        self._round.steps.append(lambda tables: tables.remember(share.parcel.change, Run()))
         return False
+
+    # --- writing ---
 
     async def _begin(self, shares: list[_Share]) -> None:
         """Write totals of 0, which creates a missing key. No rival creator can end the generation afterwards."""
@@ -139,15 +232,30 @@ class CounterDelivery:
             if isinstance(outcome, Written):
                 share.generation, share.is_begun = outcome.generation, not outcome.overtaken
             else:
-                self._round.fail(share.parcel, error_of(outcome))
+                self._fail(share, outcome)
+
+    async def _marked(self, shares: list[_Share]) -> list[_Share]:
+        """Write the marks of inherited rows, whose life may go on elsewhere. Return the shares that may be sent."""
+        ready, inherited, writes = list[_Share](), list[_Share](), []
+        for share in shares:
+            (inherited if self._is_inherited(share.parcel) else ready).append(share)
+        for share in inherited:
+            send, zeros = share.parcel.change.send, OnlyIn(share.generation, encode_totals(0, 0))
+            slot = share.mark(send.totals if send else share.goal)
+            writes.append(WriteSlot(slot, PUT, details=zeros, base=share.parcel.base))
+        for share, outcome in zip(inherited, await self._operations.run_many(writes, is_write=True), strict=True):
+            if isinstance(outcome, Written):
+                ready.append(share)
+            elif isinstance(outcome, Failed):
+                self._fail(share, outcome)
+        return ready
 
     def _record(self, tables: Tables, shares: list[_Share]) -> None:
         for share in shares:
             change = share.parcel.change
             part = change.amounts, change.count, change.last, self._round.read_s
-            change.send = Send(share.field, share.generation, plus(share.totals, change.amounts), *part)
+            change.send = Send(share.field, share.generation, share.goal, *part)
             tables.set_send(change, change.send)
-            tables.remember(share.digest, share.totals)
 
     def _write_of(self, share: _Share) -> WriteSlot:
         send = share.parcel.change.send
@@ -156,23 +264,29 @@ class CounterDelivery:
         return WriteSlot(share.slot, PUT, details=details, base=share.parcel.base)
 
     def _settle(self, share: _Share, outcome: Outcome, *, is_first: bool) -> None:
+        """After a miss or a rival's write, the next round's read decides. That rival may have had lower totals."""
         change = share.parcel.change
         assert change.send is not None
-        if isinstance(outcome, Written):
+        if isinstance(outcome, Written) and not outcome.overtaken:
             self._confirm(share, change.send)
-        elif isinstance(outcome, Missed):
-            self._overtake(share)
-        else:
-            assert isinstance(outcome, Failed)
+        elif isinstance(outcome, Failed):
             if is_first and outcome.kind != UNKNOWN:  # Nothing was written, so the amounts can wait for any time.
                 change.send = None
                 self._round.steps.append(lambda tables: tables.set_send(change, None))
-            self._round.fail(share.parcel, error_of(outcome))
+            self._fail(share, outcome)
+
+    def _fail(self, share: _Share, outcome: Outcome) -> None:
+        error = error_of(outcome)
+        self._round.fail(share.parcel, Unavailable(str(error)) if _OUTRUN in str(error) else error)
 
     def _confirm(self, share: _Share, send: Send) -> None:
         self._round.end(share.parcel.change)
-        self._round.steps.append(lambda tables: tables.remember(share.digest, send.totals))
+        run = Run(send.field[_KEY_BYTES:], _tag(send.field[:_KEY_BYTES]), _tag(send.generation), *send.totals)
+        self._round.steps.append(lambda tables: tables.remember(share.parcel.change, run))
 
     def _overtake(self, share: _Share) -> None:
         """End a send whose generation is over. Its amounts were accepted before that, so they went with the key."""
-        self._round.end(share.parcel.change, "overtaken")
+        change = share.parcel.change
+        added, taken = (change.send or change).amounts
+        _log.warning("the counter %r has ended during the delivery of %+d", change.target.key, added - taken)
+        self._round.end(change, "overtaken")

@@ -7,12 +7,13 @@ import contextlib
 import logging
 import time
 from collections import OrderedDict
+from copy import copy
 from typing import Final
 
 from quorumcache.client.home import drop_task
 from quorumcache.client.outbox.changes import OutboxStatus, Target
 from quorumcache.client.outbox.delivery import KEY_PAUSE_S_MAX, Delivery
-from quorumcache.client.outbox.file import OutboxFile
+from quorumcache.client.outbox.file import HeldUp, OutboxFile
 from quorumcache.client.outbox.handles import MergeRule
 from quorumcache.client.outbox.intake import Intake
 from quorumcache.client.outbox.tables import Tables
@@ -68,9 +69,7 @@ class Courier:
         if self._task is not None and self._task.get_loop() is asyncio.get_running_loop():
             self._task.cancel()
             await asyncio.wait([self._task])
-            for flush in self._flushes:
-                if not flush.done():
-                    flush.set_exception(Misuse("this client was closed: the changes stay in the outbox"))
+            self._fail_flushes(Misuse("this client was closed: the changes stay in the outbox"))
         else:
             self._abandon()
         await self.file.thread.run(self.file.close)
@@ -89,7 +88,7 @@ class Courier:
         return status._replace(problem=self._delivery.problem) if status.waiting else status
 
     async def flush(self, timeout_s: float | None) -> None:
-        """Wait until no change waits that any process has stored before. Raises DeadlineExceeded."""
+        """Wait until no change waits that any process has stored before. Raises DeadlineExceeded or HeldUp."""
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         try:
             async with asyncio.timeout(timeout_s):
@@ -105,6 +104,11 @@ class Courier:
             raise DeadlineExceeded(f"changes still wait after {timeout_s:g} s, and stay in the outbox: {why}") from None
         finally:
             self._flushes.pop(done, None)
+
+    def _fail_flushes(self, error: QuorumCacheError) -> None:
+        for flush in self._flushes:
+            if not flush.done():
+                flush.set_exception(copy(error))
 
     def _abandon(self) -> None:
         """End the task of another loop. Raises Misuse if that loop runs."""
@@ -124,6 +128,8 @@ class Courier:
                     _log.exception("the delivery of an outbox has failed")
                 elif not self._delivery.problem:
                     _log.warning("an outbox cannot deliver, and keeps its changes: %s", error)
+                if isinstance(error, HeldUp):
+                    self._fail_flushes(error)
                 self._delivery.problem, self._listens = str(error), False
                 pause_s = self._longer_pause_s(KEY_PAUSE_S_MAX)
             timer = asyncio.get_running_loop().call_later(pause_s, self._alarm.set)

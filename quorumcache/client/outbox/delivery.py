@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from quorumcache.client.outbox.changes import Target
 from quorumcache.client.outbox.counters import CounterDelivery
-from quorumcache.client.outbox.file import OutboxFile
+from quorumcache.client.outbox.file import HeldUp, OutboxFile
 from quorumcache.client.outbox.handles import MergeRule
 from quorumcache.client.outbox.members import deliver_members, deliver_siblings
 from quorumcache.client.outbox.rounds import Parcel, Round, may_pass
@@ -26,6 +26,8 @@ KEY_PAUSE_S_MAX: Final = 10.0
 REFUSALS_MAX: Final = 3
 #: Replaces the client's time limit, which is meant for single calls.
 _BATCH_S_MAX: Final = 60.0
+#: If the round of another process lasts longer, that process is reported as stopped.
+TURN_S_MAX: Final = 120.0
 
 
 class _Pause(NamedTuple):
@@ -46,6 +48,8 @@ class Delivery:
         self._pass_s = float("-inf")
         #: By the key's slot. It has only keys that waited in the last pass.
         self._pauses: dict[bytes, _Pause] = {}
+        #: The last round of another process, and when this one saw it first and last.
+        self._other_turn, self._other_since_s, self._other_seen_s = -1, 0.0, 0.0
 
     @property
     def is_amid_pass(self) -> bool:
@@ -58,6 +62,7 @@ class Delivery:
         self._check_writer()
         with self._file.turn() as is_own:
             if not is_own:
+                self._check_other(await self._file.call(lambda tables: tables.fact("turn")))
                 return None
             round_ = await self._file.call(self._read)
             if not self._after:
@@ -67,6 +72,19 @@ class Delivery:
             await round_.finish()
         self._after = round_.following if round_.following < self._pass_last else 0
         return round_
+
+    def _check_other(self, turn: int) -> None:
+        """Raise HeldUp if `turn` lasts too long. Its process must keep it, or its writes could replace later ones."""
+        now_s = time.monotonic()
+        # After a gap, the lock may be that of a later round, which has no number yet.
+        has_watched, self._other_seen_s = now_s - self._other_seen_s < 3 * KEY_PAUSE_S_MAX, now_s
+        if turn != self._other_turn or not has_watched:
+            self._other_turn, self._other_since_s, self.problem = turn, now_s, ""
+        elif now_s - self._other_since_s > TURN_S_MAX:
+            raise HeldUp(
+                f"another process has held up the delivery of {self._file.directory} for {TURN_S_MAX:g} s, and the "
+                "changes stay there: continue or kill the process that has the file `delivery` open"
+            )
 
     def _check_writer(self) -> None:
         """The changes have to wait for a process with a valid key, and must not become dead letters."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import socket
 import sqlite3
 import struct
 import time
@@ -15,6 +14,7 @@ from io import FileIO
 from pathlib import Path
 from typing import Final, TypeVar
 
+from quorumcache.client.outbox.lives import home_of
 from quorumcache.client.outbox.tables import OUTBOX_FORMAT, OUTBOX_SCHEMA, Tables
 from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.driver.runtime.backoff import backoff_s
@@ -39,6 +39,10 @@ _PROGRESS: Final = struct.Struct(">qq")
 _log: Final = logging.getLogger("quorumcache.outbox")
 
 
+class HeldUp(Unavailable):
+    """Another process has kept a lock of the outbox for too long."""
+
+
 class OutboxFile:
     """One process's access to the directory. Any thread may use it. It opens the file when it is needed."""
 
@@ -56,7 +60,7 @@ class OutboxFile:
         _files.add(self)
 
     def check(self, cluster_id: str | None) -> None:
-        """Create the file, or read all of it. Raises as `run` does."""
+        """Create the file, or read all of it. A program that opens it names its cluster. Raises as `run` does."""
 
         def read_all(tables: Tables) -> None:
             assert self._database is not None
@@ -64,18 +68,20 @@ class OutboxFile:
                 raise sqlite3.DatabaseError(finding)
             if cluster_id is not None:
                 tables.bind(cluster_id)
+                tables.note_opening()
 
         try:
             self.run(read_all)
         finally:
             self.close()
 
-    def run(self, work: Callable[[Tables], T], *, syncs: bool = False) -> T:
+    def run(self, work: Callable[[Tables], T], *, syncs: bool = False, since_s: float | None = None) -> T:
         """Return the result of `work`, which runs in one transaction. With `syncs`, that survives a power cut.
 
+        `since_s` is the monotonic time since which the caller has waited behind other calls.
         Raises QueueFull for a full disk, Misuse for a file that is damaged or foreign, and else Unavailable.
         """
-        end_s = time.monotonic() + FILE_WAIT_S_MAX
+        end_s = (time.monotonic() if since_s is None else since_s) + FILE_WAIT_S_MAX
         with self.thread.busy:
             if self.is_in_transaction:
                 raise Unavailable("a merge rule or signal handler has called the outbox within another call")
@@ -97,7 +103,8 @@ class OutboxFile:
 
     async def call(self, work: Callable[[Tables], T], *, syncs: bool = False) -> T:
         """Do `run` outside the event loop."""
-        return await self.thread.run(lambda: self.run(work, syncs=syncs))
+        since_s = time.monotonic()
+        return await self.thread.run(lambda: self.run(work, syncs=syncs, since_s=since_s))
 
     @contextlib.contextmanager
     def turn(self) -> Iterator[bool]:
@@ -149,7 +156,7 @@ class OutboxFile:
         attempt = 0
         while not _try_lock(progress):
             if time.monotonic() >= end_s:
-                raise Unavailable(
+                raise HeldUp(
                     f"another process has kept the outbox {self.directory} locked for {FILE_WAIT_S_MAX:g} s: "
                     "check whether that process is stopped, or the disk hangs"
                 )
@@ -169,8 +176,8 @@ class OutboxFile:
         progress.seek(0)
         self._database = database = connect(self._path, timeout=FILE_WAIT_S_MAX, check_same_thread=False)
         is_new = not database.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
-        found = [database.execute(f"PRAGMA {name}").fetchone()[0] for name in ("application_id", "user_version")]
-        if not is_new and found != [_APPLICATION_ID, OUTBOX_FORMAT]:
+        owner, version = (database.execute(f"PRAGMA {x}").fetchone()[0] for x in ("application_id", "user_version"))
+        if not is_new and (owner != _APPLICATION_ID or version not in (1, OUTBOX_FORMAT)):
             raise Misuse(f"{self._path} is another program's database, or from a later version of quorumcache")
         database.executescript(
             f"PRAGMA page_size={_PAGE_BYTES}; PRAGMA journal_mode=WAL; PRAGMA journal_size_limit={_LOG_BYTES_MAX};"
@@ -180,6 +187,12 @@ class OutboxFile:
         def prepare(tables: Tables) -> None:
             if is_new:
                 self._create(database, inode)
+            elif version == 1:
+                tables.upgrade()
+                database.execute(f"PRAGMA user_version={OUTBOX_FORMAT}")
+            if tables.fact("home") != (home := home_of(self._path)):
+                tables.note("home", home)
+                tables.begin_life()
             _compare(tables, inode, *(_PROGRESS.unpack(noted) if len(noted) == _PROGRESS.size else (0, 0)))
 
         self._tell(self._transact(prepare, progress, syncs=True)[1])
@@ -191,7 +204,7 @@ class OutboxFile:
             database.execute(statement)
         database.execute(f"PRAGMA application_id={_APPLICATION_ID}")
         database.execute(f"PRAGMA user_version={OUTBOX_FORMAT}")
-        database.execute("INSERT INTO about (id, inode) VALUES (?, ?)", (os.urandom(16), str(inode)))
+        database.execute("INSERT INTO about (inode) VALUES (?)", (str(inode),))
         with contextlib.suppress(PermissionError):  # This process has then not made the directory.
             disk.sync_directory(Path(self.directory).parent)
 
@@ -240,9 +253,7 @@ def _compare(tables: Tables, inode: int, last: int, sends: int) -> None:
         tables.distrust("the file is older than its last delivery, so this change may have counted")
     if (lost := last - tables.fact("last")) > 0:
         tables.note_loss(f"the file lacks its last {lost} changes, after a power cut, damage or its replacement")
-    # Machines from one image need different fields. But waiting changes keep theirs, in which a copy would show.
-    if tables.fact("host") != (host := _host()) and not tables.has_waiting():
-        tables.note("host", host)
+        tables.begin_life()  # A clone may have the lost adds.
 
 
 def _try_lock(file: FileIO) -> bool:
@@ -251,10 +262,6 @@ def _try_lock(file: FileIO) -> bool:
     except BlockingIOError:
         return False
     return True
-
-
-def _host() -> str:
-    return socket.gethostname()
 
 
 def _open_private(path: str, flags: int) -> int:

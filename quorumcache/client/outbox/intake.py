@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+import time
 from collections.abc import Callable
 from copy import copy
 from functools import partial
@@ -16,10 +17,11 @@ from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 class Deposit:
     """One call. If its `work` raises an error of its own, it has stored nothing."""
 
-    __slots__ = ("error", "is_settled", "syncs", "work")
+    __slots__ = ("error", "is_settled", "since_s", "syncs", "work")
 
     def __init__(self, work: Callable[[Tables], None], syncs: bool) -> None:
         self.work, self.syncs = work, syncs
+        self.since_s = time.monotonic()
         self.is_settled = False
         self.error: Exception | None = None
 
@@ -55,13 +57,13 @@ class Intake:
             if self._file.is_in_transaction:
                 raise Unavailable("a merge rule or signal handler has called the outbox within another call")
             if deposit in self._queued:
-                self._commit([each for each in list(self._queued) if self._queued.pop(each, False)])
+                self._commit([each for each in list(self._queued) if self._queued.pop(each, False)], deposit.since_s)
         if deposit.error is not None:
             raise deposit.error
         if not deposit.is_settled:
             raise OutcomeUnknown("the thread that stored this change was interrupted: it may be in the outbox or not")
 
-    def _commit(self, deposits: list[Deposit]) -> None:
+    def _commit(self, deposits: list[Deposit], since_s: float) -> None:
         def work(tables: Tables) -> None:
             for deposit in deposits:
                 try:
@@ -72,7 +74,7 @@ class Intake:
                     deposit.error = error
 
         try:
-            self._file.run(work, syncs=any(deposit.syncs for deposit in deposits))
+            self._file.run(work, syncs=any(deposit.syncs for deposit in deposits), since_s=since_s)
         except QuorumCacheError as error:
             for deposit in deposits:
                 deposit.error = copy(error)

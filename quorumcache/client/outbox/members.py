@@ -6,13 +6,36 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
 
+from quorumcache.client.collections.handle import FieldChange, Handle, Name
 from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import SiblingsHandle
 from quorumcache.client.outbox.handles import MergeRule
 from quorumcache.client.outbox.rounds import Parcel, Round
+from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.outcome import Reason
+from quorumcache.core.model import DELETE
+from quorumcache.core.types.base import field_slot, name_field
 from quorumcache.errors import PermissionDenied, QuorumCacheError, Unavailable
+
+
+class _Undoing(Handle):
+    """Its removals create a missing key. Otherwise an unconfirmed write of the name could create it afterwards."""
+
+    def _expiry_for(self, changes: Sequence[FieldChange]) -> Expiry:
+        return self._operations.expiry(self._ttl)
+
+    async def _remove(self, names: Sequence[Name]) -> None:
+        slots = [field_slot(self._base, name_field(self._name(name))) for name in names]
+        await self._change([(slot, DELETE, b"", b"") for slot in slots], names)
+
+
+class _UndoingSet(_Undoing, SetHandle):
+    pass
+
+
+class _UndoingMap(_Undoing, MapHandle):
+    pass
 
 
 async def deliver_members(round_: Round, parcels: Sequence[Parcel]) -> None:
@@ -31,8 +54,11 @@ async def _deliver_alike(round_: Round, parcels: list[Parcel]) -> None:
     items: dict[str | bytes, bytes | None] = {parcel.change.name: parcel.change.data for parcel in parcels}
     failed: dict[str | bytes, QuorumCacheError] = {}
     key, is_set = first.target.key, first.target.type == "set"
+    undoing = next((parcel.change for parcel in parcels if parcel.change.undoes_write), None)
     try:
-        if first.data is None:
+        if undoing is not None:
+            await (_UndoingSet if is_set else _UndoingMap)(operations, key, undoing.key_ttl_s).remove(*items)
+        elif first.data is None:
             await (SetHandle if is_set else MapHandle)(operations, key, None).remove(*items)
         elif is_set:
             await SetHandle(operations, key, first.key_ttl_s).add(*items, ttl=first.ttl_s)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from quorumcache.client.outbox.courier import Courier
 
 OUTBOX_BYTES_MAX: Final = 64 << 20
-#: The remembered fields take up to 0.7 MiB, also while nothing waits.
+#: The remembered runs take up to 0.7 MiB, also while nothing waits.
 OUTBOX_BYTES_MIN: Final = 1 << 20
 
 
@@ -99,7 +99,8 @@ class Outbox(OutboxKeys[Coroutine[Any, Any, None]]):
     async def flush(self, timeout: Duration | None = None) -> OutboxStatus:
         """Wait until each earlier change in the directory is delivered or a dead letter, and return the status.
 
-        Raises DeadlineExceeded after `timeout`. The changes then stay in the outbox, so do not repeat them.
+        Raises DeadlineExceeded after `timeout`. The changes then stay in the outbox, so do not repeat them. They also
+        stay if this raises Unavailable, because a stopped process holds up the outbox.
         """
         timeout_s = math.inf if timeout is None else seconds_of(timeout, "timeout")
         await self._started().flush(None if timeout_s == math.inf else timeout_s)

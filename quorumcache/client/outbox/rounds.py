@@ -38,8 +38,7 @@ class Round:
         self.read_s = time.time()
         self._turn: int = tables.fact("turn")
         self.last: int = tables.fact("last")
-        #: Tells the fields of this file from all others.
-        self.identity: tuple[bytes, str] = tables.fact("id"), tables.fact("host")
+        self.life: bytes = tables.fact("life")
         self.failures: list[tuple[Parcel, Exception]] = []
         #: The steps of the round's last transaction.
         self.steps: list[Callable[[Tables], None]] = []

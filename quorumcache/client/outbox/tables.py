@@ -15,31 +15,38 @@ from quorumcache.client.outbox.changes import (
     OutboxLetter,
     OutboxStatus,
     Pending,
+    Run,
     Send,
     Target,
-    Totals,
     body_of,
     change_in,
+    digest_of,
 )
+from quorumcache.client.outbox.lives import BRIEF_PERIOD_S, LASTING_LIVES_MAX, LIVES_IN_HOME_MAX, PERIOD_S
 from quorumcache.core.types.counter import TOTAL_MAX
 from quorumcache.errors import Misuse, QueueFull
 
 if TYPE_CHECKING:
     import sqlite3
 
-OUTBOX_FORMAT: Final = 1
-#: docs/internals/outbox.md explains the columns.
-OUTBOX_SCHEMA: Final = """
-CREATE TABLE about (id BLOB, host TEXT, inode TEXT, cluster TEXT, last INTEGER DEFAULT 0, sends INTEGER DEFAULT 0,
+OUTBOX_FORMAT: Final = 2
+_ABOUT: Final = """
+CREATE TABLE about (life BLOB, home TEXT, inode TEXT, cluster TEXT, last INTEGER DEFAULT 0, sends INTEGER DEFAULT 0,
                     turn INTEGER DEFAULT 0, doubt INTEGER DEFAULT 0,
-                    delivered INTEGER DEFAULT 0, overtaken INTEGER DEFAULT 0);
+                    delivered INTEGER DEFAULT 0, overtaken INTEGER DEFAULT 0,
+                    period INTEGER DEFAULT 0, lives INTEGER DEFAULT 0, brief_until REAL)"""
+_RUNS: Final = """
+CREATE TABLE runs (number INTEGER PRIMARY KEY, place BLOB UNIQUE, name BLOB, writer BLOB, generation BLOB,
+                   added INTEGER, taken INTEGER)"""
+#: docs/internals/outbox.md explains the columns.
+OUTBOX_SCHEMA: Final = f"""{_ABOUT};
 CREATE TABLE waiting (number INTEGER PRIMARY KEY, place BLOB UNIQUE, first INTEGER, since REAL, count INTEGER,
                       body BLOB);
 CREATE TABLE letters (number INTEGER PRIMARY KEY AUTOINCREMENT, place BLOB UNIQUE, cause TEXT, message TEXT, body BLOB);
-CREATE TABLE fields (number INTEGER PRIMARY KEY, digest BLOB UNIQUE, added INTEGER, taken INTEGER)
+{_RUNS}
 """
-#: The file remembers the totals of so many fields, to notice that a copy of it has written them.
-REMEMBERED_FIELDS_MAX: Final = 8192
+#: The file remembers the runs of so many counters.
+RUNS_MAX: Final = 4096
 #: One round delivers so many rows, or about so many bytes.
 ROUND_ROWS_MAX: Final = 512
 ROUND_BYTES_MAX: Final = 1 << 20
@@ -92,15 +99,56 @@ class Tables:
         """Return whether a change waits whose number is at most `up_to`."""
         return bool(self._one("SELECT EXISTS (SELECT 1 FROM waiting WHERE first <= ?)", up_to))
 
+    def upgrade(self) -> None:
+        """Turn format 1 into format 2. Its waiting adds get a life on which all clones of the file agree."""
+        life, facts = digest_of(self.fact("id")), self._execute("SELECT * FROM about").fetchone()
+        for statement in ("DROP TABLE about", "DROP TABLE fields", _ABOUT, _RUNS):
+            self._execute(statement)
+        self._execute("INSERT INTO about VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 0, 0, NULL)", facts)
+        for (place,) in self._execute("SELECT place FROM waiting").fetchall():
+            if (change := self._at(place)) is not None and change.target.type == "counter":
+                change.life = life
+                row = change.place, body_of(change), place
+                self._execute("UPDATE waiting SET place = ?, body = ? WHERE place = ?", row)
+        self.begin_life()
+
+    # --- lives ---
+
+    def begin_life(self) -> None:
+        """Give all further adds other rows and fields."""
+        self._execute("UPDATE about SET life = ?, brief_until = NULL", (os.urandom(16),))
+        self._execute("DELETE FROM runs WHERE place NOT IN (SELECT place FROM waiting)")
+
+    def note_opening(self) -> None:
+        """Begin a life, unless this period has had many. The disk may have been set back to a snapshot."""
+        if self._lives_in(time.time() // PERIOD_S) < LIVES_IN_HOME_MAX:
+            self.begin_life()
+
+    def _lives_in(self, period: float) -> int:
+        return self.fact("lives") if self.fact("period") == period else 0
+
+    def _count_life(self, now_s: float) -> float:
+        """Count the present life, at its first add. Return until when it has brief periods."""
+        count = self._lives_in(period := now_s // PERIOD_S) + 1
+        until_s = now_s + BRIEF_PERIOD_S if count > LASTING_LIVES_MAX else 0.0
+        self._execute("UPDATE about SET period = ?, lives = ?, brief_until = ?", (period, count, until_s))
+        return until_s
+
     # --- waiting changes ---
 
     def accept(self, changes: Sequence[Pending], bytes_max: float, combine: Combine | None = None) -> None:
         """Store all `changes`, whose places differ, or none. Raises QueueFull, and the errors of `combine`."""
-        last, now_s, rows, growth = self.fact("last"), time.time(), [], 0
+        last, life, brief_until_s = self._execute("SELECT last, life, brief_until FROM about").fetchone()
+        now_s, rows, growth = time.time(), [], 0
         for given in changes:
             last += 1
-            change, place = replace(given, first=last, last=last, since_s=now_s), given.place
-            if (earlier := self._at(place)) is None:
+            change = replace(given, first=last, last=last, since_s=now_s)
+            if change.target.type == "counter":
+                brief_until_s = self._count_life(now_s) if brief_until_s is None else brief_until_s
+                change.life, change.brief_until_s = life, brief_until_s
+            elif change.data is None and (buried := self._buried_at(change.place)) is not None:
+                change = change.undoing(buried)
+            if (earlier := self._at(place := change.place)) is None:
                 growth += _ROW_BYTES + len(body_of(change))
             else:
                 if combine is not None:
@@ -153,25 +201,21 @@ class Tables:
 
     # --- the fields of counters ---
 
-    def totals(self, digest: bytes) -> Totals | None:
-        """Return the confirmed totals of a field, if the file remembers them."""
-        row: Totals | None = self._execute("SELECT added, taken FROM fields WHERE digest = ?", (digest,)).fetchone()
-        return row
+    def run_of(self, change: Pending) -> Run | None:
+        """Return the run of a counter's row, if the file remembers one."""
+        row = self._execute("SELECT * FROM runs WHERE place = ?", (change.place,)).fetchone()
+        return None if row is None else Run(*row[2:])
 
-    def remember(self, digest: bytes, totals: Totals) -> None:
-        """Store the confirmed totals of a field."""
-        self._execute("INSERT OR REPLACE INTO fields VALUES (NULL, ?, ?, ?)", (digest, *totals))
+    def remember(self, change: Pending, run: Run) -> None:
+        """Store the run of a counter's row."""
+        self._execute("INSERT OR REPLACE INTO runs VALUES (NULL, ?, ?, ?, ?, ?, ?)", (change.place, *run))
 
-    def trim_fields(self) -> bool:
-        """Forget the fields that were not used for longest. Return whether the file has never forgotten any."""
-        excess: int = self._one("SELECT count(*) FROM fields") - REMEMBERED_FIELDS_MAX
+    def trim_runs(self) -> bool:
+        """Forget the runs that were not used for longest. Return whether there is room for more."""
+        excess: int = self._one("SELECT count(*) FROM runs") - RUNS_MAX
         if excess > 0:
-            self._execute("DELETE FROM fields WHERE number IN (SELECT number FROM fields ORDER BY 1 LIMIT ?)", [excess])
+            self._execute("DELETE FROM runs WHERE number IN (SELECT number FROM runs ORDER BY 1 LIMIT ?)", [excess])
         return excess < 0
-
-    def renew_fields(self) -> None:
-        """Use other fields for all further sends."""
-        self.note("id", os.urandom(16))
 
     def distrust(self, message: str) -> None:
         """Make dead letters of all waiting changes, because another copy of the file may deliver them too."""
@@ -179,7 +223,7 @@ class Tables:
             for change in self.page(0)[0]:
                 self._execute("DELETE FROM waiting WHERE number = (SELECT min(number) FROM waiting)")
                 self.bury(replace(change, send=None), "undecided", message)
-        self.renew_fields()
+        self.begin_life()
         self.increase("turn")
 
     # --- dead letters ---
@@ -188,10 +232,14 @@ class Tables:
         """Add a dead letter for `change`, or only for its send if it has one."""
         if change.send is not None:
             change = replace(change, amounts=change.send.amounts, count=change.send.count, send=None)
-            self.renew_fields()  # The send may still arrive, and change the totals of its field.
-        place = None
-        if (change.target.type, cause) == ("counter", "refused"):  # One such counter must not fill the outbox.
-            earlier = change_in(self._one("SELECT (SELECT body FROM letters WHERE place = ?)", change.place))
+        if change.life:
+            self.remember(change, Run())  # These amounts may still reach the field, from a send or from a clone.
+        change, place = replace(change, life=b""), None
+        if change.target.type in ("set", "map"):  # A later removal looks for the last letter of its name.
+            place = change.place
+            self._execute("UPDATE letters SET place = NULL WHERE place = ?", (place,))
+        elif (change.target.type, cause) == ("counter", "refused"):  # One such counter must not fill the outbox.
+            earlier = self._buried_at(change.place)
             both = change if earlier is None else change.after(earlier)
             if max(both.amounts) <= TOTAL_MAX:
                 place, change = change.place, both
@@ -250,6 +298,9 @@ class Tables:
         row = self._execute("SELECT number, body FROM waiting WHERE place = ?", (place,)).fetchone()
         return None if row is None else self._checked(*row)
 
+    def _buried_at(self, place: bytes) -> Pending | None:
+        return change_in(self._one("SELECT (SELECT body FROM letters WHERE place = ?)", place))
+
     def _present(self, change: Pending) -> Pending | None:
         """Return the row that includes `change`. There is none if it was damaged meanwhile."""
         present = self._at(change.place)
@@ -259,7 +310,7 @@ class Tables:
         if (change := change_in(body)) is None:
             self._execute("DELETE FROM waiting WHERE number = ?", (number,))
             self.note_loss("a change has a wrong checksum: check the disk", body if isinstance(body, bytes) else None)
-            self.renew_fields()  # It may have had a send.
+            self.begin_life()  # It may have had a send.
         return change
 
     def _update(self, place: bytes, change: Pending) -> None:

@@ -10,6 +10,7 @@ from itertools import count
 from typing import Any, Final
 
 from quorumcache.client import Client
+from quorumcache.client.outbox import tables
 from quorumcache.client.outbox.changes import OutboxLetter
 from quorumcache.client.outbox.outbox import Outbox
 from quorumcache.core.config import NamespaceInfo, amend
@@ -26,10 +27,9 @@ from sim.product.outbox_files import simulate_outboxes
 from sim.product.process import AWAIT, Process, current
 from sim.product.programs import Programs
 from sim.product.stage import HEALING_S_MAX, Stage
+from sim.product.workloads.outbox_clones import DIGITS, Clones, digit
 
 _DAY_US: Final = 86_400_000_000
-#: Each add has its own digit of the sum in base 4, so the sum shows how often it has counted.
-_DIGITS: Final = 23
 #: The sign of the amounts for each kind of counter. Users delete the last kind.
 _SIGNS: Final = {"up": 1, "down": -1, "deleted": 1}
 _MAX_AGE_DAYS: Final = 20
@@ -45,10 +45,6 @@ class _Add:
 
 def _union(values: Iterable[list[int]]) -> list[int]:
     return sorted({item for value in values for item in value})
-
-
-def _digit(total: int, place: int) -> int:
-    return abs(total) >> 2 * place & 3
 
 
 class _Site:
@@ -94,7 +90,7 @@ class _Site:
 
     async def add(self, outbox: Outbox) -> None:
         key = self.draw.choice(list(_SIGNS))
-        if len(adds := self.adds[key]) < _DIGITS:
+        if len(adds := self.adds[key]) < DIGITS:
             adds.append(add := _Add())
             is_safe = not (key == "deleted" and self._is_deleting)
             add.least = int(is_safe)  # A simulated process stores a change in the step in which it is called.
@@ -130,7 +126,7 @@ class _Site:
                 self._is_deleting = False
                 self.stage.report.event(f"the counter is deleted at {seen}", "deletions")
                 for place, add in enumerate(adds):
-                    add.most *= not _digit(seen, place)
+                    add.most *= not digit(seen, place)
 
     async def interrupt(self) -> None:
         """Kill all processes at any step of a delivery."""
@@ -171,7 +167,7 @@ class _Site:
             self._excuses.add("undecided")
             await self.cluster.change(lambda now: amend.rotate_key(now, "leaked", FastKey(self.writer).public))
             self.stage.report.event("the key is rotated", "rotations")
-        days = self.draw.choice((0, _PROMISED_DAYS, _PROMISED_DAYS, 31))
+        days = self.draw.choice((0, _PROMISED_DAYS, _PROMISED_DAYS, 46))
         self.stage.skip(days * _DAY_US)
         self.stage.report.event(f"{days} days have passed", "sleeps")
         if days > _MAX_AGE_DAYS:
@@ -197,7 +193,7 @@ class _Site:
             undecided = sum(letter.amount for letter in letters if letter.key == key)
             adds = self.adds[str(key)]
             for place, add in enumerate([*adds, _Add(0, 0)]):
-                if not add.least - _digit(undecided, place) <= (times := _digit(total, place)) <= add.most:
+                if not add.least - digit(undecided, place) <= (times := digit(total, place)) <= add.most:
                     problems.append(f"add {place} of {key!r} counts {times} times")
         found: dict[str, dict[str, Any]] = {"set": dict.fromkeys(await self.reader.set_("set").members(), True)}
         found["map"] = await self.reader.map_("map").items()
@@ -213,6 +209,7 @@ class _Site:
 async def run(stage: Stage) -> None:
     """Check that each accepted add counts once, and that each name ends with its last change."""
     simulate_outboxes(stage.patches, lambda: current().on_death)
+    stage.patches.set(tables, "LIVES_IN_HOME_MAX", stage.world.random("lives").choice((0, 2, 16)))
     site = _Site(stage)
     for _ in range(2):
         stage.start_faults(0.5)
@@ -220,8 +217,13 @@ async def run(stage: Stage) -> None:
         await asyncio.gather(site.delete(), *(site.use() for _ in range(3)))
         await site.sleep()
     await site.flush()
+    clones = Clones(site.cluster)
+    stage.start_faults(0.3)
+    site.cluster.start_faults()
+    await asyncio.gather(*(clones.use() for _ in range(3)))
+    await stage.healed()
     async with asyncio.timeout(HEALING_S_MAX):
         while True:
             await asyncio.sleep(2)
             with suppress(Unavailable):
-                return stage.report.verdict("outbox", "\n".join(await site.problems()))
+                return stage.report.verdict("outbox", "\n".join(await site.problems() + await clones.problems()))

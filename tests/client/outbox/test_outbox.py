@@ -8,9 +8,11 @@ import shutil
 import sqlite3
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,14 +22,19 @@ from quorumcache import Client, DeadlineExceeded, Misuse, QueueFull, SyncClient,
 from quorumcache.cli.app import app
 from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.metrics import client_metrics
-from quorumcache.client.outbox import counters, delivery, file, tables
+from quorumcache.client.outbox import counters, delivery, file, lives, tables
 from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
+from quorumcache.core.client.outcome import Written
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.model import PUT, header_slot
+from quorumcache.core.types.base import field_of, field_slot
+from quorumcache.core.types.counter import Counter, lease_end_us
 from quorumcache.errors import ConfigurationError
 from quorumcache.testing import LocalCluster
+from sim.product.outbox_files import clone_outbox
 from tests.support.agents import LocalAgent
 
-SAMPLE = Path(__file__).parents[2] / "stored/outbox-1.sql"
+STORED = Path(__file__).parents[2] / "stored"
 
 
 def union(values: list[list[int]]) -> list[int]:
@@ -124,16 +131,31 @@ async def test_a_flush_ends_although_changes_keep_coming(client: Client, tmp_pat
     assert await client.counter("n").value() >= 10**9
 
 
-async def test_restarts_leave_no_further_fields(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:
-    for number in range(1, 5):
+async def test_many_restarts_leave_no_further_fields(
+    cluster: LocalCluster, client: Client, tmp_path: Path, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(tables, "LIVES_IN_HOME_MAX", 2)
+    for number in range(1, 7):
         await leave_add(cluster, tmp_path, 1)
         assert await deliver(cluster, tmp_path) == (number, [])
-    assert len(await client.counter("n")._fields()) <= 2  # A period may end during the test.
+    assert len(await client.counter("n")._fields()) == 3  # One is the mark of the first life.
+
+
+async def test_many_reboots_deliver_everything_and_leave_only_brief_fields(
+    cluster: LocalCluster, client: Client, tmp_path: Path, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(tables, "LASTING_LIVES_MAX", 1)
+    monkeypatch.setattr(file, "home_of", lambda path: os.urandom(8).hex())
+    for _ in range(4):
+        await leave_add(cluster, tmp_path, 1)
+    assert await deliver(cluster, tmp_path) == (4, [])
+    ends = [lease_end_us(field_of(header_slot(raw))) for raw, _ in await client.counter("n")._fields()]
+    assert sum(end_us / 1e6 > time.time() + 86_400 for end_us in ends) == 2
 
 
 async def test_full_and_forgotten_fields_lose_nothing(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr(counters, "TOTAL_MAX", 2 * AMOUNT_MAX)
-    monkeypatch.setattr(tables, "REMEMBERED_FIELDS_MAX", 1)
+    monkeypatch.setattr(tables, "RUNS_MAX", 1)
     outbox = client.outbox(tmp_path)
     for key in "ababab":
         await outbox.counter(key).add(AMOUNT_MAX)
@@ -141,8 +163,35 @@ async def test_full_and_forgotten_fields_lose_nothing(client: Client, tmp_path: 
     assert await client.counter_values(["a", "b"]) == dict.fromkeys("ab", 3 * AMOUNT_MAX)
 
 
+async def test_forgotten_runs_leave_no_further_fields(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
+    monkeypatch.setattr(tables, "RUNS_MAX", 1)
+    outbox = client.outbox(tmp_path)
+    for key in "ab" * 4:
+        await outbox.counter(key).add()
+        await outbox.flush()
+    assert (await client.counter("a").value(), len(await client.counter("a")._fields())) == (4, 2)
+
+
+async def test_a_restore_during_a_send_makes_a_dead_letter(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
+    outbox, counter = client.outbox(tmp_path), client.counter("n")
+
+    async def restore(*_: object) -> None:
+        monkeypatch.setattr(counters.CounterDelivery, "_begin", begin)
+        await counter.delete()
+        (((field, _value, totals),),) = Counter().writes_for(100, [], client._operations.writer.ljust)
+        await counter._change([(field_slot(counter._base, field), PUT, b"", totals)], [""])
+
+    await outbox.counter("n").add(100)
+    await outbox.flush()
+    begin = counters.CounterDelivery._begin
+    monkeypatch.setattr(counters.CounterDelivery, "_begin", restore)
+    await outbox.counter("n").add(10)
+    await outbox.flush()
+    assert [(letter.cause, letter.amount) for letter in await outbox.dead_letters()] == [("undecided", 10)]
+
+
 async def test_a_deletion_just_before_a_send_brings_no_old_add_back(
-    client: Client, tmp_path: Path, monkeypatch: Any
+    client: Client, tmp_path: Path, monkeypatch: Any, caplog: Any
 ) -> None:
     outbox = client.outbox(tmp_path)
     await outbox.counter("n").add(100)
@@ -151,6 +200,7 @@ async def test_a_deletion_just_before_a_send_brings_no_old_add_back(
         patch.setattr(counters.CounterDelivery, "_begin", lambda *_: client.counter("n").delete())
         await outbox.counter("n").add(10)
         assert (await outbox.flush()).overtaken == 1
+        assert "'n' has ended during the delivery of +10" in caplog.text
     await outbox.counter("n").add(1)
     await outbox.flush()
     assert await client.counter("n").value() == 1
@@ -240,8 +290,9 @@ async def test_a_copy_needs_a_persons_word_and_takes_other_fields(cluster: Local
 
 @pytest.mark.parametrize("names", [[OUTBOX_FILE], [OUTBOX_FILE, "progress"]])
 async def test_an_older_file_in_the_same_inode_does_not_count_again(
-    cluster: LocalCluster, tmp_path: Path, names: list[str]
+    cluster: LocalCluster, tmp_path: Path, names: list[str], monkeypatch: Any
 ) -> None:
+    monkeypatch.setattr(tables, "LIVES_IN_HOME_MAX", 0)
     await leave_add(cluster, tmp_path, 5)
     older = {name: (tmp_path / name).read_bytes() for name in names}
     assert await deliver(cluster, tmp_path) == (5, [])
@@ -250,12 +301,98 @@ async def test_an_older_file_in_the_same_inode_does_not_count_again(
     assert await deliver(cluster, tmp_path) == (5, [("undecided", 5)])
 
 
-async def test_the_next_container_delivers_the_same_volume(
-    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any
+@pytest.mark.parametrize("accepted_day", [0, 14.99, 15, 900])
+def test_clones_agree_on_a_lease_for_15_days_and_it_always_lasts_15_more(accepted_day: float) -> None:
+    day_us = 86_400_000_000
+    times = {wait: int((accepted_day + wait) * day_us) for wait in range(-50, 100)}
+    ends = {wait: lives.lease_end_for(accepted_day * 86_400, 0, now_us) for wait, now_us in times.items()}
+    assert len({ends[wait] for wait in range(16)}) == 1
+    assert all(15 * day_us <= ends[wait] - now_us <= 60 * day_us for wait, now_us in times.items())
+
+
+async def test_a_send_that_lower_totals_overtake_is_repeated(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
+    settle, encode = counters.CounterDelivery._settle, counters.encode_totals
+
+    def overtaken(self: Any, share: Any, outcome: Any, is_first: bool) -> None:
+        monkeypatch.setattr(counters, "encode_totals", encode)
+        settle(self, share, Written(b"", overtaken=True) if is_first else outcome, is_first=is_first)
+
+    monkeypatch.setattr(counters, "encode_totals", lambda *_: encode(0, 0))  # A clone begins the field.
+    monkeypatch.setattr(counters.CounterDelivery, "_settle", overtaken)
+    await client.outbox(tmp_path).counter("n").add(5)
+    await client.outbox(tmp_path).flush(30)
+    assert await client.counter("n").value() == 5
+
+
+@pytest.fixture(params=["another home", "another opening"])
+def sign_of_clone(request: Any, monkeypatch: Any) -> None:
+    if request.param == "another home":
+        monkeypatch.setattr(tables, "LIVES_IN_HOME_MAX", 0)
+        monkeypatch.setattr(file, "home_of", str)
+
+
+@pytest.mark.usefixtures("sign_of_clone")
+async def test_clones_of_an_image_count_each_add_once(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:
+    await leave_add(cluster, tmp_path / "image", 100)
+    disks = [tmp_path / name for name in "abc"]
+    for disk in disks:
+        clone_outbox(tmp_path / "image", disk)
+        await leave_add(cluster, disk, 1)
+    clients = [await cluster.client() for _ in disks]
+    ended = await asyncio.gather(*(each.outbox(disk).flush(30) for each, disk in zip(clients, disks, strict=True)))
+    assert (await client.counter("n").value(), [status.dead_letters for status in ended]) == (103, [0, 0, 0])
+
+
+@pytest.mark.usefixtures("sign_of_clone")
+@pytest.mark.parametrize("is_clone_first", [True, False])
+async def test_the_original_goes_on_beside_its_clone(
+    cluster: LocalCluster, client: Client, tmp_path: Path, is_clone_first: bool
 ) -> None:
-    await leave_add(cluster, tmp_path, 5)
-    monkeypatch.setattr(file, "_host", lambda: "another")
-    assert await deliver(cluster, tmp_path) == (5, [])
+    outbox = client.outbox(tmp_path / "a")
+    await outbox.counter("n").add(1000)
+    await outbox.flush()
+    with held(tmp_path / "a"):
+        await outbox.counter("n").add(100)
+        clone_outbox(tmp_path / "a", tmp_path / "b")
+        await outbox.counter("n").add(10)
+        await leave_add(cluster, tmp_path / "b", 1)
+        if is_clone_first:
+            assert await deliver(cluster, tmp_path / "b") == (1101, [])
+    assert not (await outbox.flush(30)).dead_letters
+    assert await deliver(cluster, tmp_path / "b") == (1111, [] if is_clone_first else [("undecided", 100)])
+
+
+@pytest.mark.parametrize(
+    ("durability", "is_flushed", "expected"),
+    [
+        ("power", False, (5, [])),
+        ("power", True, (5, [])),
+        ("process", False, (0, [("damaged", 0)])),
+        ("process", True, (5, [])),
+    ],
+)
+async def test_a_power_cut_takes_all_after_the_last_sync(
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, durability: Any, is_flushed: bool, expected: Any
+) -> None:
+    live, disk, transact = tmp_path / "live", tmp_path / "disk", OutboxFile._transact
+
+    def keep_synced(self: Any, *args: Any, **options: Any) -> Any:
+        result = transact(self, *args, **options)
+        if self._database.execute("PRAGMA synchronous").fetchone() == (2,):
+            clone_outbox(live, disk)
+        return result
+
+    with monkeypatch.context() as patch:
+        patch.setattr(OutboxFile, "_transact", keep_synced)
+        async with await cluster.client() as client:
+            with held(live):
+                await client.outbox(live, durability=durability).counter("n").add(5)
+                if not is_flushed:
+                    await client.close()
+            if is_flushed:
+                await client.outbox(live).flush(30)
+    shutil.copy(live / "progress", disk)
+    assert await deliver(cluster, disk) == expected
 
 
 @pytest.mark.parametrize("damage", [lambda data: data.replace(b"\x12\x34\x56", b"\x12\x35\x56"), lambda data: b""])
@@ -269,7 +406,7 @@ async def test_a_changed_bit_or_an_emptied_file_is_a_dead_letter(
 
 async def test_a_foreign_later_or_broken_file_is_refused(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:
     await leave_add(cluster, tmp_path, 1)
-    for script, text in [("UPDATE about SET cluster = 'x'", "belongs to"), ("PRAGMA user_version=2", "later version")]:
+    for script, text in [("UPDATE about SET cluster = 'x'", "belongs to"), ("PRAGMA user_version=3", "later version")]:
         execute(tmp_path, script)
         with pytest.raises(Misuse, match=text):
             client.outbox(tmp_path)
@@ -288,9 +425,39 @@ async def test_a_locked_file_refuses_the_call_in_time(client: Client, tmp_path: 
     assert (await outbox.flush())[:2] == (0, 0)
 
 
-async def test_a_file_of_format_1_is_delivered(cluster: LocalCluster, tmp_path: Path) -> None:
+async def test_calls_that_queue_for_a_locked_file_share_one_wait(
+    client: Client, tmp_path: Path, monkeypatch: Any
+) -> None:
+    outbox, clock = client.outbox(tmp_path), SimpleNamespace(now_s=0)
+    clock.monotonic, clock.sleep = lambda: clock.now_s, lambda _: setattr(clock, "now_s", clock.now_s + 1)
+    monkeypatch.setattr(file, "time", clock)
+    with (tmp_path / "progress").open() as progress:
+        file.disk.lock(progress.fileno())
+        with outbox._courier().file.thread.busy:
+            calls = asyncio.gather(*(outbox.status() for _ in range(20)), return_exceptions=True)
+            await asyncio.sleep(0)
+        assert all(isinstance(error, Unavailable) for error in await calls)
+    assert clock.now_s <= 5 * file.FILE_WAIT_S_MAX  # The courier waits too.
+
+
+async def test_a_stopped_delivery_ends_a_flush_and_loses_nothing(
+    client: Client, tmp_path: Path, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(delivery, "TURN_S_MAX", 0)
+    with held(tmp_path):
+        outbox = client.outbox(tmp_path)
+        await outbox.counter("n").add()
+        with pytest.raises(Unavailable, match="continue or kill"):
+            await outbox.flush()
+        assert "held up" in (await outbox.status()).problem
+        monkeypatch.setattr(delivery, "TURN_S_MAX", 100)
+    assert (await outbox.flush())[:2] == (0, 1)
+
+
+@pytest.mark.parametrize("number", range(1, tables.OUTBOX_FORMAT + 1))
+async def test_a_file_of_each_format_is_delivered(cluster: LocalCluster, tmp_path: Path, number: int) -> None:
     """Never make the sample again. A further format gets a further one."""
-    execute(tmp_path, SAMPLE.read_text())
+    execute(tmp_path, (STORED / f"outbox-{number}.sql").read_text())
     execute(tmp_path, f"UPDATE about SET inode = {(tmp_path / OUTBOX_FILE).stat().st_ino}")
     client = await cluster.client(serializer="json")
     outbox = client.outbox(tmp_path)
@@ -356,6 +523,25 @@ async def test_workers_go_on_counting_while_their_agent_is_dead(tmp_path: Path) 
         await agent.start()
         await first.outbox(tmp_path).flush(30)
         assert await first.counter("n").value() == 111
+
+
+async def test_each_kind_of_client_starts_without_a_cluster(tmp_path: Path) -> None:
+    def blocking(options: dict[str, Any]) -> None:
+        with closing(SyncClient(**options)) as cache:
+            cache.outbox(tmp_path).counter("n").add()
+
+    async with LocalCluster(tls=False, storage="sqlite") as cluster:
+        for node in range(4):
+            await cluster.kill(node)
+        agent = await LocalAgent(cluster).start()
+        for options in ({"cluster": cluster.signed, "key": cluster.writers["default"]}, {"agent": agent.path}):
+            await asyncio.to_thread(blocking, options)
+            cache = Client(**options)
+            await cache.outbox(tmp_path).counter("n").add()
+            await cache.close()
+        for node in range(4):
+            await cluster.restart(node)
+        assert await deliver(cluster, tmp_path) == (4, [])
 
 
 def test_a_client_without_an_outbox_needs_no_sqlite() -> None:

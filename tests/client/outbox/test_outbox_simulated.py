@@ -6,7 +6,11 @@ import time
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import sim
+from quorumcache.core.client.context import Context
+from quorumcache.core.messages import Commit
 
 
 def union(values: list[list[int]]) -> list[int]:
@@ -33,6 +37,33 @@ def test_all_types_arrive_after_a_cut(tmp_path: Path) -> None:
         assert (await outbox.status())[:4] == (0, 100, 0, 0)
 
     sim.check(program, [0], timeline="at 2.5 s cut client 1; at 30 s heal")
+
+
+@pytest.mark.parametrize("kind", ["set_", "map_"])
+@pytest.mark.parametrize("max_age", [None, 2])
+def test_an_unconfirmed_write_to_a_new_key_does_not_outlast_its_removal(
+    tmp_path: Path, monkeypatch: Any, kind: str, max_age: int | None
+) -> None:
+    async def program(cluster: Any) -> None:
+        cache, directory = await cluster.client(), tempfile.mkdtemp(dir=tmp_path)
+        outbox, send, late = cache.outbox(directory), Context.send, []
+        with monkeypatch.context() as patch:
+            patch.setattr(Context, "send", lambda *call: late.append(call) if type(call[2]) is Commit else send(*call))
+            key = getattr(cache.outbox(directory, max_age=max_age), kind)("k", ttl=500)
+            await (key.add("a") if kind == "set_" else key.set("a", b"1"))
+            for _ in range(200):
+                if (status := await outbox.status()).dead_letters or (status.problem and not max_age):
+                    break
+                await asyncio.sleep(0.1)
+        await getattr(outbox, kind)("k").remove("a")
+        await outbox.flush()
+        send(*late[0])
+        await cache.get("other")
+        await asyncio.sleep(1)
+        assert await getattr(cache, kind)("k").size() == 0
+        assert 0 < await getattr(cache, kind)("k").ttl() <= 500
+
+    sim.check(program, [0], timeline="at 100 s heal")
 
 
 def test_blocking_workers_that_are_killed_count_exactly_once(tmp_path: Path) -> None:

@@ -1,0 +1,80 @@
+"""The last part of the workload `outbox`: disks are cloned at any moment, and all of them go on counting."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from quorumcache.client.outbox.outbox import Outbox
+from sim.product.cluster import Cluster
+from sim.product.outbox_files import clone_outbox
+from sim.product.programs import Programs
+
+#: Each add has its own digit of the sum in base 4, so the sum shows how often it has counted.
+DIGITS: Final = 23
+_KEYS: Final = ("cloned1", "cloned2")
+_DISKS_MAX: Final = 3
+
+
+def digit(total: int, place: int) -> int:
+    """Return how often the add with this number is in `total`."""
+    return abs(total) >> 2 * place & 3
+
+
+class Clones:
+    """Each add has to count once. Only one that waited on two disks may also be a dead letter."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster, self._stage = cluster, cluster.stage
+        self._draw = self._stage.world.random("clones")
+        self._disks: dict[Path, Programs[Outbox]] = {}
+        #: For each add, the disks that have it. The first has accepted it.
+        self._adds: dict[str, list[list[Path]]] = {key: [] for key in _KEYS}
+        self._mount(self._stage.directory())
+
+    def _mount(self, disk: Path) -> None:
+        self._disks[disk] = Programs(self._cluster, lambda client: client.outbox(disk))
+
+    async def use(self) -> None:
+        """Add on any disk, and clone it now and then."""
+        while self._stage.is_faulty:
+            disk = self._draw.choice(list(self._disks))
+            await self._disks[disk].call(partial(self._add, disk))
+            await self._stage.think()
+            if len(self._disks) < _DISKS_MAX and self._draw.random() < 0.3 and any(self._adds.values()):
+                await self._clone(disk)
+
+    async def _add(self, disk: Path, outbox: Outbox) -> None:
+        key = self._draw.choice(_KEYS)
+        if len(adds := self._adds[key]) < DIGITS:
+            adds.append([disk])
+            await outbox.counter(key).add(4 ** (len(adds) - 1))
+
+    async def _clone(self, disk: Path) -> None:
+        clone_outbox(disk, clone := self._stage.directory())
+        self._mount(clone)
+        self._stage.report.event("a disk is cloned", "clones")
+        for adds in self._adds.values():
+            for holders in adds:
+                if disk in holders:
+                    holders.append(clone)
+        await asyncio.gather(*(self._disks[each].call(partial(self._add, each)) for each in (disk, clone)))
+
+    async def problems(self) -> list[str]:
+        """Deliver everything, and return each breach."""
+        await asyncio.gather(*(programs.insist(Outbox.flush) for programs in self._disks.values()))
+        problems = []
+        for disk, programs in self._disks.items():
+            for letter in await programs.insist(Outbox.dead_letters):
+                adds = self._adds[letter.key]
+                has_own_add = any(digit(letter.amount, place) for place, each in enumerate(adds) if each[0] == disk)
+                if letter.cause != "undecided" or has_own_add:
+                    problems.append(f"a needless dead letter: {letter}")
+        totals = await self._cluster.client().counter_values(_KEYS)
+        for key, adds in self._adds.items():
+            for place in range(len(adds) + 1):
+                if (times := digit(totals[key], place)) != (place < len(adds)):
+                    problems.append(f"add {place} of {key!r} counts {times} times")
+        return problems
