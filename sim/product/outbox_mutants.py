@@ -7,7 +7,7 @@ from typing import Any
 
 from quorumcache.client.outbox import lives
 from quorumcache.client.outbox.changes import Pending, Run
-from quorumcache.client.outbox.counters import CounterDelivery
+from quorumcache.client.outbox.counters import CounterDelivery, _tag
 from quorumcache.client.outbox.handles import OutboxSiblings
 from quorumcache.client.outbox.rounds import Round
 from quorumcache.client.outbox.tables import Tables
@@ -19,18 +19,13 @@ add = catalogue.add
 
 def _forget_send(self: CounterDelivery, share: Any, *_send: object) -> None:
     change = share.parcel.change
-    self._round.steps += [lambda file: file.set_send(change, None), lambda file: file.remember(change, Run())]
-
-
-def _name_fields_at_random(patches: Patches) -> None:
-    named = CounterDelivery._field_from
-    patches.set(CounterDelivery, "_field_from", lambda self, row, _: named(self, row, int.from_bytes(os.urandom(7))))
+    fresh = Run(os.urandom(8) + share.field[-8:], _tag(self._writer), _tag(share.generation))
+    self._round.steps += [lambda file: file.set_send(change, None), lambda file: file.remember(change, fresh)]
 
 
 @add("outbox, counters 5: an unconfirmed send is repeated in a fresh field", workload="outbox", stop_chance=0.8)
 def _outbox_counts_twice(patches: Patches) -> None:
     patches.set(CounterDelivery, "_is_open", _forget_send)
-    _name_fields_at_random(patches)
 
 
 @add("outbox, counters 5: an unconfirmed send counts as delivered", workload="outbox", stop_chance=0.8)
@@ -53,14 +48,15 @@ def _outbox_drops_undecided(patches: Patches) -> None:
     patches.set(Round, "bury", lambda self, change, cause, message: self.end(change))
 
 
-@add("outbox, lives: a clone goes on with the life of its original", workload="outbox", think_s=0.4)
+@add("outbox, lives: a clone and its original send their adds to one field", workload="outbox", think_s=0.4)
 def _outbox_clone_shares_life(patches: Patches) -> None:
     patches.wrap(Tables, "begin_life", lambda begin: lambda self: self.fact("life") or begin(self))
 
 
 @add("outbox, lives: clones send the adds that waited to different fields", workload="outbox", think_s=0.4)
 def _outbox_clone_counts_again(patches: Patches) -> None:
-    _name_fields_at_random(patches)
+    named = CounterDelivery._field_from
+    patches.set(CounterDelivery, "_field_from", lambda self, row, _: named(self, row, int.from_bytes(os.urandom(7))))
 
 
 @add("outbox, rounds: changes that came during a round leave with it", workload="outbox", think_s=0.4)
