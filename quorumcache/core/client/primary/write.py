@@ -140,7 +140,7 @@ class PutBatch(InOrder):
             elif code == m.STALE and time_us <= latest_us and node in self._doubted(write):
                 write.reason = "newer writes of the same key came in between"
             elif code == m.STALE and time_us <= latest_us:
-                # Retry above the newer entry. Its time is only a claim, and a time ahead of all clocks is a lie.
+                # Retry above the newer entry. Its time is only a claim, and a time ahead of all clocks is useless.
                 self._note_newer(write, node)
                 write.time_min_us = max(write.time_min_us, time_us + STAMP_STEP_US)
                 write.reason = "newer writes of the same key came in between"
@@ -160,7 +160,8 @@ class PutBatch(InOrder):
             else:
                 self._useless.add(node)
                 write.reason = refusal_text(configuration.nodes[node].name, code)
-                if code == m.STALE:
+                # Late replies leave cluster time behind, so only the node's own clock can show a lie.
+                if code == m.STALE and time_us > reply.clock_us + 3 * configuration.max_skew_us:
                     context.note_lie(node)
         if is_final:
             self._later.discard(node)
