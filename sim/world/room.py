@@ -13,6 +13,7 @@ from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import epoch_state
 from sim.world.clock import World
 from sim.world.nodes import NodeProcess
+from sim.world.reformed import is_honest
 
 _MakeRoom = Callable[[Slots, bytes, int, int], bool]
 
@@ -123,7 +124,7 @@ class Room:
         self._own_us.setdefault(self._shard_of(slot), {})[slot] = max(time_us, self.lost_until_us(slot))
 
     def _of_liars(self) -> Iterator[Slots]:
-        return (node.node.slots for node in self._nodes if node.is_byzantine)
+        return (node.node.slots for node in self._nodes if not is_honest(node))
 
     def _shard_of(self, slot: bytes) -> int:
         return self._nodes[0].configuration.shard_of(slot)
