@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias
 
@@ -11,7 +12,7 @@ from quorumcache.cli import exit_codes
 from quorumcache.cli.formatting import bytes_text, count_text
 from quorumcache.cli.options import ClusterOption, cluster_path, note_epochs, read_key
 from quorumcache.cli.output import console_of, escape, say, shown
-from quorumcache.version import PROTOCOL
+from quorumcache.version import PROTOCOL, VERSION
 
 if TYPE_CHECKING:
     from quorumcache.core.config import Configuration
@@ -56,7 +57,7 @@ def status(
     """Show the state of each node, how many more failures the cluster survives, and what to do next.
 
     It also says whether the stored data survives a restart or a power cut of all nodes, and whether data was lost.
-    It names the nodes that speak an earlier protocol than this command.
+    It names the nodes that have an earlier protocol or version than this command.
 
     A node counts as failed if it is down or unreachable, lags, takes no writes, has a wrong clock, lies, or is accused
     or convicted. Exit status 0 if at most f nodes of each group have failed and a client can connect, otherwise 3.
@@ -301,7 +302,7 @@ def _print_verdict(found: Examination) -> None:
 
 
 def _print_upgrade(reports: list[NodeReport]) -> None:
-    """Name the nodes that report an earlier protocol. If there are none, name those that have older clients."""
+    """Name the nodes that report an earlier protocol or version, or else those that have older clients."""
     from quorumcache.net.statuses import number_of, table_of
 
     statuses = {escape(report.node.name): report.status for report in reports if report.status is not None}
@@ -314,6 +315,15 @@ def _print_upgrade(reports: list[NodeReport]) -> None:
             f"[yellow]Not yet upgraded to protocol {PROTOCOL}:[/yellow] {behind or f'some clients of {hosts}'}.\n"
             "  See docs/operate/upgrade.md."
         )
+    older = [name for name, told in statuses.items() if () < _release_of(told.get("version")) < _release_of(VERSION)]
+    if older and not behind:
+        console_of().print(f"[yellow]Not yet upgraded to version {VERSION}:[/yellow] {', '.join(older)}.")
+
+
+def _release_of(version: object) -> tuple[int, ...]:
+    """Return the three numbers of a version and whether it is final, or nothing for any other claim."""
+    found = re.fullmatch(r"(\d{1,4})\.(\d{1,4})\.(\d{1,4})(\.dev\d+)?", str(version))
+    return (*map(int, found.group(1, 2, 3)), not found[4]) if found else ()
 
 
 def _state(report: NodeReport, health: Health) -> str:

@@ -59,7 +59,8 @@ def test_nodes_with_full_disks_are_named_and_count_as_failed(founded: Path, monk
     [
         ([{"protocol": 4}, {"sessions": {"outdated": 2}}, {"protocol": None}], "n0 (protocol 4), n2 (protocol 1)."),
         ([{}, {"sessions": {"earlier": 1}}], "some clients of n1."),
-        ([{"protocol": PROTOCOL + 1, "sessions": "nonsense"}], ""),
+        ([{"version": "0.3.0"}, {"version": "0.99.0"}, {"version": "0.4.0.dev0"}], ": n0, n2."),
+        ([{"protocol": PROTOCOL + 1, "sessions": "nonsense", "version": ["nonsense"]}], ""),
     ],
 )
 def test_nodes_and_clients_that_are_not_upgraded_are_named_and_are_no_failure(
