@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
 from quorumcache.client.outbox.changes import Target
@@ -64,7 +65,7 @@ class Delivery:
             if not is_own:
                 self._check_other(await self._file.call(lambda tables: tables.fact("turn")))
                 return None
-            round_ = await self._file.call(self._read)
+            round_ = await self._file.call(partial(self._read, cluster_us=self._operations.cluster_us()))
             if not self._after:
                 self._begin_pass(round_)
             await self._deliver(round_)
@@ -92,9 +93,9 @@ class Delivery:
         if writer is None or writer.status != "active":
             raise PermissionDenied("this client has no active writer's key: open the outbox with one")
 
-    def _read(self, tables: Tables) -> Round:
+    def _read(self, tables: Tables, cluster_us: int) -> Round:
         tables.bind(self._operations.configuration.cluster_id)
-        return Round(self._file, tables, self._after)
+        return Round(self._file, tables, self._after, cluster_us)
 
     def _begin_pass(self, round_: Round) -> None:
         pauses = {base: pause for base, pause in self._pauses.items() if pause.until_s > self._pass_s}
@@ -125,8 +126,7 @@ class Delivery:
             elif self._pauses.get(base, _Pause()).until_s <= self._pass_s:
                 (counters if kind == "counter" else others[base]).append(Parcel(change, space, base))
         await CounterDelivery(round_, operations).deliver(counters)
-        if round_.follows_doubt:  # The next stamps have to be above that write's.
-            await asyncio.sleep(2 * operations.configuration.max_skew_us / 1e6)
+        await round_.outwait_doubt(operations)
         await asyncio.gather(*(self._deliver_key(round_, parcels) for parcels in others.values()))
 
     async def _deliver_key(self, round_: Round, parcels: list[Parcel]) -> None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from quorumcache.client.outbox.changes import Cause, Pending
 from quorumcache.client.outbox.file import OutboxFile
@@ -14,6 +15,8 @@ from quorumcache.driver.namespace.operations import Operations
 from quorumcache.errors import OutcomeUnknown, Unavailable
 
 T = TypeVar("T")
+#: The column `doubt` has this value while names are written, and after a write with an unknown outcome.
+_FRESH_DOUBT: Final = 1
 
 
 class Parcel(NamedTuple):
@@ -27,14 +30,14 @@ class Parcel(NamedTuple):
 class Round:
     """Make it in a transaction, while this process has the turn. It reads the page that follows `after`."""
 
-    def __init__(self, file: OutboxFile, tables: Tables, after: int) -> None:
+    def __init__(self, file: OutboxFile, tables: Tables, after: int, cluster_us: int) -> None:
         self._file = file
         tables.increase("turn")
         self.changes, self.following = tables.page(after)
-        #: Whether a write of a set or map from an earlier round may still arrive.
-        self.follows_doubt = bool(tables.fact("doubt"))
+        #: The cluster time since which a round has known that an earlier write of a name may still arrive, or 0.
+        self._doubted_us: int = cluster_us if (doubt := tables.fact("doubt")) == _FRESH_DOUBT else doubt
         self._has_members = any(change.target.type != "counter" for change in self.changes)
-        tables.note("doubt", self.follows_doubt or self._has_members)
+        tables.note("doubt", self._doubted_us or self._has_members)
         self.read_s = time.time()
         self._turn: int = tables.fact("turn")
         self.last: int = tables.fact("last")
@@ -55,6 +58,13 @@ class Round:
             return work(tables)
 
         return await self._file.call(in_turn, syncs=syncs)
+
+    async def outwait_doubt(self, operations: Operations) -> None:
+        """Wait until stamps are above those of all earlier writes. The waits of short programs add up."""
+        if self._doubted_us:
+            wait_us = 2 * operations.configuration.max_skew_us
+            await asyncio.sleep(min(wait_us, self._doubted_us + wait_us - operations.cluster_us()) / 1e6)
+            await self.call(lambda tables: tables.note("doubt", self._has_members))
 
     def end(self, change: Pending, count_as: str = "delivered") -> None:
         """Let `change` leave the file, or only its send if it has one."""

@@ -578,3 +578,18 @@ async def test_the_adds_of_forked_and_killed_workers_count_once(tmp_path: Path, 
         for node in down:
             await cluster.restart(node)
         assert await deliver(cluster, tmp_path) == (4800, [])
+
+
+async def test_short_runs_share_the_wait_after_a_killed_delivery(tmp_path: Path) -> None:
+    async def run(member: str) -> None:
+        async with await cluster.client() as client:
+            await client.outbox(tmp_path).set_("s").add(member)
+            await client.outbox(tmp_path).flush(16)
+
+    async with LocalCluster(tls=False, max_skew=10, op_time=60, shards=2) as cluster:
+        await run("a")
+        execute(tmp_path, "UPDATE about SET doubt = 1")
+        with pytest.raises(DeadlineExceeded):
+            await run("b")
+        await run("c")
+        assert await (await cluster.client()).set_("s").members() == {"a", "b", "c"}
