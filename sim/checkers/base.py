@@ -10,7 +10,7 @@ from typing import Protocol
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import header_slot, header_writer
+from quorumcache.core.model import header_slot, header_writer, stamp_time
 from quorumcache.core.types.base import base_slot_of
 from sim.world.exact_history import ExactHistory
 from sim.world.exact_losses import ExactLosses
@@ -177,8 +177,15 @@ class Checker:
         if op.outcome not in (FAILED, UNKNOWN) or op.type in ("", "exact"):
             return False
         members = map(self.view.node_at, self.view.configuration.group_of(op.base).members)
-        keys = (node.node.slots.keys.get(op.base) for node in members if not node.is_byzantine)
-        return any(key is not None and key.is_unsure for key in keys) and self.cannot_recover(op.base)
+        keys = [node.node.slots.keys.get(op.base) for node in members if not node.is_byzantine]
+        unsure_us = [stamp_time(key.generation) for key in keys if key is not None and key.is_unsure]
+        if not unsure_us:
+            return False
+        # A checkpoint needs q holders, so a key that a recovery has lost gets none either.
+        if None in keys and self.view.excuse_for_loss(op.base, max(unsure_us)) == BEYOND_F:
+            self.leave_out(BEYOND_F)
+            return True
+        return self.cannot_recover(op.base)
 
     def is_hampered(self, slot: bytes) -> bool:
         """Return whether `slot` is left out, because a node cannot finish joining (`View.hampered`)."""
