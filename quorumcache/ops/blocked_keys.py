@@ -13,9 +13,10 @@ from itertools import product
 from typing import Final
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.outcome import is_gone
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import Header, Malformed, header_is_delete, slot_of, slot_parts
+from quorumcache.core.model import Header, Malformed, slot_of, slot_parts
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.orphans import is_end_by_former_writer
 from quorumcache.core.types import FIELD_TYPES
@@ -209,7 +210,7 @@ def _headers_in(verifier: Verifier, slot: bytes, answers: Mapping[int, m.FullAns
 
 
 def _is_live(header: Header, now_us: int) -> bool:
-    return not (header_is_delete(header.raw) or 0 < header.expires_at_us <= now_us)
+    return not is_gone(header.raw, now_us)
 
 
 def _disputed(
