@@ -125,7 +125,7 @@ class OutboxLetter(NamedTuple):
 
 
 class OutboxStatus(NamedTuple):
-    """The state of an outbox's directory, for all its processes.
+    """The state of an outbox's directory. It includes the changes of all processes.
 
     - `waiting`, `delivered`: numbers of changes, before they were combined.
     - `overtaken`: adds whose counter was deleted, or expired, during their delivery. They went with the counter.
