@@ -7,6 +7,7 @@ while the others go on. So these loops leave all scheduling to the event queue o
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 from collections import deque
 from collections.abc import Callable, Coroutine
@@ -25,6 +26,19 @@ _CANCELLATIONS_MAX: Final = 100
 #: Steps of a process: any callback of its loop, or a step of a task above `net/`.
 CALLBACK: Final[str] = "callback"
 AWAIT: Final[str] = "await"
+
+
+class Task(asyncio.Task[T]):
+    """Its hash does not depend on its address. So a set of tasks, as in a `TaskGroup`, has one order in all runs."""
+
+    __slots__ = ("_hash",)
+
+    def __init__(self, hash_: int, coro: Coroutine[Any, Any, T], **options: Any) -> None:
+        self._hash = hash_
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self._hash
 
 
 class Process(asyncio.AbstractEventLoop):
@@ -59,6 +73,7 @@ class Process(asyncio.AbstractEventLoop):
         self._has_turn = False
         #: All tasks, each with whether its code is above `net/`.
         self._tasks: dict[asyncio.Task[Any], bool] = {}
+        self._task_numbers = itertools.count()
         #: The fault that comes after `_fuse` more steps of the kind `_step`.
         self._fault: Callable[[], None] | None = None
         self._fuse = 0
@@ -158,7 +173,7 @@ class Process(asyncio.AbstractEventLoop):
     def create_task(  # type: ignore[override]
         self, coro: Coroutine[Any, Any, T], *, name: str | None = None, context: Context | None = None
     ) -> asyncio.Task[T]:
-        task = asyncio.Task(coro, loop=self, name=name, context=context)
+        task = Task(hash((self.number, next(self._task_numbers))), coro, loop=self, name=name, context=context)
         # Keep each task, because the garbage collector must not run the `finally` blocks of a dead process.
         self._tasks[task] = not getattr(coro, "__qualname__", "").startswith("Link.")
         return task

@@ -35,3 +35,13 @@ def test_a_killed_process_runs_no_finally_block() -> None:
     world.run_until(START_US + 10_000_000)
     assert seen == [1]
     process.end()
+
+
+def test_a_set_of_tasks_has_the_same_order_in_each_run() -> None:
+    def order(process: Process) -> tuple[int, ...]:
+        tasks = [process.create_task(asyncio.sleep(1)) for _ in range(50)]
+        process.end()
+        return tuple(map(tasks.index, set(tasks)))
+
+    processes = [Process(World(0), "sleeper", 1, 0, print) for _ in range(5)]
+    assert len(set(map(order, processes))) == 1

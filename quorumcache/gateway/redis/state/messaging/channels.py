@@ -18,6 +18,10 @@ class Subscriber(Protocol):
     push: Callable[[Any], None]
 
 
+#: In the order of their subscriptions. The order of a set would differ between two runs of one seed.
+_Subscribers = dict[Subscriber, None]
+
+
 class Channels:
     """Keeps which sessions subscribed to which channels, patterns and shard channels.
 
@@ -25,14 +29,14 @@ class Channels:
     """
 
     def __init__(self) -> None:
-        self.channels: dict[bytes, set[Subscriber]] = {}
-        self.patterns: dict[bytes, tuple[Glob, set[Subscriber]]] = {}
-        self.shard_channels: dict[bytes, set[Subscriber]] = {}
+        self.channels: dict[bytes, _Subscribers] = {}
+        self.patterns: dict[bytes, tuple[Glob, _Subscribers]] = {}
+        self.shard_channels: dict[bytes, _Subscribers] = {}
 
     def subscribe(self, session: Subscriber, channel: bytes) -> None:
         """Subscribe a session to a channel."""
         session.channels.add(channel)
-        self.channels.setdefault(channel, set()).add(session)
+        self.channels.setdefault(channel, {})[session] = None
 
     def unsubscribe(self, session: Subscriber, channel: bytes) -> None:
         """End a session's subscription to a channel, if it has one."""
@@ -42,7 +46,7 @@ class Channels:
     def subscribe_shard(self, session: Subscriber, channel: bytes) -> None:
         """Subscribe a session to a shard channel."""
         session.shard_channels.add(channel)
-        self.shard_channels.setdefault(channel, set()).add(session)
+        self.shard_channels.setdefault(channel, {})[session] = None
 
     def unsubscribe_shard(self, session: Subscriber, channel: bytes) -> None:
         """End a session's subscription to a shard channel, if it has one."""
@@ -53,15 +57,15 @@ class Channels:
         """Subscribe a session to all channels that match a pattern."""
         session.patterns.add(pattern)
         if pattern not in self.patterns:
-            self.patterns[pattern] = (Glob(pattern), set())
-        self.patterns[pattern][1].add(session)
+            self.patterns[pattern] = (Glob(pattern), {})
+        self.patterns[pattern][1][session] = None
 
     def unsubscribe_pattern(self, session: Subscriber, pattern: bytes) -> None:
         """End a session's subscription to a pattern, if it has one."""
         session.patterns.discard(pattern)
         found = self.patterns.get(pattern)
         if found is not None:
-            found[1].discard(session)
+            found[1].pop(session, None)
             if not found[1]:
                 del self.patterns[pattern]
 
@@ -95,9 +99,9 @@ class Channels:
             self.unsubscribe_shard(session, channel)
 
 
-def _remove(subscribers: dict[bytes, set[Subscriber]], session: Subscriber, channel: bytes) -> None:
+def _remove(subscribers: dict[bytes, _Subscribers], session: Subscriber, channel: bytes) -> None:
     listening = subscribers.get(channel)
     if listening is not None:
-        listening.discard(session)
+        listening.pop(session, None)
         if not listening:
             del subscribers[channel]
