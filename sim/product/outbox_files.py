@@ -15,11 +15,13 @@ from quorumcache.client.sqlite_thread import SqliteThread
 from sim.mutants.base import Patches
 
 
-def clone_outbox(source: Path, target: Path) -> None:
+def clone_outbox(source: Path, target: Path, *, with_memory: bool = False) -> None:
     """Copy an outbox as a snapshot of its disk would: the file still has the inode that it has noted."""
     shutil.copytree(source, target, ignore=shutil.ignore_patterns("*-shm"), dirs_exist_ok=True)
     with closing(sqlite3.connect(target / OUTBOX_FILE)) as database, database:
         database.execute("UPDATE about SET inode = ?", (str((target / OUTBOX_FILE).stat().st_ino),))
+        if with_memory:  # In a simulation, a file's home is its path.
+            database.execute("UPDATE about SET home = ?", (str(target / OUTBOX_FILE),))
 
 
 def simulate_outboxes(patches: Patches, on_death: Callable[[], list[Callable[[], None]]]) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 from quorumcache.client.outbox import lives
 from quorumcache.client.outbox.changes import Pending, Run
-from quorumcache.client.outbox.counters import CounterDelivery, _tag
+from quorumcache.client.outbox.counters import CounterDelivery, _Share, _tag
 from quorumcache.client.outbox.handles import OutboxSiblings
 from quorumcache.client.outbox.rounds import Round
 from quorumcache.client.outbox.tables import Tables
@@ -57,6 +57,16 @@ def _outbox_clone_shares_life(patches: Patches) -> None:
 def _outbox_clone_counts_again(patches: Patches) -> None:
     named = CounterDelivery._field_from
     patches.set(CounterDelivery, "_field_from", lambda self, row, _: named(self, row, int.from_bytes(os.urandom(7))))
+
+
+@add("outbox, twins: a send is confirmed although a twin has claimed more", workload="outbox", think_s=0.4)
+def _outbox_ignores_claim(patches: Patches) -> None:
+    patches.set(_Share, "claim", property(lambda share: share.slot[:-16] + os.urandom(8) + share.slot[-8:]))
+
+
+@add("outbox, twins: a row that has met a twin is dropped silently", workload="outbox", think_s=0.4)
+def _outbox_drops_conceded(patches: Patches) -> None:
+    patches.set(Round, "concede", Round.end)
 
 
 @add("outbox, rounds: changes that came during a round leave with it", workload="outbox", think_s=0.4)

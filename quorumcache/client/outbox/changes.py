@@ -67,9 +67,10 @@ class Pending(msgspec.Struct, array_like=True):
     first: int = 0
     last: int = 0
     send: Send | None = None
-    #: For a counter: the life that has accepted the amounts, and until when that life has brief periods.
+    #: For a counter: the life that has accepted the amounts.
     life: bytes = b""
-    brief_until_s: float = 0.0
+    #: Keeps its place in the stored array.
+    unused: float = 0.0
     #: For a removal: whether it replaces a write of its name, which may still create the key.
     undoes_write: bool = False
 

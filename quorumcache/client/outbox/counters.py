@@ -12,7 +12,7 @@ from quorumcache.client.outbox.lives import lease_end_for
 from quorumcache.client.outbox.rounds import Parcel, Round
 from quorumcache.client.outbox.tables import Tables
 from quorumcache.core.client.fields.generations import OnlyIn
-from quorumcache.core.client.outcome import UNKNOWN, Failed, Found, Outcome, Written
+from quorumcache.core.client.outcome import UNKNOWN, Failed, Found, Outcome, Reason, Written
 from quorumcache.core.model import PUT, header_slot
 from quorumcache.core.types.base import field_of, field_slot, generation_of
 from quorumcache.core.types.counter import (
@@ -26,13 +26,13 @@ from quorumcache.core.types.counter import (
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.requests import WriteSlot
-from quorumcache.errors import QuorumCacheError, Unavailable
+from quorumcache.errors import QuorumCacheError
 
 _NOTHING: Final = (0, 0)
 _KEY_BYTES: Final = 32
-_COPY_HAS_WRITTEN: Final = "a copy or a later state of this file has delivered changes, perhaps this one too"
-#: Nodes deny a write with these words if a clone's write of the same field is ahead of it.
-_OUTRUN: Final = "a counter's totals "
+_NAME: Final = slice(_KEY_BYTES, COUNTER_FIELD_BYTES)
+#: By the number of a row's first add.
+_Runs = dict[int, Run | None]
 
 _log: Final = logging.getLogger("quorumcache.outbox")
 
@@ -54,8 +54,6 @@ class _Share:
     #: As the nodes have them. A missing key has no generation.
     generation: bytes = b""
     totals: Totals = _NOTHING
-    #: Whether a write of the field is complete in this generation.
-    is_begun: bool = False
 
     @property
     def slot(self) -> bytes:
@@ -63,7 +61,9 @@ class _Share:
 
     @property
     def goal(self) -> Totals:
-        """The field's totals with all amounts of the row."""
+        """The field's totals with the open send, or else with all amounts of the row."""
+        if (send := self.parcel.change.send) is not None:
+            return send.totals
         return plus(self.before or self.totals, self.parcel.change.amounts)
 
     @property
@@ -77,20 +77,33 @@ class _Share:
 
     @property
     def is_ahead(self) -> bool:
-        """Whether the field has totals that this file has not sent."""
-        send = self.parcel.change.send
-        is_sent = send is not None and send.totals == self.totals
-        return not (is_sent or self.is_gone) and exceeds(self.totals, self.before or self.totals)
+        """Whether the field has totals that stand for other adds than those of this file."""
+        return self.totals != self.goal and not self.is_gone and exceeds(self.totals, self.before or self.totals)
 
-    def mark(self, totals: Totals) -> bytes:
-        """Return the slot of an empty field, which says that a later life has sent `totals`."""
-        name = digest_of(self.field, totals)[:8]
+    @property
+    def claim(self) -> bytes:
+        """The slot of the field that announces each send. Both its totals are the added total of the goal."""
+        name = _tag(self.field)
         return field_slot(self.parcel.base, self.field[:_KEY_BYTES] + name + self.field[COUNTER_FIELD_BYTES:])
 
+    def seen(self, slot: bytes, found: Found | None) -> Totals:
+        """Return the totals of `slot` in a read, if that is of this share's generation."""
+        fields = found.fields or () if found is not None and generation_of(found.header) == self.generation else ()
+        return max((totals_of(x) for x, _ in fields if header_slot(x) == slot and has_totals(x)), default=_NOTHING)
 
-def _totals_at(slot: bytes, found: Found | None) -> Totals | None:
-    fields = () if found is None else found.fields or ()
-    return max((totals_of(raw) for raw, _ in fields if header_slot(raw) == slot and has_totals(raw)), default=None)
+
+def _is_elsewhere(share: _Share, run: Run | None, found: Found) -> bool:
+    """Return whether a twin has sent the row under another writer or lease: as a new run, or as a part of `run`."""
+    for raw, _ in found.fields or ():
+        field = field_of(header_slot(raw))
+        if field == share.field or not has_totals(raw):
+            continue
+        if run and (_tag(field[:_KEY_BYTES]), field[_KEY_BYTES:]) == (run.writer_tag, run.name):
+            if exceeds(totals_of(raw), (run.added, run.taken)):
+                return True
+        elif field[_NAME] == share.field[_NAME] and totals_of(raw) != _NOTHING:
+            return True
+    return False
 
 
 class CounterDelivery:
@@ -99,32 +112,37 @@ class CounterDelivery:
     def __init__(self, round_: Round, operations: Operations) -> None:
         self._round, self._operations = round_, operations
         self._writer = operations.writer or b""
+        #: The shares whose totals the nodes have, and those whose claims they have denied.
+        self._landed: list[_Share] = []
+        self._outrun: list[_Share] = []
 
     async def deliver(self, parcels: Sequence[Parcel]) -> None:
         """Tell the round the fate of each parcel. Raises Unavailable."""
         if not parcels:
             return
-        shares = await self._read(await self._round.call(lambda tables: self._choose(tables, parcels)))
+        shares, runs = await self._round.call(lambda tables: self._choose(tables, parcels))
+        shares = await self._read(shares)
         gone, shares = [x for x in shares if x.is_gone], [x for x in shares if not x.is_gone]
         await self._give_up([share for share in gone if share.parcel.change.send])
         shares += await self._read([self._new_run(share.parcel) for share in gone if not share.parcel.change.send])
-        shares = [x for x in shares if not x.is_ahead] + await self._explained([x for x in shares if x.is_ahead])
+        shares = await self._without_twins(shares, runs)
         repeated = [share for share in shares if (send := share.parcel.change.send) and self._is_open(share, send)]
         fresh = [share for share in shares if share.parcel.change.send is None and self._fits(share)]
-        await self._begin([share for share in fresh if not share.is_begun])
-        repeated, fresh = await self._marked(repeated), await self._marked([x for x in fresh if x.is_begun])
+        fresh = await self._unchanged(await self._claim(fresh))
         if fresh:
             await self._round.call(lambda tables: self._record(tables, fresh), syncs=True)
         sent = [*fresh, *repeated]
         outcomes = await self._operations.run_many(list(map(self._write_of, sent)), is_write=True)
         for index, (share, outcome) in enumerate(zip(sent, outcomes, strict=True)):
             self._settle(share, outcome, is_first=index < len(fresh))
+        await self._check_claims()
 
     # --- choosing the field ---
 
-    def _choose(self, tables: Tables, parcels: Sequence[Parcel]) -> list[_Share]:
+    def _choose(self, tables: Tables, parcels: Sequence[Parcel]) -> tuple[list[_Share], _Runs]:
         has_room = tables.trim_runs()
-        return [self._share_for(parcel, tables.run_of(parcel.change), has_room) for parcel in parcels]
+        runs = {parcel.change.first: tables.run_of(parcel.change) for parcel in parcels}
+        return [self._share_for(parcel, runs[parcel.change.first], has_room) for parcel in parcels], runs
 
     def _share_for(self, parcel: Parcel, run: Run | None, has_room: bool) -> _Share:
         if (send := parcel.change.send) is not None:
@@ -145,7 +163,7 @@ class CounterDelivery:
         return self._writer + digest_of(parcel.change.life, first)[:8] + self._lease_end_us(parcel).to_bytes(8)
 
     def _lease_end_us(self, parcel: Parcel) -> int:
-        return lease_end_for(parcel.change.since_s, parcel.change.brief_until_s, self._operations.cluster_us())
+        return lease_end_for(parcel.change.since_s, self._operations.cluster_us())
 
     def _is_inherited(self, parcel: Parcel) -> bool:
         return parcel.change.life != self._round.life
@@ -168,8 +186,8 @@ class CounterDelivery:
         known = await self._look(shares, [share.slot for share in shares])
         for share, found in known:
             if found is not None:
-                share.generation, share.totals = generation_of(found.header), _totals_at(share.slot, found) or _NOTHING
-                share.is_begun = share.totals != _NOTHING
+                share.generation = generation_of(found.header)
+                share.totals = share.seen(share.slot, found)
         return [share for share, _ in known]
 
     async def _give_up(self, shares: list[_Share]) -> None:
@@ -181,27 +199,42 @@ class CounterDelivery:
             else:
                 self._overtake(share)
 
-    async def _explained(self, shares: list[_Share]) -> list[_Share]:
-        """Return the shares that are ahead only by a part of their own rows, which a clone has sent. Bury the rest."""
-        explained = []
-        for share, found in await self._look(shares, [share.mark(share.totals) for share in shares]):
-            if found is None or generation_of(found.header) != share.generation:
-                continue  # The next round finds the deletion.
-            if _totals_at(share.mark(share.totals), found) is not None and not exceeds(share.totals, share.goal):
-                explained.append(share)
-            elif self._is_inherited(share.parcel):
-                share.parcel.change.send = None  # The amounts after the send may have counted too.
-                self._round.bury(share.parcel.change, "undecided", _COPY_HAS_WRITTEN)
+    async def _without_twins(self, shares: list[_Share], runs: _Runs) -> list[_Share]:
+        """Concede the rows of which a twin may have sent a part. Return the other shares."""
+        alone, doubtful = [], []
+        for share in shares:
+            if share.is_ahead:
+                self._round.concede(share.parcel.change)
+            elif self._is_inherited(share.parcel) and not (share.run or share.parcel.change.send):
+                doubtful.append(share)
             else:
-                await self._round.call(lambda tables: tables.distrust(_COPY_HAS_WRITTEN))
-                raise Unavailable(_COPY_HAS_WRITTEN)
-        return explained
+                alone.append(share)
+        for share, found in await self._look(doubtful, [share.parcel.base for share in doubtful]):
+            if found is not None and _is_elsewhere(share, runs[share.parcel.change.first], found):
+                self._round.concede(share.parcel.change)
+            else:
+                alone.append(share)
+        return alone
+
+    async def _unchanged(self, shares: list[_Share]) -> list[_Share]:
+        """Leave out the shares whose fields a twin has written before their claims. The next round judges those."""
+        known = await self._look(shares, [share.slot for share in shares])
+        return [share for share, found in known if not exceeds(share.seen(share.slot, found), share.totals)]
+
+    async def _check_claims(self) -> None:
+        """Confirm the sends that have landed, unless a twin has announced totals that would replace theirs."""
+        shares = self._landed + self._outrun
+        for share, found in await self._look(shares, [share.claim for share in shares]):
+            if share.seen(share.claim, found)[0] > share.goal[0]:
+                self._round.concede(share.parcel.change)
+            elif (send := share.parcel.change.send) is not None:
+                self._confirm(share, send)
 
     def _is_open(self, share: _Share, send: Send) -> bool:
         """Return whether the send of an earlier round has to be repeated. Otherwise end it."""
         change = share.parcel.change
         if not exceeds(send.totals, share.totals):
-            self._confirm(share, send)
+            self._landed.append(share)
         elif not send.field.startswith(self._writer):
             self._round.bury(change, "undecided", "it was sent with another writer's key, and never confirmed")
         elif (lease_end_us(send.field) or 0) <= self._operations.cluster_us():
@@ -218,37 +251,34 @@ class CounterDelivery:
 
     # --- writing ---
 
-    async def _begin(self, shares: list[_Share]) -> None:
-        """Write totals of 0, which creates a missing key. No rival creator can end the generation afterwards."""
-        zeros, writes, written = encode_totals(0, 0), [], []
+    async def _claim(self, shares: list[_Share]) -> list[_Share]:
+        """Announce the goals. Return the shares whose claims are complete."""
+        if shares:  # Otherwise a power cut could leave a row that is below its own claim.
+            await self._round.call(lambda tables: None, syncs=True)
+        writes, written, claimed = [], [], []
         for share in shares:
-            change, operations, base = share.parcel
             try:
-                writes.append(WriteSlot(share.slot, PUT, b"", 0, operations.expiry(change.key_ttl_s), zeros, base=base))
+                writes.append(self._claim_of(share))
                 written.append(share)
             except QuorumCacheError as error:
                 self._round.fail(share.parcel, error)
         for share, outcome in zip(written, await self._operations.run_many(writes, is_write=True), strict=True):
-            if isinstance(outcome, Written):
-                share.generation, share.is_begun = outcome.generation, not outcome.overtaken
-            else:
-                self._fail(share, outcome)
-
-    async def _marked(self, shares: list[_Share]) -> list[_Share]:
-        """Write the marks of inherited rows, whose life may go on elsewhere. Return the shares that may be sent."""
-        ready, inherited, writes = list[_Share](), list[_Share](), []
-        for share in shares:
-            (inherited if self._is_inherited(share.parcel) else ready).append(share)
-        for share in inherited:
-            send, zeros = share.parcel.change.send, OnlyIn(share.generation, encode_totals(0, 0))
-            slot = share.mark(send.totals if send else share.goal)
-            writes.append(WriteSlot(slot, PUT, details=zeros, base=share.parcel.base))
-        for share, outcome in zip(inherited, await self._operations.run_many(writes, is_write=True), strict=True):
-            if isinstance(outcome, Written):
-                ready.append(share)
+            if isinstance(outcome, Written) and not outcome.overtaken:
+                share.generation = outcome.generation
+                claimed.append(share)
             elif isinstance(outcome, Failed):
-                self._fail(share, outcome)
-        return ready
+                self._round.fail(share.parcel, error_of(outcome))
+                if outcome.reason is Reason.OUTRUN:
+                    self._outrun.append(share)
+        return claimed
+
+    def _claim_of(self, share: _Share) -> WriteSlot:
+        """A field's first claim creates a missing key. No rival creator can end the generation afterwards."""
+        change, operations, base = share.parcel
+        totals = encode_totals(share.goal[0], share.goal[0])
+        if share.totals == _NOTHING:
+            return WriteSlot(share.claim, PUT, b"", 0, operations.expiry(change.key_ttl_s), totals, base=base)
+        return WriteSlot(share.claim, PUT, details=OnlyIn(share.generation, totals), base=base)
 
     def _record(self, tables: Tables, shares: list[_Share]) -> None:
         for share in shares:
@@ -266,18 +296,13 @@ class CounterDelivery:
     def _settle(self, share: _Share, outcome: Outcome, *, is_first: bool) -> None:
         """After a miss or a rival's write, the next round's read decides. That rival may have had lower totals."""
         change = share.parcel.change
-        assert change.send is not None
         if isinstance(outcome, Written) and not outcome.overtaken:
-            self._confirm(share, change.send)
+            self._landed.append(share)
         elif isinstance(outcome, Failed):
             if is_first and outcome.kind != UNKNOWN:  # Nothing was written, so the amounts can wait for any time.
                 change.send = None
                 self._round.steps.append(lambda tables: tables.set_send(change, None))
-            self._fail(share, outcome)
-
-    def _fail(self, share: _Share, outcome: Outcome) -> None:
-        error = error_of(outcome)
-        self._round.fail(share.parcel, Unavailable(str(error)) if _OUTRUN in str(error) else error)
+            self._round.fail(share.parcel, error_of(outcome))
 
     def _confirm(self, share: _Share, send: Send) -> None:
         self._round.end(share.parcel.change)

@@ -68,7 +68,6 @@ class OutboxFile:
                 raise sqlite3.DatabaseError(finding)
             if cluster_id is not None:
                 tables.bind(cluster_id)
-                tables.note_opening()
 
         try:
             self.run(read_all)
@@ -190,9 +189,7 @@ class OutboxFile:
             elif version == 1:
                 tables.upgrade()
                 database.execute(f"PRAGMA user_version={OUTBOX_FORMAT}")
-            if tables.fact("home") != (home := home_of(self._path)):
-                tables.note("home", home)
-                tables.begin_life()
+            tables.note_home(home_of(self._path))
             _compare(tables, inode, *(_PROGRESS.unpack(noted) if len(noted) == _PROGRESS.size else (0, 0)))
 
         self._tell(self._transact(prepare, progress, syncs=True)[1])

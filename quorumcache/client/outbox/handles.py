@@ -12,6 +12,7 @@ from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.collections.handle import FIELDS_IN_CALL_MAX, Name, name_bytes
 from quorumcache.client.collections.siblings import Merge, Sibling, Values
 from quorumcache.client.outbox.changes import Pending, Target
+from quorumcache.client.outbox.lives import salted
 from quorumcache.client.outbox.tables import Combine
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.values.arguments import Duration, Key, integer_of, key_bytes
@@ -78,7 +79,7 @@ class OutboxCounter(OutboxHandle[R]):
     def add(self, amount: int = 1) -> R:
         """Add `amount`, which may be negative. It counts exactly once."""
         amount = integer_of(amount, "amount", -AMOUNT_MAX, AMOUNT_MAX)
-        change = Pending(self._target, self._lifetime_s(self._ttl), (amount, 0) if amount > 0 else (0, -amount))
+        change = Pending(self._target, self._lifetime_s(self._ttl), salted(amount))
         return self._inlet.store([change] if amount else [], None)
 
 

@@ -17,6 +17,8 @@ from quorumcache.errors import OutcomeUnknown, Unavailable
 T = TypeVar("T")
 #: The column `doubt` has this value while names are written, and after a write with an unknown outcome.
 _FRESH_DOUBT: Final = 1
+_TWIN_HAS_WRITTEN: Final = "a clone or a later state of this file has written the counter, perhaps with these adds"
+_PASSING: Final = (Reason.ROOM_COMES, Reason.OUTRUN)
 
 
 class Parcel(NamedTuple):
@@ -76,6 +78,11 @@ class Round:
         self._remove(change)
         self.steps.append(lambda tables: tables.bury(change, "undecided" if change.send else cause, message))
 
+    def concede(self, change: Pending) -> None:
+        """Make a dead letter of a counter's row that has met a twin."""
+        self.ended_count += 1
+        self.steps.append(lambda tables: tables.concede(change, _TWIN_HAS_WRITTEN))
+
     def fail(self, parcel: Parcel, error: Exception) -> None:
         """Leave a change in the file."""
         self.failures.append((parcel, error))
@@ -94,4 +101,4 @@ class Round:
 
 def may_pass(error: Exception) -> bool:
     """Return whether waiting can end the cause of a failure."""
-    return isinstance(error, Unavailable | OutcomeUnknown) or getattr(error, "_reason", None) is Reason.ROOM_COMES
+    return isinstance(error, Unavailable | OutcomeUnknown) or getattr(error, "_reason", None) in _PASSING

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -22,7 +21,7 @@ from quorumcache.client.outbox.changes import (
     change_in,
     digest_of,
 )
-from quorumcache.client.outbox.lives import BRIEF_PERIOD_S, LASTING_LIVES_MAX, LIVES_IN_HOME_MAX, PERIOD_S
+from quorumcache.client.outbox.lives import LIVES_MAX, PERIOD_S, fresh_bytes
 from quorumcache.core.types.counter import TOTAL_MAX
 from quorumcache.errors import Misuse, QueueFull
 
@@ -116,36 +115,36 @@ class Tables:
 
     def begin_life(self) -> None:
         """Give all further adds other rows and fields."""
-        self._execute("UPDATE about SET life = ?, brief_until = NULL", (os.urandom(16),))
+        self._execute("UPDATE about SET life = ?, brief_until = NULL", (fresh_bytes(),))
         self._execute("DELETE FROM runs WHERE place NOT IN (SELECT place FROM waiting)")
 
-    def note_opening(self) -> None:
-        """Begin a life, unless this period has had many. The disk may have been set back to a snapshot."""
-        if self._lives_in(time.time() // PERIOD_S) < LIVES_IN_HOME_MAX:
-            self.begin_life()
+    def note_home(self, home: str) -> None:
+        """Begin a life if the file has moved, unless this period has had too many."""
+        if self.fact("home") != home:
+            self.note("home", home)
+            if self._lives_in(time.time() // PERIOD_S) < LIVES_MAX:
+                self.begin_life()
 
     def _lives_in(self, period: float) -> int:
         return self.fact("lives") if self.fact("period") == period else 0
 
-    def _count_life(self, now_s: float) -> float:
-        """Count the present life, at its first add. Return until when it has brief periods."""
-        count = self._lives_in(period := now_s // PERIOD_S) + 1
-        until_s = now_s + BRIEF_PERIOD_S if count > LASTING_LIVES_MAX else 0.0
-        self._execute("UPDATE about SET period = ?, lives = ?, brief_until = ?", (period, count, until_s))
-        return until_s
+    def _name_life(self, now_s: float) -> bytes:
+        """Count and name the present life at its first add. Machines that were cloned before that get two names."""
+        life, count = fresh_bytes(), self._lives_in(period := now_s // PERIOD_S) + 1
+        self._execute("UPDATE about SET life = ?, period = ?, lives = ?, brief_until = 0", (life, period, count))
+        return life
 
     # --- waiting changes ---
 
     def accept(self, changes: Sequence[Pending], bytes_max: float, combine: Combine | None = None) -> None:
         """Store all `changes`, whose places differ, or none. Raises QueueFull, and the errors of `combine`."""
-        last, life, brief_until_s = self._execute("SELECT last, life, brief_until FROM about").fetchone()
+        last, life = self._execute("SELECT last, CASE WHEN brief_until NOT NULL THEN life END FROM about").fetchone()
         now_s, rows, growth = time.time(), [], 0
         for given in changes:
             last += 1
             change = replace(given, first=last, last=last, since_s=now_s)
             if change.target.type == "counter":
-                brief_until_s = self._count_life(now_s) if brief_until_s is None else brief_until_s
-                change.life, change.brief_until_s = life, brief_until_s
+                change.life = life = life or self._name_life(now_s)
             elif change.data is None and (buried := self._buried_at(change.place)) is not None:
                 change = change.undoing(buried)
             if (earlier := self._at(place := change.place)) is None:
@@ -216,6 +215,14 @@ class Tables:
         if excess > 0:
             self._execute("DELETE FROM runs WHERE number IN (SELECT number FROM runs ORDER BY 1 LIMIT ?)", [excess])
         return excess < 0
+
+    def concede(self, change: Pending, message: str) -> None:
+        """Leave a counter's field to a twin. It may have any add of the row, so all become one dead letter."""
+        if (present := self._present(change)) is not None:
+            self._execute("DELETE FROM waiting WHERE place = ?", (change.place,))
+            self.bury(replace(present, send=None), "undecided", message)
+        if change.life == self.fact("life"):
+            self.begin_life()
 
     def distrust(self, message: str) -> None:
         """Make dead letters of all waiting changes, because another copy of the file may deliver them too."""

@@ -58,6 +58,7 @@ _DENIALS: Final = {
     NO_EXPIRING_FIELDS: Reason.NO_EXPIRING_FIELDS,
     LEASE_ENDED: Reason.FIELD_ENDED,
     FIELD_ENDED: Reason.FIELD_ENDED,
+    "a counter's totals ": Reason.OUTRUN,
     "a counter's field ": Reason.FIELD_ENDED,  # The node is too old for a field with a lease.
 }
 

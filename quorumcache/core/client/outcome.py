@@ -141,6 +141,8 @@ class Reason(Enum):
     OTHER = auto()
     #: The counter's field takes no further writes, but a fresh one would.
     FIELD_ENDED = auto()
+    #: The totals of a counter's field do not fit those of another write.
+    OUTRUN = auto()
     KEY_IS_FULL = auto()
     #: The key is full, but a checkpoint will make room.
     ROOM_COMES = auto()

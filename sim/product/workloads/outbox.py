@@ -10,7 +10,6 @@ from itertools import count
 from typing import Any, Final
 
 from quorumcache.client import Client
-from quorumcache.client.outbox import tables
 from quorumcache.client.outbox.changes import OutboxLetter
 from quorumcache.client.outbox.outbox import Outbox
 from quorumcache.core.config import NamespaceInfo, amend
@@ -209,7 +208,6 @@ class _Site:
 async def run(stage: Stage) -> None:
     """Check that each accepted add counts once, and that each name ends with its last change."""
     simulate_outboxes(stage.patches, lambda: current().on_death)
-    stage.patches.set(tables, "LIVES_IN_HOME_MAX", stage.world.random("lives").choice((0, 2, 16)))
     site = _Site(stage)
     for _ in range(2):
         stage.start_faults(0.5)

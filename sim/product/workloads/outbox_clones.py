@@ -1,4 +1,4 @@
-"""The last part of the workload `outbox`: disks are cloned at any moment, and all of them go on counting."""
+"""The last part of the workload `outbox`: disks or whole machines are cloned, and all go on counting."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def digit(total: int, place: int) -> int:
 
 
 class Clones:
-    """Each add has to count once. Only one that waited on two disks may also be a dead letter."""
+    """Each add counts once, or at most once if it is in a dead letter. Only a life on two disks excuses a letter."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._stage = cluster, cluster.stage
@@ -32,6 +32,7 @@ class Clones:
         self._disks: dict[Path, Programs[Outbox]] = {}
         #: For each add, the disks that have it. The first has accepted it.
         self._adds: dict[str, list[list[Path]]] = {key: [] for key in _KEYS}
+        self._with_memory = self._draw.random() < 0.5
         self._mount(self._stage.directory())
 
     def _mount(self, disk: Path) -> None:
@@ -46,35 +47,42 @@ class Clones:
             if len(self._disks) < _DISKS_MAX and self._draw.random() < 0.3 and any(self._adds.values()):
                 await self._clone(disk)
 
-    async def _add(self, disk: Path, outbox: Outbox) -> None:
-        key = self._draw.choice(_KEYS)
-        if len(adds := self._adds[key]) < DIGITS:
+    async def _add(self, disk: Path, outbox: Outbox, key: str = "") -> None:
+        if len(adds := self._adds[key := key or self._draw.choice(_KEYS)]) < DIGITS:
             adds.append([disk])
             await outbox.counter(key).add(4 ** (len(adds) - 1))
 
+    async def _race(self, disk: Path, key: str, outbox: Outbox) -> None:
+        await self._add(disk, outbox, key)
+        await outbox.flush()
+
     async def _clone(self, disk: Path) -> None:
-        clone_outbox(disk, clone := self._stage.directory())
+        clone_outbox(disk, clone := self._stage.directory(), with_memory=self._with_memory)
         self._mount(clone)
         self._stage.report.event("a disk is cloned", "clones")
         for adds in self._adds.values():
             for holders in adds:
                 if disk in holders:
                     holders.append(clone)
-        await asyncio.gather(*(self._disks[each].call(partial(self._add, each)) for each in (disk, clone)))
+        key = self._draw.choice(_KEYS)
+        await asyncio.gather(*(self._disks[each].call(partial(self._race, each, key)) for each in (disk, clone)))
 
     async def problems(self) -> list[str]:
         """Deliver everything, and return each breach."""
         await asyncio.gather(*(programs.insist(Outbox.flush) for programs in self._disks.values()))
-        problems = []
-        for disk, programs in self._disks.items():
+        problems, undecided = [], set()
+        for programs in self._disks.values():
             for letter in await programs.insist(Outbox.dead_letters):
                 adds = self._adds[letter.key]
-                has_own_add = any(digit(letter.amount, place) for place, each in enumerate(adds) if each[0] == disk)
-                if letter.cause != "undecided" or has_own_add:
+                places = [place for place in range(len(adds)) if digit(letter.amount, place)]
+                undecided |= {(letter.key, place) for place in places}
+                has_twin = self._with_memory or any(len(adds[place]) > 1 for place in places)
+                if letter.cause != "undecided" or not has_twin:
                     problems.append(f"a needless dead letter: {letter}")
         totals = await self._cluster.client().counter_values(_KEYS)
         for key, adds in self._adds.items():
             for place in range(len(adds) + 1):
-                if (times := digit(totals[key], place)) != (place < len(adds)):
+                most = int(place < len(adds))
+                if not most - ((key, place) in undecided) <= (times := digit(totals[key], place)) <= most:
                     problems.append(f"add {place} of {key!r} counts {times} times")
         return problems

@@ -8,7 +8,6 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -26,9 +25,9 @@ from quorumcache.client.outbox import counters, delivery, file, lives, tables
 from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
 from quorumcache.core.client.outcome import Written
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.core.model import PUT, header_slot
-from quorumcache.core.types.base import field_of, field_slot
-from quorumcache.core.types.counter import Counter, lease_end_us
+from quorumcache.core.model import PUT
+from quorumcache.core.types.base import field_slot
+from quorumcache.core.types.counter import Counter
 from quorumcache.errors import ConfigurationError
 from quorumcache.testing import LocalCluster
 from sim.product.outbox_files import clone_outbox
@@ -67,6 +66,18 @@ async def deliver(cluster: LocalCluster, directory: Path) -> tuple[int, list[tup
         await client.outbox(directory).flush(30)
         letters = await client.outbox(directory).dead_letters()
         return await client.counter("n").value(), [(letter.cause, letter.amount) for letter in letters]
+
+
+def after_next_claim(monkeypatch: Any, act: Any) -> None:
+    claim = counters.CounterDelivery._claim
+
+    async def claim_and_act(*args: Any) -> Any:
+        monkeypatch.setattr(counters.CounterDelivery, "_claim", claim)
+        claimed = await claim(*args)
+        await act()
+        return claimed
+
+    monkeypatch.setattr(counters.CounterDelivery, "_claim", claim_and_act)
 
 
 def execute(directory: Path, script: str) -> None:
@@ -131,26 +142,16 @@ async def test_a_flush_ends_although_changes_keep_coming(client: Client, tmp_pat
     assert await client.counter("n").value() >= 10**9
 
 
+@pytest.mark.parametrize(("is_reboot", "lives_count"), [(False, 1), (True, 3)])
 async def test_many_restarts_leave_no_further_fields(
-    cluster: LocalCluster, client: Client, tmp_path: Path, monkeypatch: Any
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, is_reboot: bool, lives_count: int
 ) -> None:
-    monkeypatch.setattr(tables, "LIVES_IN_HOME_MAX", 2)
+    monkeypatch.setattr(tables, "LIVES_MAX", 3)
+    monkeypatch.setattr(file, "home_of", lambda path: os.urandom(8 * is_reboot).hex())
     for number in range(1, 7):
         await leave_add(cluster, tmp_path, 1)
         assert await deliver(cluster, tmp_path) == (number, [])
-    assert len(await client.counter("n")._fields()) == 3  # One is the mark of the first life.
-
-
-async def test_many_reboots_deliver_everything_and_leave_only_brief_fields(
-    cluster: LocalCluster, client: Client, tmp_path: Path, monkeypatch: Any
-) -> None:
-    monkeypatch.setattr(tables, "LASTING_LIVES_MAX", 1)
-    monkeypatch.setattr(file, "home_of", lambda path: os.urandom(8).hex())
-    for _ in range(4):
-        await leave_add(cluster, tmp_path, 1)
-    assert await deliver(cluster, tmp_path) == (4, [])
-    ends = [lease_end_us(field_of(header_slot(raw))) for raw, _ in await client.counter("n")._fields()]
-    assert sum(end_us / 1e6 > time.time() + 86_400 for end_us in ends) == 2
+    assert len(await (await cluster.client()).counter("n")._fields()) == 2 * lives_count
 
 
 async def test_full_and_forgotten_fields_lose_nothing(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
@@ -169,22 +170,20 @@ async def test_forgotten_runs_leave_no_further_fields(client: Client, tmp_path: 
     for key in "ab" * 4:
         await outbox.counter(key).add()
         await outbox.flush()
-    assert (await client.counter("a").value(), len(await client.counter("a")._fields())) == (4, 2)
+    assert (await client.counter("a").value(), len(await client.counter("a")._fields())) == (4, 4)
 
 
 async def test_a_restore_during_a_send_makes_a_dead_letter(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
     outbox, counter = client.outbox(tmp_path), client.counter("n")
 
-    async def restore(*_: object) -> None:
-        monkeypatch.setattr(counters.CounterDelivery, "_begin", begin)
+    async def restore() -> None:
         await counter.delete()
         (((field, _value, totals),),) = Counter().writes_for(100, [], client._operations.writer.ljust)
         await counter._change([(field_slot(counter._base, field), PUT, b"", totals)], [""])
 
     await outbox.counter("n").add(100)
     await outbox.flush()
-    begin = counters.CounterDelivery._begin
-    monkeypatch.setattr(counters.CounterDelivery, "_begin", restore)
+    after_next_claim(monkeypatch, restore)
     await outbox.counter("n").add(10)
     await outbox.flush()
     assert [(letter.cause, letter.amount) for letter in await outbox.dead_letters()] == [("undecided", 10)]
@@ -197,7 +196,7 @@ async def test_a_deletion_just_before_a_send_brings_no_old_add_back(
     await outbox.counter("n").add(100)
     await outbox.flush()
     with monkeypatch.context() as patch:
-        patch.setattr(counters.CounterDelivery, "_begin", lambda *_: client.counter("n").delete())
+        after_next_claim(patch, client.counter("n").delete)
         await outbox.counter("n").add(10)
         assert (await outbox.flush()).overtaken == 1
         assert "'n' has ended during the delivery of +10" in caplog.text
@@ -288,24 +287,23 @@ async def test_a_copy_needs_a_persons_word_and_takes_other_fields(cluster: Local
     assert await deliver(cluster, tmp_path / "b") == (13, [])
 
 
-@pytest.mark.parametrize("names", [[OUTBOX_FILE], [OUTBOX_FILE, "progress"]])
+@pytest.mark.parametrize(("names", "letters"), [([OUTBOX_FILE], [("undecided", 5)]), ([OUTBOX_FILE, "progress"], [])])
 async def test_an_older_file_in_the_same_inode_does_not_count_again(
-    cluster: LocalCluster, tmp_path: Path, names: list[str], monkeypatch: Any
+    cluster: LocalCluster, tmp_path: Path, names: list[str], letters: Any
 ) -> None:
-    monkeypatch.setattr(tables, "LIVES_IN_HOME_MAX", 0)
     await leave_add(cluster, tmp_path, 5)
     older = {name: (tmp_path / name).read_bytes() for name in names}
     assert await deliver(cluster, tmp_path) == (5, [])
     for name, data in older.items():
         (tmp_path / name).write_bytes(data)
-    assert await deliver(cluster, tmp_path) == (5, [("undecided", 5)])
+    assert await deliver(cluster, tmp_path) == (5, letters)
 
 
 @pytest.mark.parametrize("accepted_day", [0, 14.99, 15, 900])
 def test_clones_agree_on_a_lease_for_15_days_and_it_always_lasts_15_more(accepted_day: float) -> None:
     day_us = 86_400_000_000
     times = {wait: int((accepted_day + wait) * day_us) for wait in range(-50, 100)}
-    ends = {wait: lives.lease_end_for(accepted_day * 86_400, 0, now_us) for wait, now_us in times.items()}
+    ends = {wait: lives.lease_end_for(accepted_day * 86_400, now_us) for wait, now_us in times.items()}
     assert len({ends[wait] for wait in range(16)}) == 1
     assert all(15 * day_us <= ends[wait] - now_us <= 60 * day_us for wait, now_us in times.items())
 
@@ -317,18 +315,16 @@ async def test_a_send_that_lower_totals_overtake_is_repeated(client: Client, tmp
         monkeypatch.setattr(counters, "encode_totals", encode)
         settle(self, share, Written(b"", overtaken=True) if is_first else outcome, is_first=is_first)
 
-    monkeypatch.setattr(counters, "encode_totals", lambda *_: encode(0, 0))  # A clone begins the field.
+    monkeypatch.setattr(counters, "encode_totals", lambda *_: encode(0, 0))  # The rival's totals.
     monkeypatch.setattr(counters.CounterDelivery, "_settle", overtaken)
     await client.outbox(tmp_path).counter("n").add(5)
     await client.outbox(tmp_path).flush(30)
     assert await client.counter("n").value() == 5
 
 
-@pytest.fixture(params=["another home", "another opening"])
-def sign_of_clone(request: Any, monkeypatch: Any) -> None:
-    if request.param == "another home":
-        monkeypatch.setattr(tables, "LIVES_IN_HOME_MAX", 0)
-        monkeypatch.setattr(file, "home_of", str)
+@pytest.fixture
+def sign_of_clone(monkeypatch: Any) -> None:
+    monkeypatch.setattr(file, "home_of", str)
 
 
 @pytest.mark.usefixtures("sign_of_clone")
@@ -358,8 +354,26 @@ async def test_the_original_goes_on_beside_its_clone(
         await leave_add(cluster, tmp_path / "b", 1)
         if is_clone_first:
             assert await deliver(cluster, tmp_path / "b") == (1101, [])
-    assert not (await outbox.flush(30)).dead_letters
-    assert await deliver(cluster, tmp_path / "b") == (1111, [] if is_clone_first else [("undecided", 100)])
+    await outbox.flush(30)
+    assert [letter.amount for letter in await outbox.dead_letters()] == [110] * is_clone_first
+    await outbox.counter("n").add(10_000)
+    await outbox.flush(30)
+    expected = (11_101, []) if is_clone_first else (11_111, [("undecided", 100)])
+    assert await deliver(cluster, tmp_path / "b") == expected
+
+
+@pytest.mark.usefixtures("sign_of_clone")
+@pytest.mark.parametrize("has_run", [True, False])
+async def test_an_image_that_starts_a_month_later_does_not_count_again(
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, has_run: bool
+) -> None:
+    await leave_add(cluster, tmp_path / "a", 100 * has_run)
+    await deliver(cluster, tmp_path / "a")
+    await leave_add(cluster, tmp_path / "a", 5)
+    clone_outbox(tmp_path / "a", tmp_path / "b")
+    await deliver(cluster, tmp_path / "a")
+    monkeypatch.setattr(counters, "lease_end_for", lambda *times: lives.lease_end_for(*times) + 1)
+    assert await deliver(cluster, tmp_path / "b") == (100 * has_run + 5, [("undecided", 5)])
 
 
 @pytest.mark.parametrize(
@@ -395,11 +409,11 @@ async def test_a_power_cut_takes_all_after_the_last_sync(
     assert await deliver(cluster, disk) == expected
 
 
-@pytest.mark.parametrize("damage", [lambda data: data.replace(b"\x12\x34\x56", b"\x12\x35\x56"), lambda data: b""])
+@pytest.mark.parametrize("damage", [lambda data: data.replace(b"counters", b"countess"), lambda data: b""])
 async def test_a_changed_bit_or_an_emptied_file_is_a_dead_letter(
     cluster: LocalCluster, tmp_path: Path, damage: Any
 ) -> None:
-    await leave_add(cluster, tmp_path, 0x123456)
+    await leave_add(cluster, tmp_path, 5)
     (tmp_path / OUTBOX_FILE).write_bytes(damage((tmp_path / OUTBOX_FILE).read_bytes()))
     assert await deliver(cluster, tmp_path) == (0, [("damaged", 0)])
 

@@ -1,0 +1,91 @@
+"""Two outboxes in one life, as a machine leaves them that is cloned with its memory."""
+
+import asyncio
+import random
+from itertools import combinations
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from quorumcache import Client
+from quorumcache.client.outbox.counters import CounterDelivery
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.testing import LocalCluster
+from sim.product.outbox_files import clone_outbox
+
+#: A delivery has five batches of requests. An order says which of the ten are those of the second twin.
+ORDERS = list(combinations(range(10), 5))
+
+
+class Race:
+    """Lets the batches of two deliveries run one by one."""
+
+    def __init__(self, monkeypatch: Any) -> None:
+        self.turns: list[str] = []
+        self._moved = asyncio.Condition()
+        self._names: dict[object, str] = {}
+        deliver = CounterDelivery.deliver
+
+        async def named(delivery: CounterDelivery, parcels: Any) -> None:
+            name = self._names[delivery._operations] = delivery._round._file.directory
+            await deliver(delivery, parcels)
+            async with self._moved:
+                self.turns = [turn for turn in self.turns if turn != name]
+                self._moved.notify_all()
+
+        monkeypatch.setattr(CounterDelivery, "deliver", named)
+        for method in ("read_many", "run_many"):
+            monkeypatch.setattr(Operations, method, self._in_turn(getattr(Operations, method)))
+
+    def _in_turn(self, run: Any) -> Any:
+        async def in_turn(operations: Operations, batch: Any, **options: Any) -> Any:
+            if not batch or self._names.get(operations) not in self.turns:
+                return await run(operations, batch, **options)
+            name = self._names.pop(operations)  # One of the methods may call the other.
+            async with self._moved:
+                await self._moved.wait_for(lambda: self.turns[0] == name)
+                outcomes = await run(operations, batch, **options)
+                self._names[operations] = self.turns.pop(0)
+                self._moved.notify_all()
+            return outcomes
+
+        return in_turn
+
+
+@pytest.mark.parametrize("amounts", [(1, 1), (1, 2**40), (-(2**40), 2**41)])
+@pytest.mark.parametrize("count", [8, pytest.param(len(ORDERS), marks=pytest.mark.slow)])
+async def test_an_add_of_a_twin_counts_or_is_a_dead_letter(
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, amounts: tuple[int, int], count: int
+) -> None:
+    race = Race(monkeypatch)
+    for number, order in enumerate(random.Random(1).sample(ORDERS, count)):
+        key, disks = str(number), [tmp_path / f"{name}{number}" for name in "ab"]
+        async with await cluster.client() as one, await cluster.client() as other:
+            await add(one, disks[0], key, 100)
+            clone_outbox(*disks)
+            race.turns = [str(disks[step in order]) for step in range(10)]
+            buried = await asyncio.gather(*map(add, (one, other), disks, (key, key), amounts))
+            allowed = {100}
+            for amount, letters in zip(amounts, buried, strict=True):
+                assert letters in ([], [("undecided", amount)])
+                allowed = {total + amount for total in allowed} | (allowed if letters else set())
+            assert (value := await one.counter(key).value()) in allowed, order
+
+            await asyncio.gather(*map(add, (one, other), disks, (key, key), (2**42, 2**43)))
+            assert await one.counter(key).value() == value + 2**42 + 2**43, order
+
+
+async def test_twins_that_part_before_their_first_add_need_no_dead_letter(client: Client, tmp_path: Path) -> None:
+    await client.outbox(tmp_path / "a").flush()
+    clone_outbox(tmp_path / "a", tmp_path / "b")
+    assert [await add(client, tmp_path / name, "n", 1) for name in "ab"] == [[], []]
+    assert await client.counter("n").value() == 2
+
+
+async def add(client: Client, disk: Path, key: str, amount: int) -> list[tuple[str, int]]:
+    """Deliver an add, and return all dead letters."""
+    outbox = client.outbox(disk, durability="process")
+    await outbox.counter(key).add(amount)
+    await outbox.flush(30)
+    return [(letter.cause, letter.amount) for letter in await outbox.dead_letters()]
