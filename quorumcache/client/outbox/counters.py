@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Final
 
 from quorumcache.client.outbox.changes import Run, Send, Totals, digest_of, exceeds, minus, plus
@@ -151,10 +152,15 @@ class CounterDelivery:
             field = self._writer + run.name
             lasts = (lease_end_us(field) or 0) >= self._lease_end_us(parcel)
             return _Share(parcel, field, (run.added, run.taken), run) if lasts else self._new_run(parcel)
-        may_be_forgotten = not has_room if run is None else bool(run.name)
+        may_be_forgotten = not has_room if run is None else run.writer_tag in self._active_tags
         if may_be_forgotten and not self._is_inherited(parcel):  # Otherwise each send could leave a further field.
             return _Share(parcel, self._field_from(parcel, 0), None)
         return self._new_run(parcel)
+
+    @cached_property
+    def _active_tags(self) -> set[bytes]:
+        """Workers with these keys may take turns, and replace each other's runs."""
+        return {_tag(writer.key) for writer in self._operations.configuration.writers if writer.status == "active"}
 
     def _new_run(self, parcel: Parcel) -> _Share:
         return _Share(parcel, self._field_from(parcel, parcel.change.first))
@@ -217,9 +223,9 @@ class CounterDelivery:
         return alone
 
     async def _unchanged(self, shares: list[_Share]) -> list[_Share]:
-        """Leave out the shares whose fields a twin has written before their claims. The next round judges those."""
+        """Leave out the shares whose fields a twin or a deletion has changed. The next round judges those."""
         known = await self._look(shares, [share.slot for share in shares])
-        return [share for share, found in known if not exceeds(share.seen(share.slot, found), share.totals)]
+        return [share for share, found in known if share.seen(share.slot, found) == share.totals]
 
     async def _check_claims(self) -> None:
         """Confirm the sends that have landed, unless a twin has announced totals that would replace theirs."""
@@ -246,8 +252,11 @@ class CounterDelivery:
     def _fits(self, share: _Share) -> bool:
         if max(share.goal) <= TOTAL_MAX:
             return True
-        self._round.steps.append(lambda tables: tables.remember(share.parcel.change, Run()))
+        self._end_run(share)
         return False
+
+    def _end_run(self, share: _Share) -> None:
+        self._round.steps.append(lambda tables: tables.remember(share.parcel.change, Run()))
 
     # --- writing ---
 
@@ -268,7 +277,9 @@ class CounterDelivery:
                 claimed.append(share)
             elif isinstance(outcome, Failed):
                 self._round.fail(share.parcel, error_of(outcome))
-                if outcome.reason is Reason.OUTRUN:
+                if outcome.reason is Reason.OUTRUN and share.before is None:
+                    self._end_run(share)  # The higher claim may be that of a forgotten dead letter.
+                elif outcome.reason is Reason.OUTRUN:
                     self._outrun.append(share)
         return claimed
 

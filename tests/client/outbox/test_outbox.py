@@ -24,13 +24,15 @@ from quorumcache.client.metrics import client_metrics
 from quorumcache.client.outbox import counters, delivery, file, lives, tables
 from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
 from quorumcache.core.client.outcome import Written
-from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.core.model import PUT
 from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.counter import Counter
 from quorumcache.errors import ConfigurationError
 from quorumcache.testing import LocalCluster
+from quorumcache.wire.keys import SigningKey
 from sim.product.outbox_files import clone_outbox
+from tests.support import changing_cluster
 from tests.support.agents import LocalAgent
 
 STORED = Path(__file__).parents[2] / "stored"
@@ -68,16 +70,16 @@ async def deliver(cluster: LocalCluster, directory: Path) -> tuple[int, list[tup
         return await client.counter("n").value(), [(letter.cause, letter.amount) for letter in letters]
 
 
-def after_next_claim(monkeypatch: Any, act: Any) -> None:
-    claim = counters.CounterDelivery._claim
+def after_next(monkeypatch: Any, step: str, act: Any) -> None:
+    run = getattr(counters.CounterDelivery, step)
 
-    async def claim_and_act(*args: Any) -> Any:
-        monkeypatch.setattr(counters.CounterDelivery, "_claim", claim)
-        claimed = await claim(*args)
+    async def run_and_act(*args: Any) -> Any:
+        monkeypatch.setattr(counters.CounterDelivery, step, run)
+        shares = await run(*args)
         await act()
-        return claimed
+        return shares
 
-    monkeypatch.setattr(counters.CounterDelivery, "_claim", claim_and_act)
+    monkeypatch.setattr(counters.CounterDelivery, step, run_and_act)
 
 
 def execute(directory: Path, script: str) -> None:
@@ -183,7 +185,7 @@ async def test_a_restore_during_a_send_makes_a_dead_letter(client: Client, tmp_p
 
     await outbox.counter("n").add(100)
     await outbox.flush()
-    after_next_claim(monkeypatch, restore)
+    after_next(monkeypatch, "_unchanged", restore)
     await outbox.counter("n").add(10)
     await outbox.flush()
     assert [(letter.cause, letter.amount) for letter in await outbox.dead_letters()] == [("undecided", 10)]
@@ -196,12 +198,43 @@ async def test_a_deletion_just_before_a_send_brings_no_old_add_back(
     await outbox.counter("n").add(100)
     await outbox.flush()
     with monkeypatch.context() as patch:
-        after_next_claim(patch, client.counter("n").delete)
+        after_next(patch, "_unchanged", client.counter("n").delete)
         await outbox.counter("n").add(10)
         assert (await outbox.flush()).overtaken == 1
         assert "'n' has ended during the delivery of +10" in caplog.text
     await outbox.counter("n").add(1)
     await outbox.flush()
+    assert await client.counter("n").value() == 1
+
+
+async def test_a_deletion_just_after_a_claim_takes_no_waiting_add(
+    client: Client, tmp_path: Path, monkeypatch: Any
+) -> None:
+    outbox = client.outbox(tmp_path)
+    await outbox.counter("n").add(100)
+    await outbox.flush()
+    after_next(monkeypatch, "_claim", client.counter("n").delete)
+    await outbox.counter("n").add(10)
+    assert ((await outbox.flush()).overtaken, await client.counter("n").value()) == (0, 10)
+
+
+async def test_the_claim_of_a_forgotten_dead_letter_is_no_twin(
+    client: Client, tmp_path: Path, monkeypatch: Any
+) -> None:
+    async def refuse(self: Any, shares: Any) -> list[Any]:
+        self._round.bury(shares[0].parcel.change, "refused", "no room")
+        return []
+
+    outbox = client.outbox(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(tables, "RUNS_MAX", 0)
+        patch.setattr(counters.CounterDelivery, "_unchanged", refuse)
+        await outbox.counter("n").add(AMOUNT_MAX)
+        await outbox.flush(30)
+    monkeypatch.setattr(tables, "RUNS_MAX", 1)
+    for key in "an":
+        await outbox.counter(key).add()
+        assert (await outbox.flush(30)).dead_letters == 1
     assert await client.counter("n").value() == 1
 
 
@@ -360,6 +393,23 @@ async def test_the_original_goes_on_beside_its_clone(
     await outbox.flush(30)
     expected = (11_101, []) if is_clone_first else (11_111, [("undecided", 100)])
     assert await deliver(cluster, tmp_path / "b") == expected
+
+
+@pytest.mark.usefixtures("sign_of_clone")
+async def test_clones_agree_on_a_field_after_a_rotation(tmp_path: Path) -> None:
+    new, spaces = SigningKey.generate(), (NamespaceInfo("counters", "counter"),)
+    async with changing_cluster.live(tmp_path, namespaces=spaces, is_new=True) as cluster:
+        async with Client(cluster.signed, key=cluster.founded.writers["alice"]) as client:
+            await client.outbox(tmp_path / "a").counter("n").add(100)
+            await client.outbox(tmp_path / "a").flush(30)
+        await cluster.change(amend.rotate_key(cluster.configuration, "alice", new.public))
+        async with Client(cluster.signed, key=new) as client:
+            with held(tmp_path / "a"):
+                await client.outbox(tmp_path / "a").counter("n").add()
+                clone_outbox(tmp_path / "a", tmp_path / "b")
+            for name in "ab":
+                await client.outbox(tmp_path / name).flush(30)
+            assert await client.counter("n").value() == 101
 
 
 @pytest.mark.usefixtures("sign_of_clone")
