@@ -175,7 +175,8 @@ class WriteQueue:
             write.tokens = before.tokens
             write.was_sent |= before.may_take_effect
             if isinstance(write, FieldWrite) and isinstance(before, FieldWrite):
-                write.committed = write.committed or before.committed
+                if not is_of_base:  # A read would confirm this touch, although it was never sent.
+                    write.committed = write.committed or before.committed
                 if write.kind == DELETE and before.details == b"":  # The replaced write would have created the key.
                     write.details, write.base_expires_at_us = b"", before.base_expires_at_us
         queue[write.slot] = write

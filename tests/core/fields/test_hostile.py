@@ -6,7 +6,8 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed, Found, Missed, Written
-from quorumcache.core.model import DELETE, PUT, Entry, header_stamp
+from quorumcache.core.client.pending_write import FieldWrite
+from quorumcache.core.model import DELETE, PUT, Entry, header_expires_at, header_stamp
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import field_slot, generation_of
 from quorumcache.core.types.siblings import SEEN_MAX, SIBLINGS_OF_WRITER_MAX, encode_seen
@@ -163,6 +164,20 @@ def test_a_queued_delete_is_sent_even_if_a_touch_follows_it() -> None:
     assert isinstance(finish(client, deleted), Written)
     assert "touch" in client.outcomes
     assert value_of(client, "map") is None
+
+
+def test_a_touch_is_written_although_it_replaces_one_whose_commit_was_lost() -> None:
+    """§9: A change of epoch queues an open touch again, and the next one joins it. The old base confirms neither."""
+    cluster = cluster_of()
+    client = cluster.client()
+    finish(client, put(client, "map", b"a"))
+    lost = FieldWrite(base_slot("map"), PUT, b"", 0, b"", ["lost"], 0)
+    lost.committed, end_us = generation(client, "map"), cluster.now_us + 60 * S
+    client.core.enqueue(lost)
+    client.core.write(base_slot("map"), PUT, b"", end_us, "touch")
+    assert isinstance(finish(client, "touch"), Written)
+    ends_us = [header_expires_at(node.slots.keys[base_slot("map")].base.header) for node in cluster.nodes.values()]
+    assert ends_us.count(end_us) >= cluster.configuration.q
 
 
 def test_a_delete_is_not_overtaken_by_a_base_that_continues_its_generation() -> None:
