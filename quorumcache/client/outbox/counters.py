@@ -79,7 +79,7 @@ class _Share:
     @property
     def is_ahead(self) -> bool:
         """Whether the field has totals that stand for other adds than those of this file."""
-        return self.totals != self.goal and not self.is_gone and exceeds(self.totals, self.before or self.totals)
+        return self.totals != self.goal and exceeds(self.totals, self.before or self.totals)
 
     @property
     def claim(self) -> bytes:
@@ -89,7 +89,9 @@ class _Share:
 
     def seen(self, slot: bytes, found: Found | None) -> Totals:
         """Return the totals of `slot` in a read, if that is of this share's generation."""
-        fields = found.fields or () if found is not None and generation_of(found.header) == self.generation else ()
+        if found is None or generation_of(found.header) != self.generation:
+            return _NOTHING
+        fields = found.fields or ()
         return max((totals_of(x) for x, _ in fields if header_slot(x) == slot and has_totals(x)), default=_NOTHING)
 
 
