@@ -37,8 +37,11 @@ groups:
       - record: node:quorumcache_problem:info
         labels: {problem: not_ready}
         # A node without a quorum is left out, because its peers have failed. If the node itself is cut off, its peers
-        # report it as unreachable.
-        expr: group by (cluster, node) (quorumcache_node_ready == 0 and quorumcache_node_quorum_margin >= 0)
+        # report it as unreachable. A full node that only catches up has not failed either.
+        expr: |
+          group by (cluster, node) (
+            quorumcache_node_ready == 0 and quorumcache_node_quorum_margin >= 0 unless quorumcache_node_behind == 1
+          )
 
       # This counts the failed nodes of all groups together. With more than 3f+1 nodes, the cluster may survive more.
       - record: cluster:quorumcache_failures_left:min
@@ -178,6 +181,21 @@ groups:
         annotations:
           summary: "{{ $labels.node }} cannot fetch some keys from its peers. Run quorumcache status."
           runbook: docs/operate/operations.md#quorumcachekeysstranded
+
+      - alert: QuorumcacheNodeBehind
+        expr: quorumcache_node_behind == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} is full and does not catch up. Stop no node, and check its load."
+          runbook: docs/operate/operations.md#quorumcachenodebehind
+
+      - alert: QuorumcacheMergedDataEvicted
+        expr: increase(quorumcache_node_merged_evicted_keys_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} evicts counters, sets, maps or siblings. Raise --memory-mib or the quota."
+          runbook: docs/operate/operations.md#quorumcachemergeddataevicted
 
       - alert: QuorumcacheNoRoom
         expr: sum by (cluster, node) (rate(quorumcache_node_refusals_total{reason="FULL"}[2m])) > 0

@@ -52,6 +52,8 @@ class PeerWatch:
         self._clock_us = clock_us
         self._peers: dict[int, _Peer] = {}
         self._ping_id = self._ping_us = 0
+        #: Whether so many peers have not answered the last pings that the node has no quorum.
+        self.is_cut_off = False
         self._enter_epoch()
         self._log = PeerLog(self._configuration.nodes[self._index].name)
 
@@ -104,6 +106,8 @@ class PeerWatch:
             peer.has_session = link.up
             peer.unanswered_count += 1
             link.take_back()  # Unanswered requests must not pile up.
+        silent = {index for index, peer in self._peers.items() if peer.unanswered_count > UNANSWERED_PINGS_MAX}
+        self.is_cut_off = bool(silent) and quorum_margin(self._configuration, silent, self._index) < 0
         self._ping_id += 1
         self._ping_us = self._clock_us()
         sessions.send([(tuple(self._peers), m.Ping(self._ping_id, self._configuration.digest))])

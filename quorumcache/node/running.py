@@ -331,6 +331,7 @@ class RunningNode:
         await asyncio.gather(*(asker.told(TELL_S_MAX) for asker in self._tell_of_changes(all_=True)))
         await self.server.stop()
         self.stored()
+        self.lifecycle.save_order()
         self.storage.close()
         self._locks.close()
 
@@ -346,6 +347,8 @@ class RunningNode:
                 if self.node.slots.frozen:
                     self._thaw()
                 self.node.has_outdated_sessions = self.server.outdated_count > 0
+                if self._peer_watch.is_cut_off:
+                    self.lifecycle.note_away(self.clock_us())
                 self.lifecycle.tick(self.clock_us())
                 self._take_events()
                 self._tasks.check()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import slot_parts
@@ -12,6 +12,9 @@ from quorumcache.core.node.membership import Moved
 from quorumcache.node.peer_watch import PeerWatch
 from quorumcache.storage import Storage
 from quorumcache.version import VERSION
+
+#: The status reports an eviction of merged data for this long.
+EVICTING_US: Final = 600_000_000
 
 
 def status_of(
@@ -30,9 +33,8 @@ def status_of(
     in_use = {x.key: x.name for x in configuration.writers if x.status != "revoked"} | {x.key: x.name for x in nodes}
     # A start sets the floor 2 `max_skew` ahead. Only a clock that was set back leaves it further ahead.
     ahead_us = max(slots.floors.max_us, slots.floors.register_barrier_us) - now_us
-    # A full node may never have room for all that its peers hold. A full quota holds up no comparison.
-    only_quotas_evict = slots.memory.has_quotas and not (slots.memory.pools[0].evicted_us or slots.is_nearly_full())
-    is_catching_up = lifecycle.resumed and (only_quotas_evict or not slots.evicted_count)
+    is_catching_up = lifecycle.resumed or slots.is_evicting
+    merged_evicted_us = max(pool.evicted_us for pool in slots.memory.pools if pool.is_merged)
     status = {
         "name": info.name,
         "index": info.index,
@@ -60,16 +62,22 @@ def status_of(
         "stored_bytes_max": 0 if slots.values is None else slots.values.stored_bytes_max,
         "pools": {
             pool.namespace: {"bytes_used": pool.bytes_used, "bytes_max": pool.bytes_max}
-            for pool in slots.memory.pools[1:]
+            for pool in slots.memory.pools
+            if pool.bytes_max
         },
         "promises_open": len(slots.promises),
         "promises_bytes": slots.memory.promises_bytes,
         "promises_dropped": slots.dropped_promises_count,
         "evicted": slots.evicted_count,
+        "merged_bytes": slots.memory.merged_bytes,
+        "merged_evicted": slots.merged_evicted_count,
+        "evicts_merged": now_us < merged_evicted_us + EVICTING_US,
+        "order_restored": lifecycle.has_restored_order,
         "reaped": slots.reaped_count,
         "shards": len(served),
         "shards_recovering": sum(s.recovering for s in served),
-        "shards_behind": sum(not s.caught_up_us for s in served) if is_catching_up else 0,
+        "shards_behind": sum(map(slots.lags_in, served)) if is_catching_up else 0,
+        "behind": lifecycle.why_behind(now_us),
         "shards_silent": sum(s.number in unsure for s in served),
         "keys_blocked": len(blocked),
         "keys_stranded": 0 if repair is None else len(repair.stranded.confirmed),
@@ -104,6 +112,8 @@ def _reasons_not_to_serve(status: dict[str, Any]) -> Iterator[str]:
         yield f"it recovers {status['shards_recovering']} shards"
     elif status["shards_silent"]:
         yield f"it does not vote yet in {status['shards_silent']} shards"
+    elif status["behind"]:
+        yield status["behind"]
     if status.get("storage_takes_writes") is False:
         yield "its disk takes no writes"
     # A measured offset may be wrong by half of `max_skew`.

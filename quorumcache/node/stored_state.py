@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.errors import DiskFailed
-from quorumcache.storage import Identity, NotStored, Storage
+from quorumcache.storage import Identity, NotStored, SqliteStorage, Storage
 from quorumcache.storage.interface import Earlier
 
 
@@ -34,6 +34,13 @@ class StateInStorage:
             self._storage.move(_identity_of(node), journal, node.slots)
         except NotStored as fault:
             raise _no_room(fault) from None
+
+    def keep_order(self, order: bytes) -> None:
+        if isinstance(self._storage, SqliteStorage):
+            self._storage.keep_order(order)
+
+    def last_order(self) -> bytes:
+        return self._storage.last_order() if isinstance(self._storage, SqliteStorage) else b""
 
 
 def _no_room(fault: NotStored) -> DiskFailed:

@@ -47,6 +47,8 @@ Kind = Literal[
     "loss",
     "recovering",
     "lagging",
+    "behind",
+    "evicting",
     "stranded",
     "incomplete",
     "distrusted",
@@ -86,6 +88,8 @@ REMEDIES: Final[dict[Kind, str]] = {
     ),
     "recovering": "It takes its entries from the other nodes. Wait for that: quorumcache admin wait --ready",
     "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
+    "behind": "If another node stops now, keys in use may be lost. Wait: quorumcache admin wait --ready",
+    "evicting": "Raise --memory-mib, --stored-mib or the quota, or give such keys a time to live.",
     "stranded": (
         "Start all nodes. If this lasts for minutes, delete the keys that quorumcache status --deep names. "
         "Or keep their values: quorumcache admin accept-loss"
@@ -110,6 +114,8 @@ _STATES: Final[dict[Kind, str]] = {
     "clock": "wrong clock",
     "floor": "its clock was ahead",
     "loss": "lost exact keys",
+    "behind": "catches up",
+    "evicting": "evicts merged data",
     "stranded": "cannot fetch some keys",
     "distrusted": "set its database aside",
     "files": "too many open files",
@@ -178,6 +184,9 @@ class Health:
             return f"It does not work for a client with this cluster file: {self.client_problem}"
         left = self.failures_left
         works = "It works, but it has lost data." if self.has_lost_data else "It works."
+        behind = [note.node for note in self.notes if note.kind == "behind"]
+        if 0 < left <= len(behind):
+            return f"{works} Stop no node yet: {', '.join(behind)} may lack keys in use."
         if left > 0:
             return f"{works} It survives {left} more failure{'s' if left > 1 else ''}."
         if left == 0:
@@ -308,9 +317,23 @@ def stranded_at(report: NodeReport) -> Iterator[Problem]:
         )
 
 
+def behind_at(report: NodeReport) -> Iterator[Problem]:
+    """Yield that a full node may lack keys in use. It serves all the same, so it does not count as failed."""
+    status = report.status or {}
+    if status.get("behind") and not number_of(status, "shards_recovering"):
+        count = number_of(status, "shards_behind")
+        doing = f"catches up on {count:g} shards" if count else "learns which keys are in use"
+        yield Problem(report.node.name, "behind", f"it is full, and {doing}")
+
+
 def _own_notes(report: NodeReport) -> Iterator[Problem]:
     name, status = report.node.name, report.status or {}
     yield from stranded_at(report)
+    yield from behind_at(report)
+    if status.get("evicts_merged") is True:
+        yield Problem(
+            name, "evicting", "it evicts counters, sets, maps or siblings: they exceed half of it, or a quota"
+        )
     if status.get("storage_distrusted") is True:
         yield Problem(name, "distrusted", "it set aside a database that was damaged or lacked writes, and began empty")
     if status.get("open_files_short") is True:

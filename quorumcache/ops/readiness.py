@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from quorumcache.core.config import Configuration
-from quorumcache.ops.health import Problem, judge, stranded_at
+from quorumcache.ops.health import Problem, behind_at, judge, stranded_at
 from quorumcache.ops.survey import NodeReport, number_of, survey
 
 POLL_S: Final = 0.25
@@ -25,7 +25,7 @@ def blockers(configuration: Configuration, reports: Sequence[NodeReport]) -> dic
 
     The dict is empty if every group survives one more failure. A node with fewer client sessions than the median counts
     as failed, because its clients may not have connected again yet. So does a node that has not caught up since
-    its start, or that has stranded keys.
+    its start, that may lack keys in use, or that has stranded keys.
     """
     clients = {x.node.name: count for x in reports if (count := _clients_of(x.status or {})) is not None}
     usual = statistics.median_low(clients.values()) if clients else 0
@@ -39,7 +39,8 @@ def blockers(configuration: Configuration, reports: Sequence[NodeReport]) -> dic
         for x in reports
         if (shards := number_of(x.status or {}, "shards_behind"))
     ]
-    health = judge(configuration, reports, deserted + behind + [each for x in reports for each in stranded_at(x)])
+    lacking = [each for x in reports for each in (*behind_at(x), *stranded_at(x))]
+    health = judge(configuration, reports, deserted + behind + lacking)
     if health.failures_left > 0:
         return {}
     return {node.name: problem.detail for node in configuration.nodes if (problem := health.gravest(node.name))}

@@ -37,6 +37,7 @@ from quorumcache.storage.connection import checkpoint, connect
 from quorumcache.storage.departed_shards import DepartedEntries
 from quorumcache.storage.directory import BROKEN, RUNNING, STOPPED, Directory
 from quorumcache.storage.interface import DURABILITIES, Earlier, EmptyStart, Identity, NotStored
+from quorumcache.storage.order_file import read_order, write_order
 from quorumcache.storage.progress import Progress, ProgressNote, new_progress, outdate_databases, why_behind
 from quorumcache.storage.room import room_of
 from quorumcache.storage.rows import Damaged
@@ -104,6 +105,7 @@ class SqliteStorage:
         self._syncer: Syncer | None = None
         self._mover: ThreadPoolExecutor | None = None
         self._moving: Future[None] | None = None
+        self._ordering: Future[None] | None = None
         self._moved_bytes = 0
         #: Whether a reader in another program kept the last attempt from emptying the log.
         self._is_log_held = False
@@ -499,6 +501,17 @@ class SqliteStorage:
         except (OSError, ValueError, RecursionError, msgspec.MsgspecError) as fault:
             _log.warning("%s cannot be read, so the status may hide an earlier loss of data: %s", file, fault)
             return None
+
+    def keep_order(self, order: bytes) -> None:
+        """Let a thread write the order of eviction, in place of one that still waits. `close` waits for it."""
+        if self._ordering is not None:
+            self._ordering.cancel()
+        if self._mover is not None:
+            self._ordering = self._mover.submit(write_order, self._path, order)
+
+    def last_order(self) -> bytes:
+        """Return what `keep_order` wrote last, or empty bytes."""
+        return read_order(self._path)
 
     def status(self) -> dict[str, Any]:
         """See `Storage.status`."""

@@ -29,6 +29,8 @@ _NODE_NUMBERS: Final = {
     "forwarded": ("forwarded_entries_total", "Entries forwarded in mode primary."),
     "entries": ("entries", "Entries that the node stores."),
     "evicted": ("evicted_entries_total", "Entries evicted for lack of room."),
+    "merged_evicted": ("merged_evicted_keys_total", "Counters, sets, maps and siblings evicted for lack of room."),
+    "merged_bytes": ("merged_memory_bytes", "Memory that counters, sets, maps and siblings take."),
     "reaped": ("reaped_entries_total", "Expired entries and tombstones that were removed."),
     "bytes_used": ("memory_bytes", "Memory that entries take."),
     "bytes_max": ("memory_limit_bytes", "Memory that entries may take."),
@@ -63,6 +65,8 @@ def node_metrics(status: dict[str, Any], timings: Timings) -> Metrics:
     labels = {"name": status["name"], "version": status["version"], "configuration": status["configuration"][:16]}
     number("node_info", "Always 1.", 1, **labels)
     number("node_ready", "1 if /readyz answers with 200.", not status["not_ready"])
+    is_only_behind = status["not_ready"] == [status["behind"]]
+    number("node_behind", "1 if the node serves, but is not ready because it may lack keys in use.", is_only_behind)
     number("node_sealed", "1 if the node has ended its epoch and waits for others.", bool(status["sealed_for"]))
     for field, (name, meaning) in _NODE_NUMBERS.items():
         if field in status:

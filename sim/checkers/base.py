@@ -24,6 +24,7 @@ Report = Callable[[str, str], None]
 EXCUSES_SEPARATOR = "; "
 
 BEYOND_F = "keys of a shard with more than f faulty nodes"
+EVICTED_KEYS = "keys that a full node has evicted or shut out"
 
 
 class View(Protocol):

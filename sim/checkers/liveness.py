@@ -12,10 +12,11 @@ from quorumcache.core import messages as m
 from quorumcache.core.model import DELETE, header_is_delete, header_slot, header_writer, stamp_time
 from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.types.base import base_slot_of
-from sim.checkers.base import Checker, View, describe
+from sim.checkers.base import EVICTED_KEYS, Checker, View, describe
 from sim.checkers.blocked import excuse_if_blocked
 from sim.world.nodes import NodeProcess
 from sim.world.record import FAILED, PENDING, UNKNOWN, Op
+from sim.world.reformed import ReformedNode
 
 #: Clients' clocks drift, and a client may wake up slightly late.
 _SLACK_US = 2_000
@@ -121,7 +122,13 @@ class Liveness(Checker):
         others = [slots for slots in correct if slots not in holders]
         witnesses = sum(not (slots.shard(op.base).recovering or slots.is_stranded(op.base)) for slots in others)
         needed = 1 if all(slots.has_evicted_since(op.base, time_us) for slots in holders) else view.configuration.f + 1
-        return view.excuse_for_loss(op.base, time_us) if witnesses < needed or op.kind == "touch" else ""
+        return self._excuse_for_loss(op.base, time_us) if witnesses < needed or op.kind == "touch" else ""
+
+    def _excuse_for_loss(self, slot: bytes, time_us: int) -> str:
+        """Also excuse a key that a node has evicted after it turned honest, because quorums need that node too."""
+        reformed = [node.node.slots for node in self.view.nodes if isinstance(node, ReformedNode)]
+        is_evicted = any(time_us <= min(x.floor_of(slot), self.view.room.lost_until_us(slot)) for x in reformed)
+        return self.view.excuse_for_loss(slot, time_us) or (EVICTED_KEYS if is_evicted else "")
 
     def _is_inexcusable(self, op: Op) -> bool:
         """Return whether the operation failed, and nothing happened to its key that excuses this."""

@@ -5,14 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.core.model import header_is_delete, header_slot, header_writer
-from sim.checkers.base import BEYOND_F, View
+from sim.checkers.base import BEYOND_F, EVICTED_KEYS, View
 from sim.world.clock import World
 from sim.world.nodes import NodeProcess
-from sim.world.reformed import ReformedNode
 
 #: Stands for all entries or generations of a key.
 ANY_TIME_US: Final = 1
-_EVICTED: Final = "keys that a full node has evicted or shut out"
 _RECOUNT_US: Final = 50_000
 
 
@@ -70,22 +68,17 @@ class Losses:
         if shard in self._beyond_f and any(_is_unknown(node, slot) for node in correct):
             return BEYOND_F
         if all(node.node.slots.floor_of(slot) < time_us for node in correct):
-            return _EVICTED if self._has_former_liar_evicted(slot, time_us) else ""
+            return ""
         if shard in self._beyond_f or time_us <= self._mended_us.get(shard, -1):
             return BEYOND_F
         slot = correct[0].node.slots.place_of(slot)
         if time_us <= view.room.lost_until_us(slot):
-            return _EVICTED
+            return EVICTED_KEYS
         if view.revoked and not self._writers_of(slot).isdisjoint(view.revoked):
             return "keys of a revoked writer"
         if self._was_passed_early(slot, time_us):
             return "keys that a node has reaped early in a script, as a full node does"
         return ""
-
-    def _has_former_liar_evicted(self, slot: bytes, time_us: int) -> bool:
-        """Return whether a node that has turned honest was full since, and lost the key. Quorums need that node too."""
-        reformed = [node.node.slots for node in self._view.nodes if isinstance(node, ReformedNode)]
-        return any(time_us <= min(x.floor_of(slot), self._view.room.lost_until_us(x.place_of(slot))) for x in reformed)
 
     def _writers_of(self, slot: bytes) -> set[bytes]:
         """Return the writers of a plain key, or those who have deleted a key with fields."""

@@ -20,6 +20,7 @@ from sim.mutants import (
     exact_repair,
     fields,
     forgetting,
+    full_nodes,
     joining,
     lasting,
     listings,
@@ -61,7 +62,7 @@ MUTANTS: Final[dict[str, Mutant]] = {
 #: Mutants that the search of transactions catches, each in the world that its aim names.
 SEARCHED: Final = transactions.searched.mutants
 #: Mutants that a test catches, because they need real storage or a rare state.
-TESTED: Final = whole_recovery.catalogue.mutants | forgetting.catalogue.mutants
+TESTED: Final = whole_recovery.catalogue.mutants | forgetting.catalogue.mutants | full_nodes.catalogue.mutants
 
 
 @contextmanager

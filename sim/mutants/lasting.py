@@ -198,4 +198,4 @@ def _revocation_raises_exact_floor(patches: Patches) -> None:
 
 @add("7, floor 8: a quota raises only the floor of its own namespace", scenario="quota_while_behind")
 def _quota_raises_plain_floor(patches: Patches) -> None:
-    patches.set(NodeFloors, "raise_namespace", lambda self, shard, slot, time_us: self.raise_plain(shard, time_us))
+    patches.set(NodeFloors, "_raise_namespace", lambda self, shard, slot, time_us: self.raise_plain(shard, time_us))

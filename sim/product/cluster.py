@@ -55,11 +55,11 @@ class Cluster:
         more: Sequence[NamespaceInfo] = (),
         slowness: int = 0,
         has_real_times: bool = False,
-        limits: NodeLimits | None = None,
+        limits: NodeLimits | list[NodeLimits] | None = None,
     ) -> None:
         self.stage = stage
         self.slowness = slowness
-        self._limits = limits or NodeLimits()
+        self._limits = limits if isinstance(limits, list) else [limits or NodeLimits()] * _NODES
         self._has_real_times = has_real_times
         if slowness:
             simulate_turns(stage.patches, slowness)
@@ -89,7 +89,7 @@ class Cluster:
         )
         #: The configuration that new clients start with.
         self.signed = signed_by_admin(configuration)
-        self._machines = [Machine(configuration, key, self._limits) for key in node_keys]
+        self._machines = [Machine(configuration, *each) for each in zip(node_keys, self._limits, strict=True)]
         self._offsets_us = [stage.clock_offset_us() for _ in node_keys]
         self.nodes = [self._start(number) for number in range(_NODES)]
         #: The headers of exact entries that some node lacked at the end of a fault, while another had lost its disk.
@@ -131,7 +131,7 @@ class Cluster:
         for number in numbers:
             key = FastKey(name := f"{before.cluster_id}-{number}-{before.epoch}")
             infos[number] = dataclasses.replace(infos[number], key=key.public, address=f"{name}.invalid:1")
-            self._machines[number] = Machine(before, key, self._limits)
+            self._machines[number] = Machine(before, key, self._limits[number])
         await self.change(lambda last: successor_of(last, nodes=tuple(infos)))
         async with asyncio.timeout(HEALING_S_MAX):
             for number in numbers:

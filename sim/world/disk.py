@@ -41,6 +41,7 @@ class Disk:
         #: The stored values. A value may leave memory once it is stored here.
         self.values: dict[Held, bytes] = {}
         self._rows = self._horizon_us = 0
+        self.order = b""
         self.promises: dict[bytes, tuple[Promise, ...]] = {}
         self.instances: dict[bytes, Instance | None] = {}
         self.shards = {shard.number: stored_shard(slots, shard) for shard in slots.shards}
@@ -160,6 +161,13 @@ class StateOnDisk:
             raise DiskFailed("the simulated disk refuses")
         self.write(node, journal)
         self._digest = node.configuration.digest
+
+    def keep_order(self, order: bytes) -> None:
+        if self.disk is not None:
+            self.disk.order = order
+
+    def last_order(self) -> bytes:
+        return b"" if self.disk is None else self.disk.order
 
     def fetch(self, values: Values) -> None:
         """Load the values that the latest answer lacked."""

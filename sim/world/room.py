@@ -16,6 +16,8 @@ from sim.world.nodes import NodeProcess
 from sim.world.reformed import is_honest
 
 _MakeRoom = Callable[[Slots, bytes, int, int], bool]
+#: A shard, and the first bytes of the slots of a namespace. An eviction excuses nothing outside its area.
+_Area = tuple[int, bytes]
 
 
 class Room:
@@ -27,9 +29,9 @@ class Room:
         #: Whether no node of the run gets more than half full.
         self.is_ample = False
         self._refused_us: dict[bytes, int] = {}
-        #: Shard -> the highest floor that a node has set to make room, and the keys for which another time holds.
-        self._floors_us: dict[int, int] = {}
-        self._own_us: dict[int, dict[bytes, int]] = {}
+        #: The highest floor that a node has set to make room, and the keys for which another time holds.
+        self._floors_us: dict[_Area, int] = {}
+        self._own_us: dict[_Area, dict[bytes, int]] = {}
         #: Shard -> when a node last skipped the wait before it forgets an exact entry or lock.
         self._hurried_us: dict[int, int] = {}
 
@@ -39,8 +41,8 @@ class Room:
 
     def lost_until_us(self, slot: bytes) -> int:
         """Return the time up to which a full node has dropped or shut out plain entries of `slot`, or -1."""
-        shard = self._shard_of(slot)
-        return self._own_us.get(shard, {}).get(slot, self._floors_us.get(shard, -1))
+        area = self._area_of(slot)
+        return self._own_us.get(area, {}).get(slot, self._floors_us.get(area, -1))
 
     def affects_exact(self, slot: bytes, since_us: int) -> bool:
         """Return whether, since `since_us`, a full node has refused `slot`, or may have raised its floor over it."""
@@ -101,19 +103,23 @@ class Room:
     @contextmanager
     def noting_drops(self, slots: Slots) -> Iterator[None]:
         """Blame a lack of room for the keys that `slots` drops within the block."""
-        before = [(shard, len(shard.slots), shard.recovering) for shard in slots.shards]
+        before = [(shard, set(shard.slots), shard.recovering) for shard in slots.shards]
         yield
-        for shard, count, was_recovering in before:
-            if len(shard.slots) < count or shard.recovering != was_recovering:
-                floor_us = max([shard.plain_floor_us, *(shard.namespace_floors or {}).values()])
-                self._note_floor(shard.number, floor_us, shard.slots)
+        for shard, held, was_recovering in before:
+            prefixes = {self._area_of(slot)[1] for slot in held - shard.slots.keys()}
+            has_one_floor = bool(prefixes) and not shard.is_compared  # The run has no anti-entropy.
+            if has_one_floor or shard.recovering != was_recovering:
+                prefixes = {bytes([len(x.name)]) + x.name.encode() for x in slots.configuration.namespaces}
+            for prefix in prefixes:
+                floor_us = max(shard.plain_floor_us, shard.namespace_floor_of(prefix))
+                self._note_floor((shard.number, prefix), floor_us, [x for x in shard.slots if x.startswith(prefix)])
 
-    def _note_floor(self, shard: int, floor_us: int, kept: Collection[bytes]) -> None:
+    def _note_floor(self, area: _Area, floor_us: int, kept: Collection[bytes]) -> None:
         """Note a floor that a node has set to make room. It does no harm to the keys that the node has `kept`."""
         unharmed_us = {slot: self.lost_until_us(slot) for slot in kept}
-        raised_us = {slot: max(time_us, floor_us) for slot, time_us in self._own_us.get(shard, {}).items()}
-        self._own_us[shard] = raised_us | unharmed_us
-        self._floors_us[shard] = max(floor_us, self._floors_us.get(shard, -1))
+        raised_us = {slot: max(time_us, floor_us) for slot, time_us in self._own_us.get(area, {}).items()}
+        self._own_us[area] = raised_us | unharmed_us
+        self._floors_us[area] = max(floor_us, self._floors_us.get(area, -1))
 
     def _refuse(self, slots: Slots, slot: bytes) -> None:
         self._refused_us[slot] = self._world.now_us
@@ -121,10 +127,13 @@ class Room:
             self._lose(slot, slots.floor_of(slot))
 
     def _lose(self, slot: bytes, time_us: int) -> None:
-        self._own_us.setdefault(self._shard_of(slot), {})[slot] = max(time_us, self.lost_until_us(slot))
+        self._own_us.setdefault(self._area_of(slot), {})[slot] = max(time_us, self.lost_until_us(slot))
 
     def _of_liars(self) -> Iterator[Slots]:
         return (node.node.slots for node in self._nodes if not is_honest(node))
+
+    def _area_of(self, slot: bytes) -> _Area:
+        return self._shard_of(slot), slot[: 1 + slot[0]]
 
     def _shard_of(self, slot: bytes) -> int:
         return self._nodes[0].configuration.shard_of(slot)

@@ -13,6 +13,7 @@ from sim.mutants import TESTED, applied
 from tests.core.node.store import test_paths as paths
 from tests.core.node.upkeep import test_catch_up as catch_up
 from tests.core.node.upkeep import test_forgetting as forgetting
+from tests.core.node.upkeep import test_full_nodes as full
 from tests.core.node.upkeep import test_late_reports as late
 from tests.core.node.upkeep import test_obsolete_entries as exact
 from tests.core.node.upkeep import test_quotas as quotas
@@ -20,6 +21,7 @@ from tests.core.node.upkeep import test_recovery as plain
 from tests.core.node.upkeep import test_reported_floors as floors
 from tests.core.node.upkeep import test_stranded_keys as stranded
 from tests.e2e import test_former_keys as former
+from tests.e2e import test_full_cache as cache
 from tests.e2e import test_lasting_data as lasting
 from tests.e2e import test_recovery_on_disk as disk
 
@@ -55,6 +57,22 @@ CATCHERS: list[tuple[str, Callable[..., Any], list[Any]]] = [
     ("racing-field-above-floor", stranded.test_a_field_that_raced_with_a_deletion_keeps_no_leftover, []),
     ("unnoted-key-passed", stranded.test_a_floor_stays_below_a_key_that_cannot_be_noted, []),
     ("skipped-key-unnoted", former.test_an_empty_node_is_not_ready_while_an_orphan_keeps_a_key_from_it, []),
+    ("eviction-passes-missed-keys", full.test_an_eviction_keeps_out_no_key_that_the_node_has_missed, []),
+    ("evicted-key-without-floor", full.test_an_evicted_key_keeps_out_its_older_entry_also_after_a_restart, []),
+    ("restart-forgets-evicted-keys", full.test_an_evicted_key_keeps_out_its_older_entry_also_after_a_restart, []),
+    ("pages-evict-merged-data", full.test_pages_do_not_push_out_a_set_that_nobody_reads, [0]),
+    ("merged-data-without-room-unnoted", full.test_a_set_is_stranded_if_pages_fill_the_node_that_recovers_it, []),
+    ("use-repairs-nothing", full.test_a_full_node_fetches_a_key_only_after_its_use_and_the_wait, [full.KEY]),
+    ("used-key-taken-at-once", full.test_a_full_node_fetches_a_key_only_after_its_use_and_the_wait, [full.KEY]),
+    ("used-key-of-two-peers", full.test_a_liar_and_a_late_node_cannot_bring_back_an_older_value_by_use, []),
+    ("used-key-below-commit", full.test_a_key_in_use_is_not_older_than_a_commit_of_its_wait, []),
+    ("small-node-fetches-for-ever", full.test_a_node_that_is_too_small_stops_fetching, []),
+    ("fetched-key-starts-anew", full.test_new_pages_do_not_push_out_a_fetched_key_before_its_next_use, []),
+    ("guess-never-refuted", full.test_only_an_unused_guess_that_a_correct_peer_lacks_goes_first, [[0, 2], False]),
+    ("peers-refute-used-keys", full.test_only_an_unused_guess_that_a_correct_peer_lacks_goes_first, [[0, 2], True]),
+    ("reserve-sees-no-use", full.test_all_nodes_count_the_reads_that_ask_only_q_of_them, []),
+    ("order-not-restored", cache.test_the_order_of_eviction_outlasts_a_restart, [False]),
+    ("full-node-ready-at-once", cache.test_a_full_node_is_ready_only_after_it_has_watched_the_use_of_keys, []),
 ]
 
 

@@ -45,6 +45,13 @@ MUTANTS_BY_WORDS: Final = {
     "*Age*": ("evict-young",),
     "*Catch up*": ("reaps-before-catching-up", "catches-up-with-one-peer", "reaps-before-peers-fetch"),
     "*Own floors*": ("revocation-raises-plain-floor", "revocation-raises-exact-floor", "quota-raises-plain-floor"),
+    "*Floors of keys*": ("eviction-passes-missed-keys", "evicted-key-without-floor", "restart-forgets-evicted-keys"),
+    "*Keys in use*": (
+        "use-repairs-nothing",
+        "used-key-taken-at-once",
+        "used-key-of-two-peers",
+        "used-key-below-commit",
+    ),
     "*Late ends*": ("late-end-taken", "late-end-kept"),
     "*Late bases*": ("late-base-taken", "late-base-of-f-plus-one"),
     "*Stranded keys*": ("stranded-key-denied", "stranded-key-forgotten", "late-base-kept"),

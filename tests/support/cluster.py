@@ -21,6 +21,7 @@ from quorumcache.core.node.held_watches import HeldWatches
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.upkeep.budget import Budget
+from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.node.upkeep.questions import Questions
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.wire.keys import SigningKey, verify
@@ -89,6 +90,8 @@ class Cluster:
     """
 
     def __init__(self, f: int = 1, configuration: Configuration | None = None) -> None:
+        #: For the nodes that run anti-entropy.
+        self.missed: dict[int, MissedKeys] = {}
         self.configuration = configuration or configuration_of(f)
         self.now_us = START_US
         self.nodes: dict[int, Node] = {}
@@ -149,7 +152,7 @@ class Cluster:
         """Let a node ask its peers about the slots that it suspects. It does not wait for silent peers."""
         if not self.nodes[node].suspects:
             return
-        questions = Questions(self.nodes[node], Budget(1 << 40, self.now_us), first_id=0)
+        questions = Questions(self.nodes[node], Budget(1 << 40, self.now_us), first_id=0, missed=self.missed.get(node))
         questions.wake(self.now_us)
         while questions.outbox:
             (peer,), request = questions.outbox.pop(0)

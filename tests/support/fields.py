@@ -85,4 +85,4 @@ def evict_at(cluster: Cluster, node: int, kind: str) -> None:
     cluster.now_us += 3 * cluster.configuration.max_skew_us
     cluster.nodes[node].slots.drop(base_slot(kind), evicted=True)
     for each in cluster.nodes.values():
-        each.slots.memory.pools[0].evicted_us = cluster.now_us
+        each.slots.memory.pool_of(base_slot(kind)).evicted_us = cluster.now_us

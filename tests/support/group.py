@@ -18,6 +18,7 @@ def keep_up(cluster: Cluster, seconds: int) -> None:
 
 
 def _live(cluster: Cluster, machines: list[AntiEntropy], seconds: int, lonely: set[int]) -> None:
+    cluster.missed = {machine.node.index: machine.missed for machine in machines}
     for _ in range(2 * seconds):
         cluster.advance(S // 2)
         for index in cluster.nodes.keys() - cluster.down:

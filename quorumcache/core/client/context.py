@@ -17,6 +17,7 @@ from quorumcache.core.client.fields.last_reads import LastReads
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.ranking import LIE_WEIGHT, WITHHELD_WEIGHT, Ranking
 from quorumcache.core.client.tickets import Tickets
+from quorumcache.core.client.unseen_uses import UnseenUses
 from quorumcache.core.client.write_queue import WriteQueue
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
@@ -68,6 +69,7 @@ class Context(WriteQueue):
         #: Whether all slots were absent in the last batch of `Creating` changes. The next one then votes early.
         self.expects_absent = True
         self.last_reads = LastReads()
+        self.unseen_uses = UnseenUses(configuration)
         self.tickets = Tickets(configuration.op_time_us)
         self._next_id = first_id
         self._routes: dict[int, Operation] = {}

@@ -150,6 +150,9 @@ class ReadBatch(Operation):
         self._has_asked_all = not self._reserve
         if others:
             context.send(others, m.Read(self._id, digest, slots))
+        if now_us >= context.unseen_uses.due_us:
+            for reserve, used in context.unseen_uses.take(now_us):
+                context.send(reserve, m.Read(context.unrouted_id(), digest, used))
 
     def open_reads(self) -> list[tuple[bytes, list[Any], bool]]:
         """See `Operation.open_reads`."""
@@ -196,6 +199,8 @@ class ReadBatch(Operation):
                 self._digests = [digests[at : at + 32] for at in range(0, len(digests), 32)]
                 self._states = bytearray((_AGREED,)) * len(self._slots)
                 self._context.ranking.note_agreement(self._first_us - self.began_us, now_us - self.began_us)
+                if not self._has_asked_all:
+                    self._note_unseen()
             else:
                 self._compare(now_us)
                 self._meet_trouble([], now_us)
@@ -203,6 +208,13 @@ class ReadBatch(Operation):
             self._compare(now_us)
         if self._left:
             self._deliver(now_us)
+
+    def _note_unseen(self) -> None:
+        """Leave out misses. The reserve would count them for the values that the client stores next."""
+        slots = self._slots
+        if ABSENT_DIGEST in self._digests:
+            slots = [slot for slot, digest in zip(slots, self._digests, strict=True) if digest != ABSENT_DIGEST]
+        self._context.unseen_uses.note(self._reserve, slots)
 
     def _meet_trouble(self, failed: list[int], now_us: int) -> None:
         """End the client's series of smooth reads, and ask the reserve if a slot still needs digests (read 1g).

@@ -102,7 +102,10 @@ def commit_bundle(
                     continue
             if fast:
                 _store_fast(node, fast, now_us, codes, floors)
+            is_written_back = header.time_us < now_us - configuration.op_time_us and header.slot not in current
             _note_code(node, offer(node, header, held, now_us, is_urgent=True), header, codes, floors)
+            if is_written_back and header.slot in slots.memory.places:
+                slots.note_fetched(header.slot, is_used=True)
     finally:
         _store_fast(node, fast, now_us, codes, floors)
     return batch
@@ -190,5 +193,7 @@ def _store_fast(
 def _note_code(node: NodeState, code: int, header: Header, codes: bytearray, floors: list[int]) -> None:
     if code == m.OK and header.metadata:
         code = m.RECOVERING if fields.is_contested(node, header) else checkpoints.confirmation(node, header)
+    elif code == m.EVICTED:
+        node.slots.note_misses([node.slots.place_of(header.slot)])
     codes.append(code)
     floors.append(node.slots.floor_of(header.slot) if code == m.EVICTED else 0)

@@ -24,6 +24,7 @@ def difference(node: NodeState, request: m.Difference, now_us: int, client: byte
         reply = m.DifferenceReply(request.id, now_us, whole.base, whole.floor_us, whole.entries, whole.buckets)
     if not node.slots.lacking_bytes:  # If values are missing, the driver repeats the request. Count the use only once.
         node.slots.memory.touched([request.slot])
+        node.slots.note_misses([request.slot])
     return reply
 
 

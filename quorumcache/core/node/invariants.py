@@ -170,12 +170,14 @@ def _check_memory(slots: Slots) -> None:
     assert all(batch.held_count == count for batch, count in batches.items()), "a batch counts its entries"
     assert memory.indexed_batches() <= batches.keys(), "no batch stays in memory without an entry"
     assert memory.bytes_used == used.total() + sum(map(batch_cost, batches)), "the node counts the bytes that it holds"
-    for batch, pool in {(x.batch, memory.pool_of(slot)) for slot, x in current.items()} if memory.has_quotas else ():
-        used[pool] += batch_cost(batch)
+    for batch, pool in {(x.batch, memory.pool_of(slot)) for slot, x in current.items()}:
+        used[pool] += batch_cost(batch) if memory.has_quotas or pool.is_merged else 0
     for pool in memory.pools:
         assert 0 <= pool.exact_bytes <= pool.bytes_used == used[pool], "a pool counts the bytes that it holds"
     if (values := slots.values) is not None:
         assert values.stored_bytes == sum([held.size for held in entries]), "storage counts the bytes that it holds"
+        merged_bytes = sum([held.size for slot, held in current.items() if slots.type_of(slot)])
+        assert values.merged_bytes == merged_bytes, "storage counts its merged data"
         assert values.hot_count == sum(map(values.may_leave, current.values())), "each large value can leave the memory"
 
 

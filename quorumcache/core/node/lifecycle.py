@@ -9,11 +9,12 @@ A driver does this:
 4. It runs each job for as long as the job is in `jobs`. It calls `wake` at the job's `begin_us` and after each
    `pause_us`, and gives the replies to `receive`. It writes the journal before it sends the requests that they return.
 5. It takes `events` after each call.
+6. It calls `save_order` before it closes storage.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from quorumcache.core import messages as m
@@ -37,6 +38,7 @@ from quorumcache.core.node.key_record import KeyRecord, chain_from
 from quorumcache.core.node.membership import Membership, Moved
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
+from quorumcache.core.node.store import order
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.stored_state import Resumed, StoredState, carry_with, resume, write_changes
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
@@ -51,6 +53,8 @@ from quorumcache.errors import ConfigurationError, DiskFailed, Misuse
 
 #: In each tick, this many keys of shards that the node has left move out of its slots.
 HAND_OVER_KEYS: Final = 1024
+#: A node with storage saves its order of eviction after this many op_time.
+ORDER_TIMES: Final = 12
 
 #: `Moved`: the node began an epoch or left the cluster. `DiskFailed`: the node is stuck, and the driver has to stop it.
 #: `ConfigurationError`: the node cannot follow the others to their epoch, and stays where it is.
@@ -99,7 +103,10 @@ class Lifecycle:
         #: True if storage or the record could not follow a new epoch or a recovery. The node is silent then.
         self.is_stuck = False
         self._loaded: Resumed | None = None
-        self._polled_us = now_us
+        self._polled_us = self._ticked_us = self._order_us = now_us
+        self._saving: Iterator[bytes] | None = None
+        #: Whether the start found a saved order of eviction.
+        self.has_restored_order = False
         self._joining: Joining = ()
         #: For each unfinished join, the configuration that preceded it, by digest. The record notes a join as finished
         #: once the recovered shards are stored.
@@ -132,6 +139,8 @@ class Lifecycle:
         chain, has_joined = self._chain, self._record.has_joined
         self._loaded = resume(self._state, chain, self._key, self._make_node, self._verify, now_us, has_joined)
         self.resumed = self._loaded is not None
+        if self._loaded is not None:
+            self.has_restored_order = order.restore(self._loaded.node.slots, self._state.last_order())
         if self._has_left and not self.resumed:
             raise left_cluster_error(chain[-1], self._key)
 
@@ -140,7 +149,7 @@ class Lifecycle:
         membership = self.membership
         loaded, self._loaded = self._loaded, None
         node, joining = self._start_empty(now_us) if loaded is None else self._start_with(loaded, now_us)
-        self._is_first_start = False
+        self._is_first_start, self._ticked_us = False, now_us
         write_changes(self._state, node)
         membership.start_with(node)
         self._begin_epoch(joining, now_us)
@@ -188,6 +197,10 @@ class Lifecycle:
             self._handle_own(request, now_us)
         if self.is_stuck:
             return
+        if now_us - self._ticked_us > self.membership.configuration.op_time_us:
+            self.note_away(now_us)
+        self._ticked_us = now_us
+        self._continue_saving(now_us)
         self.membership.node.tick(now_us)
         self.membership.node.slots.hand_over(HAND_OVER_KEYS)
         self._poll_epoch(now_us)
@@ -230,6 +243,36 @@ class Lifecycle:
     def joining(self) -> Joining:
         """The shards that the node joined, in this epoch or earlier, and has not recovered yet."""
         return still_joining(self._joining, self.membership.node.slots)
+
+    # --- a full node ---
+
+    def note_away(self, now_us: int) -> None:
+        """Note that the node may have missed writes until now, because it hung or was cut off."""
+        self.membership.node.slots.away_us = now_us
+
+    def why_behind(self, now_us: int) -> str:
+        """Return why the stop of another node could cost keys in use, because this one is full. Otherwise ""."""
+        repair = self.anti_entropy
+        if repair is None or not repair.node.slots.is_evicting:
+            return ""
+        if count := repair.lagging_count:
+            return f"it catches up on {count} shards"
+        return "it is full, and learns which keys are in use" if repair.used.is_learning(now_us) else ""
+
+    def save_order(self) -> None:
+        """Store the order of eviction in one step."""
+        if self._state.keeps:
+            self._state.keep_order(b"".join(order.saving(self.membership.node.slots.memory)))
+
+    def _continue_saving(self, now_us: int) -> None:
+        node = self.membership.node
+        if self._saving is None:
+            is_due = now_us >= self._order_us + ORDER_TIMES * node.configuration.op_time_us
+            if is_due and self._state.keeps and not node.slots.frozen:
+                self._saving = order.saving(node.slots.memory)
+        elif saved := next(self._saving):
+            self._saving, self._order_us = None, now_us
+            self._state.keep_order(saved)
 
     # --- from epoch to epoch ---
 
@@ -289,7 +332,9 @@ class Lifecycle:
         node = self.membership.node
         # Most nodes never have such a question, so they save the sessions of these jobs.
         if node.suspects and self.anti_entropy and not any(isinstance(job, QuestionsJob) for job in self.jobs):
-            questions = Questions(node, self.anti_entropy.budget, first_id=self._first_id())
+            questions = Questions(
+                node, self.anti_entropy.budget, first_id=self._first_id(), missed=self.anti_entropy.missed
+            )
             self.jobs.append(QuestionsJob(questions, self.anti_entropy.peers, now_us))
         if node.slots.worn and self.anti_entropy and not any(isinstance(job, CompactionJob) for job in self.jobs):
             compaction = Compaction(node, self._handle_own, first_id=self._first_id())

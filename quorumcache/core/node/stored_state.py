@@ -49,6 +49,12 @@ class StoredState(Protocol):
     def move(self, node: Node, journal: Journal) -> None:
         """Write the changes, and assign the state to the epoch of `node`."""
 
+    def keep_order(self, order: bytes) -> None:
+        """Store the order of eviction for `last_order`. It is only a hint, so a failure raises nothing."""
+
+    def last_order(self) -> bytes:
+        """Return the last stored order, or empty bytes."""
+
 
 class Resumed(msgspec.Struct, frozen=True):
     """A node that was restored from storage."""

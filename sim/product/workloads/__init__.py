@@ -20,6 +20,7 @@ from sim.product.workloads import (
     expiries,
     former,
     full,
+    in_use,
     journal,
     leak,
     leaver,
@@ -57,6 +58,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "revocation": revocation.run,
     "backups": backups.run,
     "full": full.run,
+    "in-use": in_use.run,
     "behind": behind.run,
     "leak": leak.run,
     "commands": commands.run,
@@ -88,7 +90,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
 #: These workloads have no faults, and run only if they are named.
 WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes")
 #: No seed chooses these workloads.
-ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "agents", "workers", "outbox")
+ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "agents", "workers", "outbox", "in-use")
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks", *WITHOUT_FAULTS)
 #: One seed in so many runs another workload than `whole`. They take turns, and the costly ones get fewer turns.

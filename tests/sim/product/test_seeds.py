@@ -26,6 +26,7 @@ CHECKERS = {
     "revocation": {"revocation", "pages-whole"},
     "backups": {"backup"},
     "full": {"eviction"},
+    "in-use": {"in-use", "ready"},
     "skew": {"serializable"},
     "expiries": {"expiries", "pages-whole"},
     "locks": {"locks"},

@@ -78,6 +78,8 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bo
             place = places[slot]
             if place.uses < USES_MAX:
                 place.uses += 1
+            if place.value_uses < USES_MAX:
+                place.value_uses += 1
             if place.cost != cost:
                 memory.charge(slot, cost - place.cost)
             if before.batch.held_count > 1 and not before.path:

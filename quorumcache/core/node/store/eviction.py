@@ -5,6 +5,9 @@ key is evicted, and its fingerprint stays as a *ghost*. A key that returns while
 once. There, the key at the head goes back to the tail once for each use, at most three times. A scan that uses each key
 once therefore leaves the main queue alone.
 
+A node does not know how popular a key is that it has fetched from a peer. It *guesses* that the key belongs into the
+main queue. The first use confirms the guess. Until then, peers that lack the key can refute it.
+
 A hostile reader can only keep a key in memory while it goes on reading it, because uses count up to three. A hostile
 writer can fill the small queue and the ghosts, and both are bounded. A ghost is 64 bits of a hash, and a collision only
 gains a place in the main queue. The same calls give the same order on every machine.
@@ -26,24 +29,35 @@ USES_TO_STAY: Final = 2
 SMALL_PART: Final = 10
 GHOSTS_MIN: Final = 64
 #: A search for a victim skips at most this many used keys. The next key is the victim even if it was used.
-SKIPPED_KEYS_MAX: Final = 512
+SKIPPED_KEYS_MAX: Final = 1 << 17
+_NEVER_USED: Final = -1
 _STALE_SLACK: Final = 256
 
 
 class Place:
     """A key's place in the queues. `is_here` is False once the key was removed.
 
-    The caller may increase `uses` itself, up to USES_MAX, which saves a call.
+    The caller may increase `uses` and `value_uses` itself, up to USES_MAX, which saves a call. values.py spends the
+    latter to keep the key's value in memory.
     """
 
-    __slots__ = ("cost", "in_main", "is_here", "key", "uses")
+    __slots__ = ("cost", "in_main", "is_here", "key", "uses", "value_uses")
 
     def __init__(self, key: bytes, cost: int, in_main: bool) -> None:
         self.key = key
         self.cost = cost
-        self.uses = 0
+        self.uses = self.value_uses = 0
         self.in_main = in_main
         self.is_here = True
+
+    @property
+    def is_guess(self) -> bool:
+        """Whether the key is in the main queue only by a guess."""
+        return self.value_uses == _NEVER_USED
+
+    def guess(self) -> None:
+        """Make `is_guess` true. The place must not be counted in a queue."""
+        self.in_main, self.uses, self.value_uses = True, 0, _NEVER_USED
 
 
 class Ghosts:
@@ -62,6 +76,18 @@ class Ghosts:
     def __len__(self) -> int:
         return len(self._table)
 
+    def __contains__(self, key: bytes) -> bool:
+        fingerprint = fingerprint_of(key)
+        return self._table[fingerprint & self._mask] == fingerprint
+
+    def __bytes__(self) -> bytes:
+        return self._table.tobytes()
+
+    def load(self, raw: bytes) -> None:
+        """Replace the ghosts with `bytes(ghosts)` of an earlier table, unless `raw` has the size of no table."""
+        if len(raw) >= 8 * GHOSTS_MIN and len(raw).bit_count() == 1:
+            self._table, self._mask = array("Q", raw), len(raw) // 8 - 1
+
     @property
     def bytes_used(self) -> int:
         """Return the size of the table in bytes."""
@@ -69,12 +95,12 @@ class Ghosts:
 
     def add(self, key: bytes) -> None:
         """Remember that the key was evicted."""
-        fingerprint = _fingerprint(key)
+        fingerprint = fingerprint_of(key)
         self._table[fingerprint & self._mask] = fingerprint
 
     def take(self, key: bytes) -> bool:
         """Remove the ghost of `key`, and return whether there was one."""
-        fingerprint = _fingerprint(key)
+        fingerprint = fingerprint_of(key)
         at = fingerprint & self._mask
         if self._table[at] != fingerprint:
             return False
@@ -92,7 +118,8 @@ class Ghosts:
                     self._table[fingerprint & self._mask] = fingerprint
 
 
-def _fingerprint(key: bytes) -> int:
+def fingerprint_of(key: bytes) -> int:
+    """Return 64 bits of a hash of `key`, but never 0."""
     # hash() differs between processes, and a simulated run has to be repeatable.
     return int.from_bytes(blake2b(key, digest_size=8).digest(), "little") or 1
 
@@ -103,7 +130,7 @@ class Policy:
     `places` maps keys to their places; it may be shared by several policies whose keys are distinct.
     """
 
-    __slots__ = ("_ghosts", "_main", "_main_bytes", "_small", "_small_bytes", "_stale", "count", "places")
+    __slots__ = ("_main", "_main_bytes", "_small", "_small_bytes", "_stale", "count", "ghosts", "places")
 
     def __init__(self, places: dict[bytes, Place] | None = None) -> None:
         self.places: dict[bytes, Place] = {} if places is None else places
@@ -113,7 +140,7 @@ class Policy:
         self._small_bytes = 0
         self._main_bytes = 0
         self._stale = 0
-        self._ghosts = Ghosts()
+        self.ghosts = Ghosts()
 
     def __len__(self) -> int:
         return self.count
@@ -126,7 +153,7 @@ class Policy:
     @property
     def ghosts_bytes(self) -> int:
         """Return the bytes that the ghosts take. They are not part of any key's cost."""
-        return self._ghosts.bytes_used
+        return self.ghosts.bytes_used
 
     def touched(self, key: bytes) -> None:
         """Count a read or an overwrite of `key`."""
@@ -136,15 +163,48 @@ class Policy:
 
     def added(self, key: bytes, cost: int) -> None:
         """Add a new key that costs `cost` bytes."""
-        in_main = self._ghosts.take(key)
-        self.places[key] = place = Place(key, cost, in_main)
+        self.enqueue(Place(key, cost, self.ghosts.take(key)))
+
+    def enqueue(self, place: Place) -> None:
+        """Add the place of a new key at the tail of its queue."""
+        self.places[place.key] = place
         self.count += 1
-        if in_main:
+        if place.in_main:
             self._main.append(place)
-            self._main_bytes += cost
+            self._main_bytes += place.cost
         else:
             self._small.append(place)
-            self._small_bytes += cost
+            self._small_bytes += place.cost
+
+    def fetched(self, key: bytes, *, is_used: bool) -> None:
+        """Move a key that came from a peer to the main queue. Unless it `is_used`, that is a guess."""
+        place = self._take_out(key)
+        if is_used:
+            place.in_main, place.uses = True, 1
+        else:
+            place.guess()
+        self.enqueue(place)
+
+    def refuted(self, key: bytes) -> None:
+        """Make `key` the next victim of the small queue."""
+        self.enqueue(self._take_out(key))
+        self._small.rotate(1)
+
+    def _take_out(self, key: bytes) -> Place:
+        place = self.places[key]
+        self.removed(key)
+        return Place(place.key, place.cost, False)
+
+    def queued(self) -> list[Place]:
+        """Return the places of both queues, each from its head on. Some may be stale."""
+        return [*self._small, *self._main]
+
+    def reorder(self, places: list[Place]) -> None:
+        """Build the queues again from `places`, which are those of all keys."""
+        self._small, self._main = deque(), deque()
+        self.count = self._stale = self._small_bytes = self._main_bytes = 0
+        for place in places:
+            self.enqueue(place)
 
     def resized(self, key: bytes, change: int) -> None:
         """Add `change` bytes, which may be negative, to the cost of `key`."""
@@ -174,8 +234,8 @@ class Policy:
     def evicted(self, key: bytes) -> None:
         """Remove a key because memory is short, and leave its ghost."""
         self.removed(key)
-        self._ghosts.fit(self.count)
-        self._ghosts.add(key)
+        self.ghosts.fit(self.count)
+        self.ghosts.add(key)
 
     def victims(self) -> Iterator[bytes]:
         """Yield keys in the order in which they should be evicted, for as long as there are any.

@@ -9,7 +9,7 @@
 
 The floors of namespaces and slots are *own floors*. A shard's floor could pass other keys that the node has missed.
 So it takes over an own floor only when `Shard.caught_up_us` has passed that. `Shard.stranded` has the keys for which
-the floors prove nothing.
+the floors prove nothing. The floor of a plain namespace holds only for the keys that `Shard.evicted` names.
 
 Any module may read these times, and only this one changes them. storage/shard_rows.py encodes them.
 """
@@ -54,7 +54,7 @@ class NodeFloors:
     # --- raising floors ---
 
     def raise_promises(self, shard: Shard, time_us: int) -> None:
-        """Let `shard` refuse promises and votes up to `time_us`. Each of the next four methods does that too."""
+        """Let `shard` refuse promises and votes up to `time_us`. Each of the next five methods does that too."""
         if time_us > shard.floor_us:
             self._note(shard)
             shard.floor_us, self.max_us = time_us, max(time_us, self.max_us)
@@ -75,6 +75,16 @@ class NodeFloors:
 
     def raise_namespace(self, shard: Shard, slot: bytes, time_us: int) -> None:
         """Let the empty slots of `shard` in the namespace of `slot` refuse entries up to `time_us`."""
+        if not self._tables.configuration.is_exact(slot):
+            shard.evicted.cover(time_us)
+        self._raise_namespace(shard, slot, time_us)
+
+    def raise_key(self, shard: Shard, slot: bytes, time_us: int) -> None:
+        """Do the same as `raise_namespace` for one plain key. A restart extends this floor to the key's namespace."""
+        shard.evicted.add(slot, time_us, len(shard.slots))
+        self._raise_namespace(shard, slot, time_us)
+
+    def _raise_namespace(self, shard: Shard, slot: bytes, time_us: int) -> None:
         if time_us > shard.namespace_floor_of(slot):
             self._note(shard)
             shard.namespace_floors = {**shard.namespace_floors, slot[: 1 + slot[0]]: time_us}

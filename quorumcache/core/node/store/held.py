@@ -21,6 +21,7 @@ from quorumcache.core.model import (
     header_time,
     header_writer,
 )
+from quorumcache.core.node.store.evicted import EvictedKeys
 from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
 from quorumcache.core.proofs.certificate import Batch
 
@@ -180,6 +181,7 @@ class Shard:
 
     __slots__ = (
         "caught_up_us",
+        "evicted",
         "exact_floor_us",
         "floor_us",
         "namespace_floors",
@@ -206,6 +208,7 @@ class Shard:
         #: The first bytes of a slot -> the own floor of that namespace (§7, rule 8), which is never above `floor_us`.
         #: A change replaces the mapping, because the journal keeps the previous one.
         self.namespace_floors = _NO_FLOORS
+        self.evicted = EvictedKeys()
         #: The slot of a key that the node cannot take -> the latest time that peers have shown in it (§8, rule 12).
         #: A change replaces the mapping.
         self.stranded = _NO_FLOORS

@@ -1,8 +1,9 @@
 """Counts the memory that a node's entries and promises take, and says which keys to evict first.
 
-A *pool* is memory that keys compete for, with its own policy of eviction. Each namespace with a quota has a pool; all
-others share one. A key is named by the slot of its empty field, and its cost includes all of its fields. This module
-does not know which entries may be evicted at all: node/store/slots.py decides that.
+A *pool* is memory that keys compete for, with its own policy of eviction. Each namespace with a quota has a pool. Of
+the others, those with *merged data* share one: counters, sets, maps and siblings. The rest share the *common* pool.
+A key is named by the slot of its empty field, and its cost includes all of its fields. This module does not know which
+entries may be evicted at all: node/store/slots.py decides that.
 
 The entries of one batch share a certificate and leaves. Their cost counts once for the node, and once in every pool
 that has an entry of the batch. No namespace can therefore make another pay for a batch that it keeps in memory.
@@ -16,7 +17,7 @@ bench/memory.py.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from quorumcache.core import merkle
@@ -26,6 +27,7 @@ from quorumcache.core.node.store.eviction import USES_MAX, Place, Policy
 from quorumcache.core.node.store.held import PACKED, Promise
 from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
 from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.types import types_by_prefix
 
 #: Cost of one entry beside its value, its salt and its header. The header's bytes count twice, because the node keeps
 #: the slot, which is a part of the header, as a separate object too.
@@ -52,6 +54,10 @@ PROMISE_BYTES_MAX: Final = (
 BALLOTS: Final = b""
 #: Namespaces without a quota always share at least one part in eight of the node's memory, whatever the quotas say.
 _COMMON_PART_MIN: Final = 8
+#: Merged data is not evicted while it takes at most this share of the node's memory, and of its storage.
+MERGED_SHARE: Final = 0.5
+#: The name of the pool for merged data without a quota. No namespace can have this name.
+_MERGED: Final = "*"
 
 
 class Pool:
@@ -67,6 +73,7 @@ class Pool:
         "evicted_us",
         "exact_bytes",
         "full_until_us",
+        "is_merged",
         "look_again_us",
         "namespace",
         "nearly_full_until_us",
@@ -76,8 +83,11 @@ class Pool:
         "unseen_count",
     )
 
-    def __init__(self, number: int, namespace: str, bytes_max: int, places: dict[bytes, Place]) -> None:
+    def __init__(
+        self, number: int, namespace: str, bytes_max: int, places: dict[bytes, Place], is_merged: bool = False
+    ) -> None:
         self.number = number
+        self.is_merged = is_merged
         self.namespace = namespace
         self.bytes_max = bytes_max
         self.bytes_used = 0
@@ -104,12 +114,15 @@ class Memory:
     __slots__ = (
         "_batches",
         "_by_namespace",
+        "_merged_pools",
         "_promised",
         "_promised_by",
         "_quotas_bytes",
         "_shares",
         "bytes_max",
         "bytes_used",
+        "has_quotas",
+        "merged_share",
         "places",
         "pools",
         "promises_bytes",
@@ -132,23 +145,29 @@ class Memory:
         self._promised_by: dict[bytes, int] = {}
         #: The keys of all pools. An exact key is here only if values.py counts its uses, and is in no queue.
         self.places: dict[bytes, Place] = {}
-        #: First the pool of all namespaces without a quota, then one for each namespace that has a quota.
+        #: First the common pool, then one for each namespace that has a quota, and last that of merged data.
         self.pools = [Pool(0, "", 0, self.places)]
-        self._by_namespace: dict[bytes, Pool] = {}
+        types, with_quota = types_by_prefix(configuration.namespaces), dict[bytes, Pool]()
         for info in configuration.namespaces:
             if info.quota_bytes:
-                name = info.name.encode("ascii")
-                pool = Pool(len(self.pools), info.name, info.quota_bytes, self.places)
-                self.pools.append(pool)
-                self._by_namespace[bytes((len(name),)) + name] = pool
-        #: (batch, pool number) -> how many entries of the batch are in the pool. Empty without quotas.
+                prefix = bytes((len(info.name),)) + info.name.encode("ascii")
+                with_quota[prefix] = Pool(len(self.pools), info.name, info.quota_bytes, self.places, prefix in types)
+                self.pools.append(with_quota[prefix])
+        self.pools.append(Pool(len(self.pools), _MERGED, 0, self.places, is_merged=True))
+        self._by_namespace = dict.fromkeys(types, self.pools[-1]) | with_quota
+        self._merged_pools = [pool for pool in self.pools if pool.is_merged]
+        self.has_quotas = bool(with_quota)
+        #: (batch, pool number) -> how many entries of the batch are in the pool. Without quotas, the common pool does
+        #: not count its batches.
         self._shares: dict[tuple[Batch, int], int] = {}
-        self._quotas_bytes = sum(pool.bytes_max for pool in self.pools)
+        #: The sum of the other quotas, and that of the quotas for merged data.
+        self._quotas_bytes = [sum(x.bytes_max for x in self.pools if x.is_merged == kind) for kind in (False, True)]
+        scale = min(1.0, (bytes_max - bytes_max // _COMMON_PART_MIN) / max(1, sum(self._quotas_bytes)))
+        #: Merged data up to this share of the node is not evicted. Its quotas can raise the share.
+        self.merged_share = max(MERGED_SHARE, scale * self._quotas_bytes[True] / max(1, bytes_max))
 
     def pool_of(self, key: bytes) -> Pool:
         """Return the pool that the key belongs to."""
-        if not self._by_namespace:
-            return self.pools[0]
         return self._by_namespace.get(key[: 1 + key[0]], self.pools[0])
 
     def touched(self, keys: Iterable[bytes]) -> None:
@@ -156,8 +175,11 @@ class Memory:
         find = self.places.get
         for key in keys:
             place = find(key)
-            if place is not None and place.uses < USES_MAX:
-                place.uses += 1
+            if place is not None:
+                if place.uses < USES_MAX:
+                    place.uses += 1
+                if place.value_uses < USES_MAX:
+                    place.value_uses += 1
 
     # --- sums ---
 
@@ -183,6 +205,8 @@ class Memory:
         place = self.places[key]
         if place.uses < USES_MAX:
             place.uses += 1
+        if place.value_uses < USES_MAX:
+            place.value_uses += 1
         if change:
             self.charge(key, change)
 
@@ -204,7 +228,7 @@ class Memory:
             if batch.certificate.count > 1 or batch.certificate.ballot == PACKED:
                 self._batches.setdefault(batch.certificate, batch)
         batch.held_count += count
-        if self._by_namespace:
+        if self.has_quotas or key[: 1 + key[0]] in self._by_namespace:
             pool = self.pool_of(key)
             before = self._shares.get((batch, pool.number), 0)
             if before == 0:
@@ -226,9 +250,10 @@ class Memory:
         return True
 
     @property
-    def has_quotas(self) -> bool:
-        """Return whether any namespace has a quota."""
-        return bool(self._by_namespace)
+    def merged_bytes(self) -> int:
+        """The memory that merged data takes, in all pools."""
+        pools = self._merged_pools
+        return pools[0].bytes_used if len(pools) == 1 else sum([pool.bytes_used for pool in pools])
 
     def release(self, batch: Batch, key: bytes) -> bool:
         """Count one entry less of the batch, under this key, and return whether it was the batch's last."""
@@ -241,7 +266,7 @@ class Memory:
             self.bytes_used -= batch_cost(batch)
             if self.batch_with(batch.certificate) is batch:
                 del self._batches[batch.certificate]
-        if self._by_namespace:
+        if self.has_quotas or key[: 1 + key[0]] in self._by_namespace:
             pool = self.pool_of(key)
             count = self._shares.pop((batch, pool.number)) - 1
             if count:
@@ -307,9 +332,8 @@ class Memory:
     def take_over(self, before: Memory) -> bool:
         """Take the keys and promises of `before`, which is given up. Call this before anything else is counted.
 
-        Return False if the list of namespaces with a quota has changed. In that case the order of eviction starts
-        again, from the order in which `before` got the keys. Batches and exact entries are not counted yet: the
-        caller has to `hold` and charge them again.
+        Return False if the list of namespaces with a quota has changed. Keys keep their standing then, but batches
+        and exact entries are not counted yet: the caller has to `hold` and charge them again.
         """
         self._promised, self._promised_by = before._promised, before._promised_by
         self.promises_bytes, self.with_paths = before.promises_bytes, before.with_paths
@@ -323,10 +347,11 @@ class Memory:
         for old in before.pools:
             for key, plan in old.overdue.items():
                 self.pool_of(key).overdue[key] = plan
-        for key, place in before.places.items():
-            if place.is_here:
-                self.charge(key, place.cost)
-                self.places[key].uses = place.uses
+            for place in old.policy.queued():
+                if place.is_here:
+                    (pool := self.pool_of(place.key)).policy.enqueue(place)
+                    pool.bytes_used += place.cost
+                    self.bytes_used += place.cost
         return False
 
     # --- room ---
@@ -351,13 +376,13 @@ class Memory:
 
         With quotas, the result is always False: ask `fits` for each key.
         """
-        return not self._by_namespace and self.bytes_used + cost <= self.bytes_max
+        return not self.has_quotas and self.bytes_used + cost <= self.bytes_max
 
     def fits(self, key: bytes, cost: int) -> bool:
         """Return whether the key may grow by `cost` bytes."""
         if self.bytes_used + cost > self.bytes_max:
             return False
-        if not self._by_namespace:
+        if not self.has_quotas:
             return True
         pool = self.pool_of(key)
         return not pool.bytes_max or pool.bytes_used + cost <= pool.bytes_max
@@ -378,41 +403,55 @@ class Memory:
             return f"namespace {pool.namespace} is at its quota, and nothing in it is old enough to evict"
         return "the node is full, and nothing in it is old enough to evict"
 
-    def pools_to_evict(self, key: bytes, cost: int) -> Iterator[Pool]:
-        """Yield the pools that have to evict so that the key can grow by `cost` bytes.
+    def pools_to_evict(self, key: bytes, cost: int, *, merged_excess: int | None = None) -> list[Pool]:
+        """Return the pools that have to evict, in this order, so that the key can grow by `cost` bytes.
 
-        Each pool has a *share* of the memory: its quota, or for the common pool the memory that the quotas leave.
-
-        If the key's namespace is at its quota, only its own pool evicts. Otherwise the pool that is fullest relative to
-        its share evicts first. The others follow in that order. Of these, a pool within its share is skipped, unless it
-        is the key's own pool.
+        If the key's namespace is at its quota, only its own pool evicts. Otherwise merged data evicts first if it
+        exceeds `merged_share`, and else not at all. Pass `merged_excess` if storage is short, and not memory.
         """
-        if not self._by_namespace:
-            yield self.pools[0]
-            return
         pool = self.pool_of(key)
-        if pool.bytes_max and pool.bytes_used + cost > pool.bytes_max:
-            yield pool
-            return
+        if 0 < pool.bytes_max < pool.bytes_used + cost:
+            return [pool]
+        if merged_excess is None:
+            merged_excess = self.merged_bytes + cost * pool.is_merged - int(self.bytes_max * self.merged_share)
+        if not self.has_quotas:
+            return self.pools[::-1] if merged_excess > 0 else self.pools[:1]
+        merged = self._beyond_shares(self._merged_pools, pool) if merged_excess > 0 else []
+        others = [each for each in self.pools if not each.is_merged]
+        return merged + self._beyond_shares(others, self.pools[0] if pool.is_merged else pool)
 
-        def part_used(pool: Pool) -> float:
-            return pool.bytes_used / max(1.0, self._share_of(pool))
+    def pools_to_cool(self, key: bytes, cost: int) -> list[Pool]:
+        """Do the same as `pools_to_evict` for values that can move to the disk. That loses no merged data."""
+        pools, pool = self.pools_to_evict(key, cost), self.pool_of(key)
+        return pools if 0 < pool.bytes_max < pool.bytes_used + cost else pools + self._merged_pools
 
-        # A pool within its share keeps its entries, even if the others have nothing old enough to evict.
-        first, *others = sorted((each for each in self.pools if each.bytes_used), key=part_used, reverse=True) or [pool]
-        yield first
-        yield from (other for other in others if other is pool or part_used(other) > 1)
+    def _beyond_shares(self, pools: list[Pool], own: Pool) -> list[Pool]:
+        """Return the one of `pools` that is fullest relative to its share, and then the others in that order.
+
+        Of the others, a pool within its share keeps its entries, unless it is `own`.
+        """
+        parts = {pool: pool.bytes_used / max(1.0, self._share_of(pool)) for pool in pools if pool.bytes_used}
+        ranked = sorted(parts, key=parts.__getitem__, reverse=True)
+        return [pool for pool in ranked if pool is ranked[0] or pool is own or parts[pool] > 1]
 
     def exact_bytes_max(self, pool: Pool) -> int:
         """Return how far the exact entries of `pool` can grow, if the node evicts all that it may for them."""
-        others = [each for each in self.pools if each is not pool]
+        others = [each for each in self.pools if each is not pool and not each.is_merged]
         kept = sum(max(each.exact_bytes, min(each.bytes_used, int(self._share_of(each)))) for each in others)
-        return min(pool.bytes_max or self.bytes_max, self.bytes_max - kept)
+        return min(pool.bytes_max or self.bytes_max, self.unmerged_bytes_max - kept)
+
+    @property
+    def unmerged_bytes_max(self) -> int:
+        """The memory that merged data leaves to other entries, if the node evicts all that it may."""
+        return self.bytes_max - min(self.merged_bytes, int(self.bytes_max * self.merged_share))
 
     def _share_of(self, pool: Pool) -> float:
-        common = max(self.bytes_max - self._quotas_bytes, self.bytes_max // _COMMON_PART_MIN)
-        # If the quotas add up to more than the memory, each counts in proportion.
-        return min(1.0, (self.bytes_max - common) / self._quotas_bytes) * pool.bytes_max if pool.number else common
+        """Return a pool's quota, or else the memory that the quotas leave. Merged data takes its room first."""
+        room = self.bytes_max * self.merged_share if pool.is_merged else self.unmerged_bytes_max
+        quotas_bytes = self._quotas_bytes[pool.is_merged]
+        common = max(room - quotas_bytes, room // _COMMON_PART_MIN)
+        # If the quotas add up to more than the room, each counts in proportion.
+        return min(1.0, (room - common) / quotas_bytes) * pool.bytes_max if pool.bytes_max else common
 
 
 def batch_cost(batch: Batch) -> int:

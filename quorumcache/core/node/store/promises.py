@@ -125,8 +125,8 @@ class Promises:
         return pool if pool.bytes_max and not is_node_short else None
 
     def is_nearly_full(self) -> bool:
-        """Return whether entries that cannot be evicted fill three quarters of the node's memory."""
-        return 4 * sum(pool.exact_bytes for pool in self.memory.pools) > 3 * self.memory.bytes_max
+        """Return whether exact entries fill three quarters of the memory that merged data leaves."""
+        return 4 * sum(pool.exact_bytes for pool in self.memory.pools) > 3 * self.memory.unmerged_bytes_max
 
     def uses_of_room(self, slot: bytes, *, only_exact: bool = False) -> list[tuple[int, int]]:
         """Return the use and the size of each limit that the entry of `slot` counts towards.

@@ -42,6 +42,7 @@ from quorumcache.core.node.store.memory import (
     Pool,
     unpacked_cost,
 )
+from quorumcache.core.node.store.misses import Misses
 from quorumcache.core.node.store.paths import share_path
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.tombstones import BURIED_BYTES, Buried, graves_of
@@ -106,7 +107,12 @@ class Slots(Promises):
         self.accepted_keys: set[bytes] = set()
         #: Set while a recovery gets too few reports. It ends the recovery of a shard, and returns whether it could.
         self.end_recovery: Callable[[Shard], bool] | None = None
-        self.evicted_count = 0
+        self.evicted_count = self.merged_evicted_count = 0
+        self.misses = Misses(bytes_max)
+        #: The latest time at which the node may have missed many writes, or 0.
+        self.away_us = 0
+        #: The latest time at which it was still recovering, or catching up on those writes, or 0.
+        self.behind_us = 0
         self.reaped_count = 0
         #: The base slots of the keys that have a `Wear`, and of some that no longer do.
         self.worn: dict[bytes, None] = {}
@@ -396,14 +402,18 @@ class Slots(Promises):
         self.raise_floor_of(slot, time_us)
 
     def raise_floor_of(self, slot: bytes, time_us: int) -> None:
-        """Raise the floor of the slot's shard. With a quota, raise only that of its namespace until caught up."""
+        """Raise the floor of the slot's shard. Until the node has caught up that far, raise only the key's own."""
         shard = self.shard(slot)
         if self.instances.of(slot):
             self.instances.raise_floor_of(slot, time_us)
-        elif self.memory.pool_of(slot).bytes_max and not (shard.is_compared and time_us <= shard.caught_up_us):
-            self.floors.raise_namespace(shard, slot, time_us)
+        elif time_us > shard.caught_up_us or self._awaits_comparisons(shard, slot):
+            self.floors.raise_key(shard, slot, time_us)
         else:
             self.floors.raise_plain(shard, time_us)
+
+    def _awaits_comparisons(self, shard: Shard, slot: bytes) -> bool:
+        """Return whether a restart or a quota drops a key before anti-entropy has begun."""
+        return not shard.is_compared and bool(self.away_us or self.memory.pool_of(slot).bytes_max)
 
     def floor_of(self, slot: bytes) -> int:
         """Return the time up to which the node may have forgotten an entry of `slot`."""
@@ -411,10 +421,37 @@ class Slots(Promises):
             return min(self.exact_floor_of(slot), self.instances.floor_in(slot))
         shard = self.shard(slot)
         if shard.slot_floors or shard.namespace_floors:
-            return max(
-                shard.plain_floor_us, shard.slot_floors.get(self.place_of(slot), 0), shard.namespace_floor_of(slot)
-            )
+            place = self.place_of(slot)
+            evicted_us = min(shard.namespace_floor_of(slot), shard.evicted.floor_of(place))
+            return max(shard.plain_floor_us, shard.slot_floors.get(place, 0), evicted_us)
         return shard.plain_floor_us
+
+    @property
+    def is_evicting(self) -> bool:
+        """Whether the node has evicted keys, or is so full that it soon will."""
+        memory, values = self.memory, self.values
+        uses = [(pool.bytes_used, pool.bytes_max) for pool in memory.pools if pool.bytes_max and pool.policy.count]
+        if any(pool.policy.count for pool in memory.pools):
+            uses.append((memory.bytes_used, memory.bytes_max))
+            uses += [] if values is None else [(values.stored_bytes, values.stored_bytes_max)]
+        return bool(self.evicted_count) or any(4 * used > 3 * most for used, most in uses)
+
+    def lags_in(self, shard: Shard) -> bool:
+        """Return whether the node has yet to compare `shard` with 2f peers, after it was away."""
+        return shard.caught_up_us < self.away_us - self.promise_age_us
+
+    def note_misses(self, used: Iterable[bytes]) -> None:
+        """Count a client's use of those keys that are absent, and may have been evicted (§8, rule 13)."""
+        for slot in used:
+            if slot and slot not in self.current:
+                pool = self.memory.pool_of(slot)
+                if pool.evicted_us and not self.instances.of(slot):
+                    self.misses.note(slot, was_evicted=slot in pool.policy.ghosts)
+
+    def note_fetched(self, slot: bytes, *, is_used: bool = False) -> None:
+        """Keep the rest of a repair from pushing out the key of `slot`, which the node has stored late."""
+        if not self.instances.of(slot):
+            self.memory.pool_of(slot).policy.fetched(slot, is_used=is_used)
 
     def is_nearly_full(self) -> bool:
         """Do the same as `Promises.is_nearly_full`, and consider the room in storage too."""
@@ -457,6 +494,7 @@ class Slots(Promises):
     def note_eviction(self, pool: Pool, now_us: int) -> None:
         """Count a key that `pool` has lost for lack of room."""
         self.evicted_count += 1
+        self.merged_evicted_count += pool.is_merged
         pool.evicted_us = now_us
 
     def has_evicted_since(self, slot: bytes, time_us: int) -> bool:
@@ -629,6 +667,7 @@ class Slots(Promises):
     def resume(self, now_us: int) -> None:
         """Continue with the stored state after a start. The node may have missed messages."""
         self.floors.resume(now_us)
+        self.away_us = now_us
         # Promises start to age again, so that the node has time to ask other nodes about them.
         for promise in self.promises:
             promise.recorded_us = now_us
@@ -652,6 +691,8 @@ class Slots(Promises):
             if key is not None and key.wear is not None:
                 key.wear.forget_until(key.newest_us)
         self.evicted_count, self.reaped_count = old.evicted_count, old.reaped_count
+        self.merged_evicted_count, self.misses = old.merged_evicted_count, old.misses
+        self.away_us, self.behind_us = old.away_us, old.behind_us
         self.dropped_promises_count = old.dropped_promises_count
         is_same = self.memory.take_over(old.memory)
         self.graveyard.take_over(old.graveyard, is_counted=is_same)
@@ -749,9 +790,9 @@ class Slots(Promises):
             if self.departure is not None:
                 self.hand_over(_ROOM_KEYS)
                 continue
-            if values is not None and any(values.cool_one(pool) for pool in memory.pools_to_evict(slot, cost)):
+            if values is not None and any(map(values.cool_one, memory.pools_to_cool(slot, cost))):
                 continue  # The value moved from memory to disk.
-            if not any(self._evict_one(pool, now_us, slot) for pool in memory.pools_to_evict(slot, cost)):
+            if not self._evict_from(memory.pools_to_evict(slot, cost), now_us, slot):
                 return False
         return True
 
@@ -762,9 +803,18 @@ class Slots(Promises):
         while not values.fits(size):
             if self.departure is not None:
                 self.hand_over(_ROOM_KEYS)
-            elif not any(self._evict_one(pool, now_us, slot) for pool in self.memory.pools_to_evict(slot, 0)):
+                continue
+            merged_bytes = values.merged_bytes + (0 if self.type_of(slot) is None else size)
+            excess = merged_bytes - int(values.stored_bytes_max * self.memory.merged_share)
+            if not self._evict_from(self.memory.pools_to_evict(slot, 0, merged_excess=excess), now_us, slot):
                 return False
         return True
+
+    def _evict_from(self, pools: list[Pool], now_us: int, keep: bytes) -> bool:
+        for pool in pools:  # noqa: SIM110 - a generator is slower, and each write of a full node comes here
+            if self._evict_one(pool, now_us, keep):
+                return True
+        return False
 
     def _evict_one(self, pool: Pool, now_us: int, keep: bytes) -> bool:
         if pool.overdue and self._reap_early(pool, now_us, keep):

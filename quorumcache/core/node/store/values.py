@@ -42,7 +42,7 @@ class Values:
     - `missing`: the entries whose values an answer needed from disk.
     - `lacking_bytes`: their size. The driver resets it to 0.
     - `stored_bytes`: the size of all entries, in memory or not. `stored_bytes_max` bounds it.
-    - `exact_bytes`: the part of that which exact entries have.
+    - `exact_bytes`: the part of that which exact entries have. `merged_bytes`: the same for keys with fields.
     """
 
     __slots__ = (
@@ -52,6 +52,7 @@ class Values:
         "exact_bytes",
         "kept_bytes_max",
         "lacking_bytes",
+        "merged_bytes",
         "missing",
         "stored_bytes",
         "stored_bytes_max",
@@ -66,7 +67,7 @@ class Values:
         self._fetched: list[Held] = []
         self.missing: dict[Held, None] = {}
         self.lacking_bytes = 0
-        self.stored_bytes = self.exact_bytes = 0
+        self.stored_bytes = self.exact_bytes = self.merged_bytes = 0
         self.stored_bytes_max = stored_bytes_max
 
     @property
@@ -93,6 +94,8 @@ class Values:
             if self.is_large(held):
                 self._slots.memory.places[slot] = place = Place(slot, 0, False)
                 place.is_here = False
+        elif self._slots.type_of(slot) is not None:
+            self.merged_bytes += held.size
         if self.may_leave(held):
             self._hot[self._slots.memory.pool_of(slot).number][held] = None
 
@@ -102,11 +105,13 @@ class Values:
         if held.batch.certificate.ballot:
             self.exact_bytes -= held.size
             self._slots.memory.places.pop(slot, None)
+        elif self._slots.type_of(slot) is not None:
+            self.merged_bytes -= held.size
         self._hot[self._slots.memory.pool_of(slot).number].pop(held, None)
 
     def replaced_all(self, entered: list[Held], left: list[Held]) -> None:
-        """Do the same as `entered` and `left` for entries of plain keys without fields, if there is only one pool."""
-        (hot,) = self._hot
+        """Do the same as `entered` and `left` for entries of plain keys without fields, if there is no quota."""
+        hot = self._hot[0]
         for held in left:
             self.stored_bytes -= len(held.header) + len(held.salted) if held.salted else held.size
             hot.pop(held, None)
@@ -118,7 +123,7 @@ class Values:
     def take_over(self, old: Values) -> None:
         """Take the state of `old`, which is given up. Both must have the same pools and entries."""
         self._hot, self._fetched, self.stored_bytes = old._hot, old._fetched, old.stored_bytes
-        self.exact_bytes = old.exact_bytes
+        self.exact_bytes, self.merged_bytes = old.exact_bytes, old.merged_bytes
 
     # --- moving values between memory and disk ---
 
@@ -141,10 +146,10 @@ class Values:
             if held.row:
                 spared = spared or held
                 place = find(slots.place_of(header_slot(held.header)))
-                if place is None or not place.uses or looks >= EXAMINED_VALUES_MAX // 2:
+                if place is None or place.value_uses <= 0 or looks >= EXAMINED_VALUES_MAX // 2:
                     self._cool(held, hot)
                     return True
-                place.uses -= 1
+                place.value_uses -= 1
             elif looks >= len(hot) and spared is None:
                 break
             hot.move_to_end(held)
@@ -194,9 +199,9 @@ class Values:
             if held not in hot:
                 continue
             place = self._slots.place_of(slot)
-            if not memory.fits(place, 0) and memory.places[place].uses < _USES_TO_STAY:
+            if not memory.fits(place, 0) and memory.places[place].value_uses < _USES_TO_STAY:
                 self._cool(held, hot)
                 continue
-            while not memory.fits(place, 0) and any(map(self.cool_one, memory.pools_to_evict(place, 0))):
+            while not memory.fits(place, 0) and any(map(self.cool_one, memory.pools_to_cool(place, 0))):
                 pass
         self._fetched.clear()

@@ -22,6 +22,7 @@ from quorumcache.core.node.upkeep.catch_up import CatchUp
 from quorumcache.core.node.upkeep.exact_repair import ExactRepair
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of, work_of
+from quorumcache.core.node.upkeep.used_keys import UsedKeys
 from quorumcache.core.types.base import checkpoint_slot, generation_of, is_base_slot
 
 IN_FLIGHT_MAX: Final = 8
@@ -45,6 +46,8 @@ _SHARDS_PER_PATIENCE: Final = 256
 #: One step stores this many fields. The others wait for further steps, up to this many bytes.
 STEP_FIELDS: Final = 32
 _WAITING_BYTES_MAX: Final = 128 << 20
+#: A node counts as having been away if one round brings this many keys that are older than op_time.
+AWAY_KEYS: Final = 64
 
 
 class AntiEntropy:
@@ -94,6 +97,7 @@ class AntiEntropy:
         self._heard_us = self._began_us = self._end_us = 0
         self._requests: dict[int, m.Request] = {}
         self.missed = MissedKeys(node, first_id=first_id + (1 << 56), sources=max(1, len(self._shards)))
+        self.used = UsedKeys(node, self.missed, now_us)
         self._catch_up = CatchUp(node, (number for numbers in self._shards.values() for number in numbers))
         self.stranded = self._catch_up.stranded
         instances = node.slots.instances
@@ -107,7 +111,7 @@ class AntiEntropy:
         self._to_store: deque[Entry] = deque()
         self._waiting_bytes = 0
         self._leaves_out = False
-        self._taken = 0
+        self._taken = self._late_count = 0
         self._useless = 0
         self._wasted_bytes = 0
         self._wanted_in: set[int] = set()
@@ -127,9 +131,17 @@ class AntiEntropy:
         exact_count = self.node.slots.instances.settled_count
         return self._stored_count + self.missed.recovered_count + exact_count
 
+    @property
+    def lagging_count(self) -> int:
+        """Return how many shards the node has yet to compare with 2f peers, after it was away."""
+        slots, groups = self.node.slots, self.node.configuration.shard_groups
+        return sum(self.node.index in groups[shard.number].members for shard in filter(slots.lags_in, slots.shards))
+
     def wake(self, now_us: int) -> None:
         """Begin the next round, send the requests that the budget allows, and give up on a silent peer."""
         self.budget.refill(now_us)
+        if now_us >= self.used.deadline_us:
+            self.used.wake(now_us)
         if self.missed.is_busy and self.budget.left_bytes > 0:
             self.missed.wake(now_us)
             self._send_for_missed()
@@ -147,6 +159,8 @@ class AntiEntropy:
             self.deadline_us = self._next_round_us
             if exact is not None:
                 self.deadline_us = min(self.deadline_us, exact.ping_us)
+            if self.node.slots.evicted_count:
+                self.deadline_us = min(self.deadline_us, self.used.deadline_us)
 
     def _begin_round(self, now_us: int) -> None:
         self._next_round_us = now_us + self._interval_us
@@ -163,7 +177,7 @@ class AntiEntropy:
             self._end_us = now_us + self._patience_us * (2 + len(self._shards[peer]) // _SHARDS_PER_PATIENCE)
             self._end_us += 2 * _WASTED_BYTES_EACH * len(self.node.slots.current) * 1_000_000 // self.budget.bytes_per_s
             self._to_sum = deque([number for number in self._shards[peer] if not shards[number].recovering])
-            self._taken = self._useless = self._wasted_bytes = 0
+            self._taken = self._late_count = self._useless = self._wasted_bytes = 0
             self._leaves_out = False
             self._wanted_in.clear()
             self._catch_up.begin_round(now_us)
@@ -204,7 +218,7 @@ class AntiEntropy:
         digest = self.node.configuration.digest
         if self._fetching and not (self._to_read or self._requests or self._useless):
             for number in self._fetching:
-                self._catch_up.compared(number, self._peer, self._began_us)
+                self._compared(number)
             self._fetching.clear()
         while self._peer >= 0 and self.budget.left_bytes > 0 and len(self._requests) < IN_FLIGHT_MAX:
             request: m.Request
@@ -231,6 +245,12 @@ class AntiEntropy:
                 return
             self._requests[request.id] = request
             self._send(self._peer, request)
+
+    def _compared(self, number: int) -> None:
+        slots = self.node.slots
+        if slots.lags_in(slots.shards[number]):
+            slots.behind_us = self._heard_us
+        self._catch_up.compared(number, self._peer, self._began_us)
 
     def _send(self, peer: int, request: m.Request) -> None:
         self.outbox.append(((peer,), request))
@@ -309,7 +329,7 @@ class AntiEntropy:
                     self.exact.equal(number)
                 self.missed.keep_only(number, self._peer, set())
                 self._catch_up.lacks(number, self._peer, (), self._heard_us)
-                self._catch_up.compared(number, self._peer, self._began_us)
+                self._compared(number)
             elif not self._is_being_written(number, here):
                 self._to_list.append((number, b""))
                 if found[number - request.first] != RECOVERING_SUM:
@@ -322,7 +342,9 @@ class AntiEntropy:
         """
         before, self._last_sums[number] = self._last_sums.get(number, here), here
         rounds = self._left_out.get((number, self._peer), 0)
-        leave = here != before and rounds < WRITTEN_ROUNDS_MAX and self.node.slots.shards[number].caught_up_us > 0
+        shard = self.node.slots.shards[number]
+        has_caught_up = shard.caught_up_us > 0 and not self.node.slots.lags_in(shard)
+        leave = here != before and rounds < WRITTEN_ROUNDS_MAX and has_caught_up
         self._left_out[number, self._peer] = rounds + 1 if leave else 0
         self._leaves_out |= leave
         return leave
@@ -493,6 +515,18 @@ class AntiEntropy:
             self._wasted_bytes = 0
             self._stored_count += 1
             self._wanted_in.add(node.configuration.shard_of(header.slot))
+            if before is None and header.time_us < now_us - node.configuration.op_time_us:
+                self._note_late(header)
+
+    def _note_late(self, header: Header) -> None:
+        """Note an entry that the node had missed. It has probably missed the uses of its key too."""
+        slots = self.node.slots
+        if slots.place_of(header.slot) != header.slot or self.node.configuration.is_primary(header.slot):
+            return
+        slots.note_fetched(header.slot)
+        self._late_count += 1
+        if self._late_count >= AWAY_KEYS:
+            slots.away_us = max(slots.away_us, min(header.time_us, self._began_us))
 
     def _may_need(self, header: Header, entry: Entry, now_us: int) -> bool:
         """Return whether no floor may pass an entry for which the node has yet to find holders.

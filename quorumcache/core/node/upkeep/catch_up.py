@@ -88,15 +88,22 @@ class CatchUp:
         self.stranded.compared(number, peer, began_us - slots.promise_age_us)
 
     def lacks(self, number: int, peer: int, lacked: Collection[bytes], now_us: int) -> None:
-        """Note which of the node's keys in a shard `peer` lacks. Suspect those that f+1 peers lack."""
+        """Note which of the node's keys in a shard `peer` lacks. Doubt those that f+1 peers lack."""
         if not lacked and number not in self._lacked:
             return
-        found = [slot for slot in lacked if self._may_be_left_over(slot, now_us)]
+        found = [slot for slot in lacked if self._is_guess(slot) or self._may_be_left_over(slot, now_us)]
         by_peer = self._lacked.setdefault(number, {})
         by_peer[peer] = set(found)
         for slot in found:
             if sum(slot in each for each in by_peer.values()) > self._node.configuration.f:
-                self._node.suspects.add("leftover", slot)
+                if self._is_guess(slot):
+                    self._node.slots.memory.pool_of(slot).policy.refuted(slot)
+                if self._may_be_left_over(slot, now_us):
+                    self._node.suspects.add("leftover", slot)
+
+    def _is_guess(self, slot: bytes) -> bool:
+        place = self._node.slots.memory.places.get(slot)
+        return place is not None and place.is_guess
 
     def _may_be_left_over(self, slot: bytes, now_us: int) -> bool:
         """Leave out keys with other rules, young ones, and those that the node reaps or evicts anyway."""

@@ -12,8 +12,10 @@ from quorumcache.core.model import Entry, Header, Malformed, stamp_time
 from quorumcache.core.node import commit, primary
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.store.memory import BATCH_OVERHEAD_BYTES
 from quorumcache.core.node.upkeep.entry_verdicts import (
     EntryReport,
+    Reported,
     Trust,
     doubts_count,
     is_lone_late_end,
@@ -21,7 +23,7 @@ from quorumcache.core.node.upkeep.entry_verdicts import (
     verdict_on_register,
     without_hearsay,
 )
-from quorumcache.core.node.upkeep.received_entries import SharedCertificates, check_entry, held_of
+from quorumcache.core.node.upkeep.received_entries import SharedCertificates, check_entry, held_of, work_of
 from quorumcache.core.node.upkeep.shard_reports import ReportCollector, Round
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
 from quorumcache.core.types.revoked import is_dropped
@@ -172,7 +174,11 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
             node.slots.settle_promises(slot, header.stamp)
             if node.slots.instances.of(slot):
                 node.slots.instances.stored(slot, header.stamp, entry.certificate.ballot)
-            self.recovered_count += 1
+            self._note_recovered(slot)
+
+    def _note_recovered(self, slot: bytes) -> None:
+        self.node.slots.note_fetched(slot)
+        self.recovered_count += 1
 
     def _skip(self, slot: bytes, reports: list[EntryReport]) -> None:
         """Strand a key that f+1 `reports` show, if the other reports did not count for it (§8, rule 12)."""
@@ -234,10 +240,19 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
             if not slots.store_reported(header.slot, held_of(node, header, entry), now_us):
                 if base_slot in slots.current:
                     slots.drop(base_slot)
+                self._await_room(base_slot, chosen)
                 return
             slots.settle_promises(header.slot, header.stamp, rank_of(header.raw))
         for header in gone:
             slots.keys[base_slot].raise_barrier(header.time_us)
             slots.settle_promises(header.slot, header.stamp, rank_of(header.raw))
         slots.note_waste(base_slot)
-        self.recovered_count += 1
+        self._note_recovered(base_slot)
+
+    def _await_room(self, base_slot: bytes, entries: list[Reported]) -> None:
+        """Strand merged data that has found no room only because the plain values cannot be evicted yet."""
+        slots, memory = self.node.slots, self.node.slots.memory
+        size = sum(work_of(entry) + BATCH_OVERHEAD_BYTES for _, entry in entries)
+        is_within_share = memory.pool_of(base_slot) not in memory.pools_to_evict(base_slot, size)
+        if is_within_share and not slots.is_nearly_full():
+            slots.floors.strand(slots.shard(base_slot), base_slot, slots.floor_of(base_slot))

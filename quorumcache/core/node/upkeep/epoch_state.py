@@ -393,4 +393,6 @@ def _overfull_pool(memory: Memory, stuck: Container[int]) -> Pool | None:
             return pool
     if memory.bytes_used <= memory.bytes_max:
         return None
+    if memory.merged_bytes <= memory.bytes_max * memory.merged_share:
+        pools = [pool for pool in pools if not pool.is_merged]
     return max(pools, key=lambda pool: pool.bytes_used, default=None)

@@ -2,6 +2,7 @@
 
 One peer's word is not enough, because the node may have forgotten a newer entry. So the node takes such keys as it does
 after the loss of its state: after a wait, and from q reports. `AntiEntropy` finds the keys and drives this.
+At a full node, `UsedKeys` finds them instead.
 """
 
 from __future__ import annotations
@@ -11,23 +12,25 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorumcache.core.model import Header, header_is_delete
-from quorumcache.core.node import misbehaviour
+from quorumcache.core.node import commit, misbehaviour
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.suspects import CLIENT
 from quorumcache.core.node.upkeep.entry_collector import EntryCollector
-from quorumcache.core.node.upkeep.entry_verdicts import EntryReport
+from quorumcache.core.node.upkeep.entry_verdicts import EntryReport, Reported
+from quorumcache.core.node.upkeep.received_entries import held_of
 from quorumcache.core.node.upkeep.recovery import SHARDS_AT_ONCE_MAX, settling_us
 from quorumcache.core.node.upkeep.shard_reports import Round
 from quorumcache.core.types.base import generation_of, rank_of
 
-#: The most bytes of noted slots. Each peer has an equal share, so that a liar cannot crowd out the others. Further
-#: slots are found again in a later round.
+#: The most bytes of noted slots. Each peer has an equal share, so that a liar cannot crowd out the others. Keys in use
+#: get this much again. Further slots are found again later.
 NOTED_BYTES_MAX: Final = 8 << 20
 #: The memory for one slot beside its own bytes.
 _NOTE_BYTES: Final = 512
 
 
 class _Note(NamedTuple):
-    #: The peer that listed the slot first.
+    #: The peer that listed the slot first, or CLIENT for a key in use.
     source: int
     #: By this time, all operations have ended that may count an earlier answer of this node.
     settled_us: int
@@ -44,6 +47,7 @@ class MissedKeys(EntryCollector):
         self._noted_bytes: Counter[int] = Counter()  # by source
         self._share_bytes = NOTED_BYTES_MAX // sources
         self._due: dict[int, None] = {}  # The shards to ask for, in order.
+        self._used: dict[bytes, _Note] = {}  # The slots between `note_used` and `take_used`.
 
     @property
     def is_busy(self) -> bool:
@@ -56,19 +60,71 @@ class MissedKeys(EntryCollector):
 
     def note(self, slot: bytes, peer: int, now_us: int) -> None:
         """Note that `peer` lists `slot`, which the floor keeps out of this node."""
-        configuration = self.node.configuration
-        number = configuration.shard_of(slot)
-        notes = self._notes.setdefault(number, {})
-        note = notes.get(slot)
+        number, note = self.node.configuration.shard_of(slot), self._note_of(slot)
         if note is None:
             if self._noted_bytes[peer] < self._share_bytes:
-                self._noted_bytes[peer] += len(slot) + _NOTE_BYTES
-                notes[slot] = _Note(peer, now_us + settling_us(configuration), set())
-                self.node.missed[slot] = b""
+                self._begin_wait(number, slot, peer, now_us)
         elif now_us >= note.settled_us:
             note.holders.add(peer)
             if len(note.holders) >= self.node.slots.holders_needed(slot) and number not in self._rounds:
                 self._due[number] = None
+
+    def note_used(self, slot: bytes, now_us: int) -> bool:
+        """Begin the wait for an absent key in use. If this returns True, call `ask_about` after `settling_us`."""
+        number = self.node.configuration.shard_of(slot)
+        if slot in self._used or self._noted_bytes[CLIENT] >= NOTED_BYTES_MAX:
+            return False
+        if (note := self._note_of(slot)) is not None:
+            if note.source == CLIENT:
+                return False  # It waits for the reports of its shard.
+            self._forget(number, [slot])
+        self._used[slot] = self._begin_wait(number, slot, CLIENT, now_us)
+        return True
+
+    def ask_about(self, slot: bytes) -> None:
+        """Let a question call `take_used`, unless the key has arrived during its wait."""
+        if slot not in self.node.missed or not self.node.suspects.add("used", slot):
+            self.take_used(slot, [], 0)
+
+    def take_used(self, slot: bytes, reports: list[EntryReport], now_us: int) -> None:
+        """Take a key in use, by `reports` that show only its slot. For a key with fields, ask for its shard."""
+        node, number = self.node, self.node.configuration.shard_of(slot)
+        if self._used.pop(slot) is not self._note_of(slot):
+            return  # A later note would not cover the commits since the question.
+        shown = [report.entries[slot] for report in reports if report.entries]
+        if node.slots.type_of(slot) is not None:
+            if len(shown) > node.configuration.f:
+                self._due[number] = None
+                return
+        elif slot not in node.slots.current:
+            self._take_register(slot, reports if len(reports) >= self._q else [], shown, now_us)
+        self._forget(number, [slot])
+
+    def _take_register(self, slot: bytes, reports: list[EntryReport], shown: list[Reported], now_us: int) -> None:
+        node = self.node
+        self._recover(slot, reports, now_us)
+        if slot in node.slots.current:
+            misbehaviour.renew_incarnation(node)
+            return
+        for header, entry in shown:  # Above the floor, one peer is enough.
+            commit.offer(node, header, held_of(node, header, entry), now_us)
+        if slot in node.slots.current:
+            self._note_recovered(slot)
+
+    def _note_of(self, slot: bytes) -> _Note | None:
+        return self._notes.get(self.node.configuration.shard_of(slot), {}).get(slot)
+
+    def _begin_wait(self, number: int, slot: bytes, source: int, now_us: int) -> _Note:
+        note = _Note(source, now_us + settling_us(self.node.configuration), set())
+        self._notes.setdefault(number, {})[slot] = note
+        self._noted_bytes[source] += len(slot) + _NOTE_BYTES
+        self.node.missed[slot] = b""
+        return note
+
+    def _note_recovered(self, slot: bytes) -> None:
+        note = self._note_of(slot)
+        self.node.slots.note_fetched(slot, is_used=note is not None and note.source == CLIENT)
+        self.recovered_count += 1
 
     def keep_only(self, number: int, peer: int, listed: set[bytes]) -> None:
         """Forget the slots of a shard that `peer` has suggested, unless they are `listed` again."""
@@ -91,6 +147,8 @@ class MissedKeys(EntryCollector):
         number, count, place_of = active.shard.number, self.recovered_count, self.node.slots.place_of
         settled = {slot: None for slot, note in self._notes[number].items() if note.settled_us <= active.began_us}
         if len(reports) < self._q:
+            unproven = [slot for slot in settled if slot not in self.node.slots.accepted_keys]
+            self._forget(number, [slot for slot in unproven if self._notes[number][slot].source == CLIENT])
             settled = {slot: None for slot in settled if slot in self.node.slots.accepted_keys}
         if settled:
             reported = (slot for report in reports for slot in report.entries if place_of(slot) in settled)

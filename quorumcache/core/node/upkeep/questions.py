@@ -5,6 +5,7 @@
 | leftover | `Leftovers` | the node gives up a key that f+1 peers have dropped |
 | orphan | `Adoption` | it takes an entry that enough peers hold |
 | dispute | `Disputes`, then `Fetch` or `EntriesBesideLocks` | it drops an obsolete exact entry, or takes a missed one |
+| used | `Refetch` | it takes a key in use that it lacks |
 """
 
 from __future__ import annotations
@@ -20,19 +21,22 @@ from quorumcache.core.node.upkeep.adoption import Adoption
 from quorumcache.core.node.upkeep.budget import Budget
 from quorumcache.core.node.upkeep.disputes import Disputes
 from quorumcache.core.node.upkeep.leftovers import Leftovers
+from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import work_of
+from quorumcache.core.node.upkeep.used_keys import Refetch
 
 #: The most large questions in one op_time. The slots of further ones are found again later.
 LARGE_QUESTIONS_MAX: Final = 4
-_FIRST_QUESTIONS: Final = (Leftovers, Adoption, Disputes)
+_FIRST_QUESTIONS: Final = (Leftovers, Adoption, Disputes, Refetch)
 
 
 class Questions:
     """The driver sends `outbox`, passes replies to `receive`, and calls `wake` after each, and while slots wait."""
 
-    def __init__(self, node: Node, budget: Budget, *, first_id: int) -> None:
+    def __init__(self, node: Node, budget: Budget, *, first_id: int, missed: MissedKeys | None = None) -> None:
         self.node = node
+        self._missed = missed
         self.outbox: list[tuple[tuple[int, ...], m.Request]] = []
         #: How many answers were invalid. They count for nothing.
         self.useless_count = 0
@@ -62,7 +66,7 @@ class Questions:
                 if further := self._further[kind.topic]:
                     self._ask(further.popleft(), now_us)
                 elif slots := self.node.suspects.take(kind.topic, kind.slots_max):
-                    self._ask(kind(self.node, slots), now_us)
+                    self._ask(self._first_question(kind, slots), now_us)
                 else:
                     break
 
@@ -78,6 +82,12 @@ class Questions:
                 question.take(peer, reply, now_us)
         except Malformed:
             self.useless_count += 1
+
+    def _first_question(self, kind: type[Question], slots: list[bytes]) -> Question:
+        if kind is not Refetch:
+            return kind(self.node, slots)
+        assert self._missed is not None, "only `MissedKeys` adds slots of this topic"
+        return Refetch(self._missed, slots)
 
     def _ask(self, question: Question, now_us: int) -> None:
         end_us = now_us + question.patience_us

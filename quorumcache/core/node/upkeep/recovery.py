@@ -203,6 +203,7 @@ class Recovery(EntryCollector):
             self._waiting.insert(0, active.shard)
             return
         self.node.slots.activate(active.shard)
+        self.node.slots.behind_us = now_us
 
     def _lacks_broken_key(self, reports: list[EntryReport]) -> bool:
         return any(slot not in self.node.slots.current for report in reports for slot in report.broken)

@@ -99,7 +99,7 @@ def test_a_search_for_a_victim_is_bounded_even_if_all_keys_were_used() -> None:
     Otherwise the first eviction of a large node would pass over every key three times.
     """
     policy = Policy()
-    for i in range(10 * SKIPPED_KEYS_MAX):
+    for i in range(2 * SKIPPED_KEYS_MAX + 100):
         policy.added(name(i), 1)
         policy.places[name(i)].uses = USES_MAX
     policy.evicted(next(policy.victims()))

@@ -35,7 +35,7 @@ def fill(slots: Slots, namespace: str, count: int, size: int = 1000, start_us: i
 
 
 def used(slots: Slots) -> dict[str, int]:
-    return {pool.namespace or "others": pool.bytes_used for pool in slots.memory.pools}
+    return {pool.namespace or "others": pool.bytes_used for pool in slots.memory.pools if not pool.is_merged}
 
 
 def count_of(slots: Slots, namespace: str) -> int:

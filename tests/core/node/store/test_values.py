@@ -174,7 +174,7 @@ def test_answers_are_complete_after_missing_values_are_fetched(
             assert alone.commit(draft) == ["OK"]
     for row, (_, held) in enumerate(cold.node.slots, 1):
         held.row, disk[row] = row, held.salted
-        while values.cool_one(cold.node.slots.memory.pools[0]):
+        while any(map(values.cool_one, cold.node.slots.memory.pools)):
             pass
     assert values.hot_count == 0
     shard = cold.configuration.shard_of(slots[0])
@@ -193,7 +193,7 @@ def test_answers_are_complete_after_missing_values_are_fetched(
         assert cold.node.handle(request, cold.now_us) == expected
         assert not values.lacking_bytes
         values.settle()
-        while values.cool_one(cold.node.slots.memory.pools[0]):
+        while any(map(values.cool_one, cold.node.slots.memory.pools)):
             pass
     # An answer without values needs nothing from the disk.
     cold.node.handle(m.Read(4, digest, slots, 0, 0), cold.now_us)

@@ -112,7 +112,7 @@ def test_only_full_nodes_give_up_a_key_that_one_peer_has_dropped(are_full: bool)
     finish(group.writer, put(group.writer, "set", b"old"))
     evict_at(group, 0, "set")
     for node in () if are_full else group.nodes.values():
-        node.slots.memory.pools[0].evicted_us = 0
+        node.slots.memory.pool_of(base_slot("set")).evicted_us = 0
     group.down = {3}
     assert isinstance(finish(group.writer, put(group.writer, "set", b"new")), Written if are_full else Failed)
     group.down = set()

@@ -221,7 +221,7 @@ def test_a_node_that_evicts_releases_a_stranded_key() -> None:
     group = _below_the_floor()
     group.down = {Z}
     group.live(60)
-    group.nodes[C].slots.memory.pools[0].evicted_us = group.now_us
+    group.nodes[C].slots.memory.pool_of(base_slot("set")).evicted_us = group.now_us
     group.live(60)
     assert not group.machines[C].stranded.confirmed
 
