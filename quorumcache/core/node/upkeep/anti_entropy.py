@@ -92,6 +92,9 @@ class AntiEntropy:
         self._last_sums: dict[int, bytes] = {}
         #: Shard and peer -> in how many rounds in a row the shard was skipped.
         self._left_out: dict[tuple[int, int], int] = {}
+        #: Peer -> the shards that the last round with it has not reached in its time.
+        self._unreached: dict[int, list[int]] = {}
+        self._round_shards_count = 0
         self._peers = deque(sorted(self._shards))
         self._peer = -1
         self._heard_us = self._began_us = self._end_us = 0
@@ -150,6 +153,7 @@ class AntiEntropy:
             exact.advance(now_us)
         self._store_waiting(now_us)
         if self._peer >= 0 and now_us >= min(self._end_us, self._heard_us + self._patience_us):
+            self._note_unreached()
             self._end_round(now_us)
         if self._peer < 0 and now_us >= self._next_round_us:
             self._begin_round(now_us)
@@ -176,7 +180,9 @@ class AntiEntropy:
             # Without a limit, a liar that answers slowly could keep the node from its other peers for ever.
             self._end_us = now_us + self._patience_us * (2 + len(self._shards[peer]) // _SHARDS_PER_PATIENCE)
             self._end_us += 2 * _WASTED_BYTES_EACH * len(self.node.slots.current) * 1_000_000 // self.budget.bytes_per_s
-            self._to_sum = deque([number for number in self._shards[peer] if not shards[number].recovering])
+            numbers = self._unreached.pop(peer, self._shards[peer])
+            self._to_sum = deque([number for number in numbers if not shards[number].recovering])
+            self._round_shards_count = len(self._to_sum)
             self._taken = self._late_count = self._useless = self._wasted_bytes = 0
             self._leaves_out = False
             self._wanted_in.clear()
@@ -184,6 +190,12 @@ class AntiEntropy:
             if self.exact is not None:
                 self.exact.begin_round(peer, now_us)
             return
+
+    def _note_unreached(self) -> None:
+        """Let the next round go on where this one ends. A busy node would otherwise never reach its last shards."""
+        unreached = sorted({*self._to_sum, *self._listed, *self._fetching})
+        if 0 < len(unreached) < self._round_shards_count:
+            self._unreached[self._peer] = unreached
 
     def _end_round(self, now_us: int) -> None:
         peer = self._peer

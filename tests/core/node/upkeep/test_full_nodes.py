@@ -15,11 +15,12 @@ from quorumcache.core.model import Entry
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store import evicted, order
 from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.node.upkeep.used_keys import KEYS_PER_S
 from quorumcache.storage.shard_rows import load_shard, stored_shard
 from tests.support.cluster import slot
-from tests.support.fields import base_slot, put, value_of
+from tests.support.fields import base_slot, cluster_of, put, value_of
 from tests.support.group import Group
 from tests.support.steps import S, finish
 
@@ -271,3 +272,16 @@ def test_a_saved_order_is_restored_and_a_damaged_one_loses_no_key() -> None:
         assert {key for key, *_ in places()} == group.slots.current.keys()
     assert order.restore(group.slots, saved)
     assert places() == before
+
+
+def test_a_busy_node_reaches_its_last_shards_although_no_round_ends_in_time() -> None:
+    cluster = cluster_of(shards=64)
+    machine = AntiEntropy(cluster.nodes[C], first_id=0, now_us=cluster.now_us)
+    for _ in range(300):  # One shard is compared in each second.
+        cluster.now_us += S
+        machine.wake(cluster.now_us)
+        for _ in range(len(machine.outbox)):
+            (peer,), request = machine.outbox.pop(0)
+            request.count = 1
+            machine.receive(peer, cluster.answer(peer, request), cluster.now_us)
+    assert all(shard.caught_up_us for shard in cluster.nodes[C].slots.shards)
