@@ -39,8 +39,9 @@ WRITTEN_INTERVALS: Final = 4
 #: the node's own entries.
 WASTED_BYTES_MAX: Final = 16 << 20
 _WASTED_BYTES_EACH: Final = 1024
-#: The work of listing a key, expressed as bytes of the budget.
+#: The work of listing a key, expressed as bytes of the budget. It counts less while operators may wait for the shard.
 _NAME_COST: Final = 512
+_HURRIED_NAME_COST: Final = 128
 #: A round may take twice the patience, once more for each this many shards, and the time that its budget needs.
 _SHARDS_PER_PATIENCE: Final = 256
 #: One step stores this many fields. The others wait for further steps, up to this many bytes.
@@ -365,13 +366,13 @@ class AntiEntropy:
         slots, configuration = self.node.slots, self.node.configuration
         shard, listed = slots.shards[request.shard], self._listed.get(request.shard)
         after = request.after
-        before = self.budget.left_bytes
+        name_cost = _HURRIED_NAME_COST if slots.lags_in(shard) else _NAME_COST
         for item in reply.items:
             slot_parts(item.slot)
             if item.slot <= after or configuration.shard_of(item.slot) != request.shard:
                 raise Malformed("listed keys that are out of order, or of another shard")
             after = item.slot
-            self.budget.left_bytes -= _NAME_COST
+            self.budget.left_bytes -= name_cost
             if slots.type_of(item.slot) is not None and not is_base_slot(item.slot):
                 raise Malformed("a field in the place of a key")
             if slots.digest_at(item.slot) != item.digest:
@@ -389,7 +390,7 @@ class AntiEntropy:
             self._fetching[shard.number] = None
             self.missed.keep_only(shard.number, self._peer, listed)
             self._catch_up.lacks(shard.number, self._peer, [slot for slot in shard.slots if slot not in listed], now_us)
-        self._wasted_bytes += int(before - self.budget.left_bytes)
+        self._wasted_bytes += _NAME_COST * len(reply.items)
         if self._wasted_bytes > WASTED_BYTES_MAX + _WASTED_BYTES_EACH * len(slots.current):
             self._to_sum.clear()
             self._to_list.clear()
