@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from pathlib import Path
 from typing import Any, Final
@@ -20,6 +21,7 @@ from quorumcache.wire.keys import SigningKey, verify
 
 #: The environment variables for options that are not set. The command line reads the same ones.
 VARIABLES: Final = {"cluster": "QUORUMCACHE_CLUSTER", "key": "QUORUMCACHE_KEY", "data_keys": "QUORUMCACHE_DATA_KEYS"}
+_ADDRESS: Final = re.compile(r"\w+://.*|[^/\\]*:\d+(/\d*)?|localhost|\d+(\.\d+){3}")
 _OFF: Final = ("", "0", "false", "f", "no", "n", "off")
 
 
@@ -53,6 +55,12 @@ def load_cluster(
     if isinstance(cluster, SignedConfiguration):
         cluster.verify(verify)
         signed, file = cluster, None
+    elif _ADDRESS.fullmatch(os.fspath(cluster)) and not os.path.exists(cluster):
+        raise ConfigurationError(  # A URL may have a password, so the text does not repeat it.
+            "the cluster looks like a network address, but a client needs the path of its cluster.toml or directory. "
+            "That file has the addresses and keys of all nodes: get a copy from the cluster's administrator. For the "
+            "address of a Redis gateway, use a Redis client"
+        )
     else:
         signed, file = read_cluster_file(Path(cluster)), cluster_file_of(Path(cluster))
     configuration = signed.configuration
