@@ -94,9 +94,9 @@ def _check_against_present(proven: ProvenWrite, cluster: Path) -> bool:
 
 def _bare(value: bytes) -> bytes:
     """Return the value without the times that a client may have stored with it to refresh the value early."""
-    from quorumcache.driver.values.envelope import parse
+    from quorumcache.driver.values.envelope import present
 
-    return parse(value).data or b""
+    return present(value).data or b""
 
 
 def _explain(proven: ProvenWrite) -> None:

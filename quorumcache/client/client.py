@@ -33,12 +33,7 @@ from quorumcache.client.watch import INTERVAL_S, Watch
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import (
-    DELETE,
-    PUT,
-    Entry,
-    header_expires_at,
-)
+from quorumcache.core.model import DELETE, PUT, Entry
 from quorumcache.driver.exact import compare_and_set
 from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.exact.transaction import Transaction, transact
@@ -52,7 +47,7 @@ from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.driver.runtime.outcomes import check_all_written, check_written, values_of
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of
-from quorumcache.driver.values.envelope import STALE_VALUE, parse, parse_value
+from quorumcache.driver.values.envelope import STALE_VALUE
 from quorumcache.driver.values.keyring import DataKeysSource, secrets_of
 from quorumcache.driver.values.serializers import Serializer, SerializerSource
 from quorumcache.errors import (
@@ -496,8 +491,7 @@ class Client(Generic[V]):
             return None
         if is_root(outcome.salted):
             operations.paging.note(slot, operations.bytes_of(slot, outcome))
-        fresh_until_us = parse(operations.bytes_of(slot, outcome)).fresh_until_us
-        return operations.left_s(fresh_until_us or header_expires_at(outcome.header))
+        return operations.left_s(operations.present(slot, outcome).ends_us)
 
     async def read(self, key: Key) -> Outcome:
         """Read the key, and return the outcome: Found (its header has the stamp), Missed or Failed. For audits."""
@@ -506,7 +500,7 @@ class Client(Generic[V]):
 
     def data_of(self, key: Key, found: Found) -> bytes:
         """Return the value's bytes from the result of `read`. Raises CannotOpen."""
-        return parse_value(self._operations.bytes_of(self._operations.slot(key), found)).data or b""
+        return self._operations.present(self._operations.slot(key), found).value() or b""
 
     # --- writing ---
 

@@ -13,14 +13,13 @@ from functools import partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
 
 from quorumcache.core.client.outcome import Found, Missed, Outcome
-from quorumcache.core.model import header_expires_at
 from quorumcache.driver.namespace.copy_reads import CopyReads
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.outcomes import values_of
 from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of
-from quorumcache.driver.values.envelope import STALE_VALUE, parse_value
+from quorumcache.driver.values.envelope import STALE_VALUE
 from quorumcache.errors import Misuse
 
 T = TypeVar("T")
@@ -250,14 +249,10 @@ class NearCache:
         if type(outcome) is not Found:
             self._operations.check_miss(outcome)
             return LocalEntry(None, False, until_s)
-        stored = parse_value(self._operations.bytes_of(slot, outcome))
-        end_us = stored.fresh_until_us or header_expires_at(outcome.header)
-        if end_us:
-            left_s = (end_us - self._operations.cluster_us()) / 1e6
-            if left_s <= 0:
-                return LocalEntry(None, False, until_s)
-            until_s = min(until_s, self._clock() + left_s)
-        return LocalEntry(stored.data, True, until_s)
+        held = self._operations.present(slot, outcome)
+        if (left_s := self._operations.left_s(held.ends_us)) is None:
+            return LocalEntry(None, False, until_s)
+        return LocalEntry(held.value(), True, min(until_s, self._clock() + left_s))
 
     def value_of(self, near: LocalEntry, default: Any = None) -> Any:
         """Return the value, or `default` if there is none."""

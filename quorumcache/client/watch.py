@@ -19,7 +19,15 @@ import msgspec
 from quorumcache.client.expiries import Expiries
 from quorumcache.core.client.outcome import Failed, Found, Heard, Missed, Outcome
 from quorumcache.core.client.watch import Standing, Subject, Told, Watching
-from quorumcache.core.model import STAMP_AT, header_expires_at, header_slot, header_stamp, slot_parts, stamp_parts
+from quorumcache.core.model import (
+    SALT_BYTES,
+    STAMP_AT,
+    header_expires_at,
+    header_slot,
+    header_stamp,
+    slot_parts,
+    stamp_parts,
+)
 from quorumcache.core.types.base import field_name, is_base_slot, tombstone_of
 from quorumcache.driver.cursor import as_given, listing_name, prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
@@ -34,6 +42,7 @@ from quorumcache.driver.runtime.requests import (
     EndWait,
 )
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
+from quorumcache.driver.values.envelope import Kind, present
 from quorumcache.errors import InvalidValue, Misuse, QuorumCacheError
 
 INTERVAL_S: Final = 0.1
@@ -429,6 +438,8 @@ class Watch:
         return told.slot
 
     def _value_in(self, change: Change, slot: bytes, found: Found) -> Any:
+        if present(found.salted[SALT_BYTES:]).kind is Kind.COLLECTION:
+            return None
         return values_of([(change.key, (slot, found))], self._operations.decode).get(change.key)
 
     def _is_hidden(self, told: Told, outcome: Outcome) -> bool:

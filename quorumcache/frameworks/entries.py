@@ -204,8 +204,8 @@ class Entries:
     async def change(self, key: bytes, change: Changer, ttl: float, *, renews: bool = False) -> bool:
         """Replace the key's value by the result of `change`, atomically. Return False if that is None.
 
-        A key that has a value gets `ttl` only with `renews`. `change` may be called several times, and its errors are
-        raised. Raises Misuse in mode primary, and in a cluster without an exact namespace.
+        With `renews`, an existing key only gets the new `ttl`. `change` may be called several times, and its errors
+        are raised. Raises Misuse in mode primary, and in a cluster without an exact namespace.
         """
         operations = self._operations
         if operations.is_primary:
@@ -329,7 +329,7 @@ class Entries:
         return seen.header, operations.bytes_of(slot, seen)
 
     def _is_value(self, header: bytes, stored: bytes) -> bool:
-        return bool(header) and self._operations.left_s(envelope.parse(stored).fresh_until_us) is not None
+        return bool(header) and envelope.present(stored, 0, self._operations.cluster_us()).exists
 
     def _deleted(self, header: bytes, stored: bytes) -> Change | None:
         return Change(DELETE) if self._is_value(header, stored) else None
@@ -369,11 +369,12 @@ class Entries:
     def _changed(self, change: Changer, ttl: float, renews: bool, header: bytes, stored: bytes) -> Change | None:
         """Apply `change` to an entry. `header` is empty if there is none."""
         operations = self._operations
-        present = operations.value_of(stored) if header else None
-        keeps_ttl = isinstance(present, bytes) and not renews
-        data = change(present if isinstance(present, bytes) else None)
-        if data is None:
+        held = envelope.present(stored, header_expires_at(header) if header else 0, operations.cluster_us())
+        exists = bool(header) and held.exists
+        if renews:
+            return Change(PUT, *envelope.with_end(stored, operations.expires_at(ttl))) if exists else None
+        old = held.value() if exists else None
+        if (data := change(old)) is None:
             return None
-        fresh_until_us = envelope.parse(stored).fresh_until_us
-        expires_at_us = (fresh_until_us or header_expires_at(header)) if keeps_ttl else operations.expires_at(ttl)
-        return Change(PUT, operations.encode_whole(data), expires_at_us)
+        ends_us = operations.expires_at(ttl) if old is None else held.ends_us
+        return Change(PUT, operations.encode_whole(data), ends_us)

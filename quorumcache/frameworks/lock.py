@@ -12,7 +12,7 @@ from typing import Any, Final, Self
 from quorumcache.client.sync.handles import SyncLock
 from quorumcache.driver.exact.locks import LockBusy
 from quorumcache.driver.values.arguments import seconds_of
-from quorumcache.driver.values.envelope import parse
+from quorumcache.driver.values.envelope import present
 from quorumcache.errors import LockLost, Misuse
 from quorumcache.frameworks.entries import Entries
 
@@ -119,7 +119,7 @@ class CacheLock:
         if getattr(self._local, "lock", None) is None or not self._taken().left:
             return False
         # Others may have deleted the lock's key.
-        return bool(self._client.get(self._name, strict=True) == parse(self._taken()._hold().data).data)
+        return bool(self._client.get(self._name, strict=True) == present(self._taken()._hold().data).data)
 
     def __enter__(self) -> Self:
         if not self.acquire():

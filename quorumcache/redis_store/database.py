@@ -25,7 +25,7 @@ from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX, is_root
 from quorumcache.driver.pipeline import Operation, run_pipeline
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.requests import ReadSlot
-from quorumcache.driver.values.envelope import MAGIC, parse
+from quorumcache.driver.values.envelope import MAGIC, Kind, present
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.redis_store.errors import WRONG_TYPE, Fault, fault_of
 from quorumcache.redis_store.records import HIDDEN, OWNER, kind_in, page_key
@@ -275,11 +275,7 @@ class Database:
             return None
         if data[:4] != MAGIC:
             return data
-        # A value that a loader made, with the time until which it is fresh (driver/values/envelope.py).
-        envelope = parse(data)
-        if envelope.fresh_until_us and space.cluster_us() >= envelope.fresh_until_us:
-            return None
-        return envelope.data or b""
+        return held.data or b"" if (held := present(data, 0, space.cluster_us())).exists else None
 
     def other_kind_in(self, outcome: Outcome) -> str | None:
         """Return the type that the read of a string's slot found, or None for a short string or a miss."""
@@ -407,11 +403,10 @@ class Database:
         seen: list[Lookup] = []
         for slot, outcome in zip(slots, outcomes, strict=True):
             kind = STRING if self.string_in(slot, outcome) is not None else self.other_kind_in(outcome)
-            if kind is None:
-                seen.append(NOTHING)
+            if isinstance(outcome, Found) and (kind or self.strings.present(slot, outcome).kind is Kind.STALE):
+                seen.append(Lookup(kind, outcome if kind else None, [(self.strings, slot)]))
             else:
-                assert isinstance(outcome, Found)
-                seen.append(Lookup(kind, outcome, [(self.strings, slot)]))
+                seen.append(NOTHING)
         places = [i for i, each in enumerate(seen) if each.kind is None or not strings_only]
         if places and self.collections:
             some = [keys[i] for i in places]
@@ -421,7 +416,7 @@ class Database:
             )
             for i, other in zip(places, others, strict=True):
                 here = seen[i]
-                seen[i] = other if here.kind is None else here._replace(slots=[*here.slots, *other.slots])
+                seen[i] = (other if here.kind is None else here)._replace(slots=[*here.slots, *other.slots])
         return seen
 
     def look_up_collections(

@@ -104,9 +104,9 @@ class LargeValues:
     ) -> Outcome:
         await space.open()
         self._keep_sweeping(space)
-        value = envelope.parse(stored)  # Pages have no envelope, because gateways read parts of them.
+        value = envelope.present(stored)  # Pages have no envelope, because gateways read parts of them.
         layout, contents = split(slot, value.data or b"")
-        writing = _Write(space, layout, value.fresh_until_us or expires_at_us)
+        writing = _Write(space, layout, value.ends_us or expires_at_us)
         try:
             await writing.stage(contents)
             outcome = await (writing.swap_root(only_if) if space.is_exact else writing.put_root(only_if))

@@ -13,8 +13,7 @@ import struct
 from typing import Final, NamedTuple
 
 from quorumcache.driver.namespace.paging import PAGE_PREFIX as PAGE_PREFIX
-from quorumcache.driver.values.envelope import ROOT_KINDS, ROOT_MARK, is_long_string
-from quorumcache.redis_store import whole_values
+from quorumcache.driver.values.envelope import ROOT_KINDS, ROOT_MARK, WHOLE_KINDS, is_long_string
 from quorumcache.redis_store.errors import DAMAGED, Fault
 
 STRING: Final = "string"
@@ -103,7 +102,7 @@ def kind_in(data: bytes) -> str | None:
     if data[:1] != b"\xc1":
         return None
     head = head_of(data)
-    return whole_values.kind_of(data) if head is None else head.kind
+    return WHOLE_KINDS.get(data[:4]) if head is None else head.kind
 
 
 def id_in(record: Record) -> bytes:

@@ -13,14 +13,7 @@ from quorumcache.redis_store.errors import Fault
 
 HASH: Final = "hash"
 SET: Final = "set"
-_MARKS: Final = {HASH: b"\xc1qh\x01", SET: b"\xc1qs\x01"}
-_KIND_BY_MARK: Final = {mark: kind for kind, mark in _MARKS.items()}
 _ITEMS_DECODER: Final = msgspec.msgpack.Decoder(list[bytes])
-
-
-def kind_of(stored: bytes) -> str | None:
-    """Return the type of a stored value, or None for a string."""
-    return _KIND_BY_MARK.get(stored[:4]) if stored[:1] == b"\xc1" else None
 
 
 def unpack(kind: str, stored: bytes) -> dict[bytes, bytes]:

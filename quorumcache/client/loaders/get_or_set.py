@@ -19,7 +19,6 @@ from typing import Any, Final, Literal, NamedTuple
 
 from quorumcache.client.loaders.loader_lock import check_lock, lock_or_value, release_or_expire
 from quorumcache.core.client.outcome import Found
-from quorumcache.core.model import header_expires_at
 from quorumcache.driver.namespace.lease import Lease, header_of, time_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.single_flight import SharedCall
@@ -190,22 +189,19 @@ async def read_cached(operations: Operations, slot: bytes, policy: Policy) -> tu
 
 def _cached_in(operations: Operations, slot: bytes, outcome: Found, policy: Policy) -> Cached | None:
     """Return the value that a read found. Return None if it cannot be used, so that the loader's value replaces it."""
+    held = None
     try:
-        data = operations.bytes_of(slot, outcome)
-        stored = envelope.parse_value(data)
-        value = _value_of(operations, stored.data)
+        value = _value_of(operations, (held := operations.present(slot, outcome)).value())
     except Exception as fault:  # The application's serializer may raise anything.
-        if is_interrupt(fault):
+        if is_interrupt(fault) or (held and held.kind is envelope.Kind.COLLECTION):
             raise
         return None
-    if data == envelope.DELETED or (stored.data is None and not policy.keep_none):
+    if held.kind is envelope.Kind.DELETING or (held.data is None and not policy.keep_none):
         return None
-    now_us = operations.cluster_us()
-    until_us = stored.fresh_until_us or header_expires_at(outcome.header)
-    if until_us and now_us >= until_us:
-        return Cached(value, stored.data, is_expired=True, is_due=True) if policy.stale else None
-    is_due = envelope.is_due(now_us, until_us, stored.compute_us, policy.eagerness, random.random())
-    return Cached(value, stored.data, is_expired=False, is_due=is_due)
+    if operations.left_s(held.ends_us) is None:
+        return Cached(value, held.data, is_expired=True, is_due=True) if policy.stale else None
+    is_due = envelope.is_due(operations.cluster_us(), held.ends_us, held.compute_us, policy.eagerness, random.random())
+    return Cached(value, held.data, is_expired=False, is_due=is_due)
 
 
 async def _load(operations: Operations, loader: Loader) -> Any:

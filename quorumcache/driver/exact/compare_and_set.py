@@ -14,20 +14,12 @@ from quorumcache.core.client.expiry import expiry_at
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged, Written
 from quorumcache.core.model import PUT, SALT_BYTES, encode_header, header_stamp, stamp_time
 from quorumcache.driver.exact.turn import Turn
-from quorumcache.driver.namespace.changers import (
-    Increment,
-    InPlaceOf,
-    Present,
-    PutIf,
-    PutIfAbsent,
-    PutIfEqual,
-    present,
-)
+from quorumcache.driver.namespace.changers import Increment, InPlaceOf, PutIf, PutIfAbsent, PutIfEqual, existing
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key, integer_of
-from quorumcache.driver.values.envelope import ROOT_MARK, escape, parse
+from quorumcache.driver.values.envelope import Kind, Present, escape, present
 from quorumcache.errors import InvalidValue, Unavailable
 
 #: The `expected` value of `cas` for a key that must not exist.
@@ -78,24 +70,23 @@ async def append(operations: Operations, key: Key, data: bytes) -> int:
     if type(data) is not bytes:
         raise InvalidValue(f"the data to append has to be bytes, not a {type(data).__name__}: encode it")
     expiry = 0 if operations.settings.ttl is None else operations.expiry(None)
-    wrong: list[str] = []
+    wrong: list[InvalidValue] = []
 
     def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        if header and salted.startswith(ROOT_MARK, SALT_BYTES):
-            wrong.append("the key has a Redis collection: change it through a Redis gateway")
+        old = existing(header, salted, cluster_us) or Present(Kind.VALUE, b"", expiry_at(expiry, cluster_us))
+        try:
+            if len(joined := (old.value() or b"") + data) > operations.value_bytes_max:
+                operations.check_size(len(joined), operations.whole_bytes_max)
+        except InvalidValue as error:
+            wrong.append(error)
             return None
-        old = present(header, salted, cluster_us) or Present(b"", expiry_at(expiry, cluster_us))
-        joined = (old.data or b"") + data
-        if len(joined) > operations.value_bytes_max and len(joined) > (most := operations.whole_bytes_max):
-            wrong.append(f"the value would have {len(joined)} bytes; the namespace takes at most {most}")
-            return None
-        return Change(PUT, escape(joined), old.expires_at_us)
+        return Change(PUT, escape(joined), old.ends_us)
 
     outcome = await change_value(operations, slot, change, Joining)
     if isinstance(outcome, Decided):
-        return len(parse(outcome.salted[SALT_BYTES:]).data or b"")
+        return len(present(outcome.salted[SALT_BYTES:]).data or b"")
     if isinstance(outcome, Unchanged):
-        raise InvalidValue(wrong[-1])
+        raise wrong[-1]
     raise error_of(outcome)
 
 

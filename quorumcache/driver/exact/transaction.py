@@ -29,7 +29,7 @@ from quorumcache.driver.runtime.requests import (
     ReadVersions,
 )
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of
-from quorumcache.driver.values.envelope import is_long_string, parse
+from quorumcache.driver.values.envelope import is_long_string, present
 from quorumcache.errors import InvalidValue, Misuse, QuorumCacheError, TransactionConflict
 
 T = TypeVar("T")
@@ -148,8 +148,8 @@ class Transaction:
         slot, by = self._slot(key), integer_of(by, "by", 1 - 10**DIGITS_MAX, 10**DIGITS_MAX - 1)
         if slot not in self._writes:
             await self._load([slot])
-        stored = parse(b"0" if (data := self._stored(slot)) is None else data)
-        text = b"0" if self._operations.left_s(stored.fresh_until_us) is None else stored.data or b""
+        held = present(b"0" if (data := self._stored(slot)) is None else data, 0, self._operations.cluster_us())
+        text = held.data or b"" if held.exists else b"0"
         if (number := number_of(text)) is None:
             raise InvalidValue(f"the value of the key is not an integer: {text[:40]!r}")
         self._put(slot, _Write(b"%d" % (number + by), ttl, keeps_ttl=True))
@@ -188,10 +188,8 @@ class Transaction:
     def _old_end_us(self, slot: bytes) -> int | None:
         """Return when the value that was read expires: 0 for never, and None if there was none."""
         read = self._read[slot]
-        if read.value is None:
-            return None
-        fresh_until_us = parse(read.value).fresh_until_us
-        return None if self._operations.left_s(fresh_until_us) is None else fresh_until_us or read.expires_at_us
+        held = present(read.value or b"", read.expires_at_us, self._operations.cluster_us())
+        return held.ends_us if read.value is not None and held.exists else None
 
     def _new_expiry(self, slot: bytes) -> Expiry | None:
         """Do `_old_end_us` for the written value."""

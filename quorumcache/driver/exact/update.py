@@ -20,14 +20,11 @@ from quorumcache.core.client.outcome import Decided, Found, Unchanged
 from quorumcache.core.model import PUT
 from quorumcache.driver.exact.compare_and_set import change_value
 from quorumcache.driver.exact.turn import Turn
-from quorumcache.driver.namespace.changers import (
-    Present,
-    PutIfSame,
-    present,
-)
+from quorumcache.driver.namespace.changers import PutIfSame, existing
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key
+from quorumcache.driver.values.envelope import Present
 from quorumcache.errors import Unavailable
 
 #: How often `update` calls a slow or async function before it gives up.
@@ -98,7 +95,7 @@ class Update:
         if self._needs_turn:
             return None
         try:
-            value = self._value_of(old := present(header, salted, cluster_us))
+            value = self._value_of(old := existing(header, salted, cluster_us))
             began_s = time.monotonic()
             new = self._function(value)
             self._note_duration(began_s)
@@ -123,7 +120,7 @@ class Update:
         before, salted = (found.header, found.salted) if isinstance(found, Found) else (b"", b"")
         if not isinstance(found, Found):
             operations.check_miss(found)
-        old = present(before, salted, operations.cluster_us())
+        old = existing(before, salted, operations.cluster_us())
         if self._data is None or old != self._old:
             with turn.around_callers_code():
                 self._keep(old, await self._compute(self._value_of(old)))
@@ -149,14 +146,14 @@ class Update:
         connection.delayed_functions.note(self._code, took_s > QUICK_S_MAX)
 
     def _value_of(self, old: Present | None) -> Any:
-        return None if old is None or old.data is None else self._operations.serializer.loads(old.data)
+        return None if old is None or (data := old.value()) is None else self._operations.serializer.loads(data)
 
     def _keep(self, old: Present | None, new: Any) -> None:
         self._old, self.new, self._data = old, new, self._operations.encode_whole(new)
 
     def _result(self) -> tuple[bytes, Expiry]:
         assert self._data is not None
-        return self._data, self._old.expires_at_us if self._old and self._keeps_expiry else self._expiry
+        return self._data, self._old.ends_us if self._old and self._keeps_expiry else self._expiry
 
 
 def _code_of(function: object) -> object:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec import Struct
 
@@ -13,22 +13,13 @@ from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at
 from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.runtime.requests import WriteSlot
-from quorumcache.driver.values.envelope import MAGIC, parse
+from quorumcache.driver.values.envelope import MAGIC, Kind, Present, present
 
 
-class Present(NamedTuple):
-    """A value as `get` shows it, without its envelope. `data` is None for a loader's None."""
-
-    data: bytes | None
-    expires_at_us: int
-
-
-def present(header: bytes, salted: bytes, cluster_us: int) -> Present | None:
-    """Return the value of an entry. A value that is kept only in case its loader fails counts as none."""
-    stored = parse(salted[SALT_BYTES:])
-    if not header or 0 < stored.fresh_until_us <= cluster_us:
-        return None
-    return Present(stored.data, stored.fresh_until_us or header_expires_at(header))
+def existing(header: bytes, salted: bytes, cluster_us: int) -> Present | None:
+    """Return the content of an entry, or None if users see no key. `header` is empty for a missing entry."""
+    held = present(salted[SALT_BYTES:], header_expires_at(header), cluster_us) if header else None
+    return held if held and held.exists else None
 
 
 class Overwrite(Struct, frozen=True):
@@ -57,9 +48,9 @@ class Increment(Struct, frozen=True, array_like=True, tag=True):
     def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
         if not salted.startswith(MAGIC, SALT_BYTES):
             return Addition(int(self.by), self.expiry)(header, salted, cluster_us)
-        old = present(header, salted, cluster_us) or Present(b"0", expiry_at(self.expiry, cluster_us))
+        old = existing(header, salted, cluster_us) or Present(Kind.VALUE, b"0", expiry_at(self.expiry, cluster_us))
         number = number_of(old.data or b"")
-        return None if number is None else Change(PUT, b"%d" % (number + int(self.by)), old.expires_at_us)
+        return None if number is None else Change(PUT, b"%d" % (number + int(self.by)), old.ends_us)
 
 
 class PutIf(Struct, frozen=True, array_like=True, tag=True):
@@ -81,7 +72,7 @@ class PutIfAbsent(PutIf, frozen=True):
     """For `add`."""
 
     def _holds(self, header: bytes, salted: bytes, cluster_us: int) -> bool:
-        return present(header, salted, cluster_us) is None
+        return existing(header, salted, cluster_us) is None
 
 
 class PutIfEqual(PutIf, frozen=True):
@@ -91,7 +82,7 @@ class PutIfEqual(PutIf, frozen=True):
     expects_none: bool
 
     def _holds(self, header: bytes, salted: bytes, cluster_us: int) -> bool:
-        old = present(header, salted, cluster_us)
+        old = existing(header, salted, cluster_us)
         return old is not None and (self.expects_none if old.data is None else old.data == self.expected)
 
 

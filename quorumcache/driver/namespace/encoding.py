@@ -11,7 +11,14 @@ from quorumcache.core.client.expiry import Expiry, Lifetime, expiry_at
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import Configuration, NamespaceInfo
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import KEY_BYTES_MAX, SALT_BYTES, TIME_US_MAX, VALUE_BYTES_MAX, header_stamp
+from quorumcache.core.model import (
+    KEY_BYTES_MAX,
+    SALT_BYTES,
+    TIME_US_MAX,
+    VALUE_BYTES_MAX,
+    header_expires_at,
+    header_stamp,
+)
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.namespace.paging import Joined, is_root
 from quorumcache.driver.namespace.tracing import Trace
@@ -130,10 +137,13 @@ class Encoding:
         """Do the same as `decode` for stored bytes that are not encrypted."""
         if data[:1] != b"\xc1":
             return self.serializer.loads(data)
-        stored = envelope.parse_value(data)
-        if stored.fresh_until_us and self.cluster_us() >= stored.fresh_until_us:
+        if not (held := envelope.present(data, 0, self.cluster_us())).exists:
             return STALE_VALUE
-        return None if stored.data is None else self.serializer.loads(stored.data)
+        return None if (value := held.value()) is None else self.serializer.loads(value)
+
+    def present(self, slot: bytes, found: Found) -> envelope.Present:
+        """Return the content of the entry that a read found. Raises CannotOpen."""
+        return envelope.present(self.bytes_of(slot, found), header_expires_at(found.header), self.cluster_us())
 
     def bytes_of(self, slot: bytes, found: Found) -> bytes:
         """Return the decrypted bytes that a read found, including any envelope. Raises CannotOpen."""

@@ -22,7 +22,7 @@ from quorumcache.driver.runtime.requests import (
     ReadEntry,
 )
 from quorumcache.driver.values.arguments import Duration, Key
-from quorumcache.driver.values.envelope import parse, touched
+from quorumcache.driver.values.envelope import with_end
 from quorumcache.errors import QuorumCacheError, Unavailable
 
 #: The shortest pause between two reads of the keys.
@@ -176,9 +176,9 @@ async def touch(operations: Operations, key: Key, ttl: Duration | None) -> bool:
             operations.check_miss(outcome)
             return False
         data, expires_at_us = operations.bytes_of(slot, outcome), operations.expires_at(ttl)
-        if operations.left_s(parse(data).fresh_until_us) is None:
-            return False  # The value has expired, and is kept only in case its loader fails.
+        if not operations.present(slot, outcome).exists:
+            return False
         async with Lease(operations, {slot: outcome.header}, since_us) as lease:
-            if await lease.store({slot: (touched(data, expires_at_us), expires_at_us)}):
+            if await lease.store({slot: with_end(data, expires_at_us)}):
                 return True
     raise Unavailable(f"others wrote the key {TOUCH_TRIES} times during the call, and its ttl is unchanged: try again")

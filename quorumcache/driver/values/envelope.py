@@ -1,5 +1,6 @@
-"""The envelope: a few bytes before a loader's value. They say how long the loader took, and when the value expires.
+"""The one reader of stored values: `present` says what an entry holds and when it ends.
 
+An envelope is a few bytes before a loader's value. They say how long the loader took, and when the value expires.
 Only the serializer "bytes" can produce data that looks like an envelope. Such data is escaped with an empty envelope.
 """
 
@@ -7,6 +8,7 @@ from __future__ import annotations
 
 import math
 import struct
+from enum import Enum
 from typing import Final, NamedTuple
 
 from quorumcache.errors import InvalidValue
@@ -16,6 +18,8 @@ MAGIC: Final = b"\xc1qc\x01"
 #: The start of a Redis collection (redis_store/records.py). The next byte is its index in `ROOT_KINDS`.
 ROOT_MARK: Final = b"\xc1qr\x01"
 ROOT_KINDS: Final = ("hash", "set", "list", "zset", "stream")
+#: The starts of the hashes and sets of version 0.1.0 (redis_store/whole_values.py).
+WHOLE_KINDS: Final = {b"\xc1qh\x01": "hash", b"\xc1qs\x01": "set"}
 #: A string in pages has the root of a list, whose body begins with this. A gateway that knows no such strings then
 #: refuses to read or change the value, but keeps its pages.
 LONG_STRING_MARK: Final = b"\xc1a string in pages"
@@ -31,16 +35,32 @@ _COMPUTE_US_MAX: Final = (1 << 32) - 1
 DELETED: Final = _ENVELOPE.pack(MAGIC, _NONE, 0, 1)
 
 
-class Envelope(NamedTuple):
-    """A parsed envelope.
+class Kind(Enum):
+    """STALE is kept only in case its loader fails. DELETING is a waiting delete, or a transaction's mark."""
 
-    `data` is the serialized value, or None for the value None. `compute_us` is how long the loader took.
-    `fresh_until_us` is in cluster time, and 0 means for ever.
-    """
+    VALUE, STALE, DELETING, LARGE, COLLECTION = range(5)
 
+
+class Present(NamedTuple):
+    """The content of an entry. Users see it end at `ends_us`, or never for 0. Its loader took `compute_us`."""
+
+    kind: Kind
     data: bytes | None
-    compute_us: int
-    fresh_until_us: int
+    ends_us: int
+    compute_us: int = 0
+
+    @property
+    def exists(self) -> bool:
+        """Whether users see the key."""
+        return self.kind not in (Kind.STALE, Kind.DELETING)
+
+    def value(self) -> bytes | None:
+        """Return the serialized value, or None for a loader's None. Raises InvalidValue for a root."""
+        if self.kind is Kind.COLLECTION:
+            raise InvalidValue("the key has a Redis collection: use it through a Redis gateway")
+        if self.kind is Kind.LARGE:
+            raise InvalidValue("a value above 1 MiB is stored in pages, and has no proof: read it with a plain get")
+        return self.data
 
 
 class Stale:
@@ -64,15 +84,16 @@ def escape(data: bytes) -> bytes:
     return _ENVELOPE.pack(MAGIC, _PLAIN, 0, 0) + data if data[:2] == MAGIC[:2] else data
 
 
-def parse(data: bytes) -> Envelope:
-    """Return the content of stored bytes. Bytes without an envelope are their own content."""
-    if data[:4] == MAGIC and len(data) >= _ENVELOPE.size:
-        _, kind, compute_us, fresh_until_us = _ENVELOPE.unpack_from(data)
-        if kind in (_PLAIN, _COMPUTED):
-            return Envelope(data[_ENVELOPE.size :], compute_us, fresh_until_us)
-        if kind == _NONE:
-            return Envelope(None, compute_us, fresh_until_us)
-    return Envelope(data, 0, 0)
+def present(stored: bytes, expires_at_us: int = 0, now_us: int = 0) -> Present:
+    """Return the content of decrypted bytes. Nodes drop their entry at `expires_at_us`. At time 0, none is stale."""
+    if stored[:4] == ROOT_MARK or stored[:4] in WHOLE_KINDS:
+        return Present(Kind.LARGE if is_long_string(stored) else Kind.COLLECTION, stored, expires_at_us)
+    if stored[:4] != MAGIC or len(stored) < BYTES or stored[4] > _NONE:
+        return Present(Kind.VALUE, stored, expires_at_us)
+    _, content, compute_us, fresh_until_us = _ENVELOPE.unpack_from(stored)
+    kind = Kind.DELETING if stored.startswith(DELETED) else Kind.STALE if 0 < fresh_until_us <= now_us else Kind.VALUE
+    ends_us = min(fresh_until_us, expires_at_us) or fresh_until_us or expires_at_us
+    return Present(kind, None if content == _NONE else stored[BYTES:], ends_us, compute_us)
 
 
 def is_long_string(data: bytes) -> bool:
@@ -80,19 +101,10 @@ def is_long_string(data: bytes) -> bool:
     return data[:4] == ROOT_MARK and data.startswith(LONG_STRING_MARK, _BODY_AT)
 
 
-def parse_value(data: bytes) -> Envelope:
-    """Do the same as `parse` for a caller that needs the value. Raises InvalidValue if the value is in pages."""
-    if is_long_string(data):
-        raise InvalidValue("a value above 1 MiB is stored in pages, and has no proof: read it with a plain get")
-    return parse(data)
-
-
-def touched(data: bytes, fresh_until_us: int) -> bytes:
-    """Return `data` with `fresh_until_us` in its envelope. Data whose envelope has no such time stays unchanged."""
-    envelope = parse(data)
-    if data[:4] != MAGIC or not envelope.fresh_until_us:
-        return data
-    return wrap(envelope.data, envelope.compute_us, fresh_until_us)
+def with_end(stored: bytes, ends_us: int) -> tuple[bytes, int]:
+    """Return the bytes and the expiry time of an entry that has the same content, but ends at `ends_us`."""
+    held = present(stored)
+    return wrap(held.data, held.compute_us, ends_us) if held.ends_us else stored, ends_us
 
 
 def is_due(now_us: int, fresh_until_us: int, compute_us: int, eagerness: float, chance: float) -> bool:

@@ -17,6 +17,7 @@ from random import Random
 from typing import Any
 
 from quorumcache.driver.values import envelope
+from quorumcache.driver.values.envelope import Kind
 from quorumcache.redis_store import whole_values
 from quorumcache.redis_store.database import STRING, Database, needs_exact_fields
 from quorumcache.redis_store.errors import WRONG_TYPE, Fault
@@ -111,8 +112,8 @@ class Keys:
     def _record_in(self, slot: bytes) -> Record:
         record = self.view.root(slot)
         if record.data and record.data[:4] == envelope.MAGIC:
-            # A loader's value stays stored after it turns stale, in case the loader fails. Hide a stale value.
-            return NO_RECORD if 0 < envelope.parse(record.data).fresh_until_us <= self.view.now_us else record
+            held = envelope.present(record.data, record.expires_at_us, self.view.now_us)
+            return record._replace(expires_at_us=held.ends_us) if held.exists else NO_RECORD
         return record
 
     def expires_at_us(self, key: bytes) -> int:
@@ -142,10 +143,10 @@ class Keys:
 
     def delete(self, key: bytes) -> bool:
         """Delete a key with its pages and its expiry time. Return whether it existed."""
-        if self.kind(key) is None:
-            return False
-        self.view.put_root(self.slot(key), NO_RECORD)
-        return True
+        slot, existed = self.slot(key), self.kind(key) is not None
+        if existed or envelope.present(self.view.root(slot).data or b"", 0, self.view.now_us).kind is Kind.STALE:
+            self.view.put_root(slot, NO_RECORD)
+        return existed
 
     def expire(self, key: bytes, at_ms: int | None) -> None:
         """Set when an existing key expires; None for never. A time that has passed deletes the key."""
@@ -158,7 +159,8 @@ class Keys:
         else:
             if self.database.part_of(key).adopts:
                 self.need_root(key, "EXPIRE")
-            self.view.put_root(self.slot(key), self.record(key)._replace(expires_at_us=self._expiry_us(key, at_ms)))
+            data, ends_us = envelope.with_end((record := self.record(key)).data or b"", self._expiry_us(key, at_ms))
+            self.view.put_root(self.slot(key), record._replace(data=record.data and data, expires_at_us=ends_us))
 
     def matching(self, pattern: bytes) -> list[bytes]:
         """Return the keys that match, sorted. Keys that others create or delete meanwhile cause no conflict."""
@@ -183,7 +185,7 @@ class Keys:
         if record.data is None:
             return None
         if not envelope.is_long_string(record.data):
-            return envelope.parse(record.data).data or b""
+            return envelope.present(record.data).data or b""
         value = self.open(key, STRING)
         text = LongString(value.pages, value.body)
         self.view.count_joined(len(text))

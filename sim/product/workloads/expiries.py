@@ -25,7 +25,9 @@ from sim.product.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
 
 #: The first word of a key -> a command that changes the key, and keeps its expiry time. Python makes the last two.
 _CHANGES: Final = {"number": "INCR", "text": "APPEND", "hash": "HSET", "list": "RPUSH", "map": "HSET", "set": "SADD"}
-_BUSY_KEYS: Final = tuple(f"{kind} busy" for kind in _CHANGES)
+#: A loader makes these, and keeps them beyond their end. A gateway gives the last one another end.
+_LOADED_KEYS: Final = ("number loaded", "text prolonged")
+_BUSY_KEYS: Final = (*(f"{kind} busy" for kind in _CHANGES), *_LOADED_KEYS)
 #: Nobody changes these, so their first writer's entries are left for `keep-data`.
 _IDLE_KEYS: Final = ("number idle", "hash idle", "map idle")
 #: Python takes a time to live instead of a time. Clocks and the first messages shift the expiry by less than this.
@@ -70,13 +72,26 @@ class _Expiries:
                 await (fields.set("name", b"value") if key.startswith("map") else members.add("member"))
                 began_ms = self._stage.world.now_us // 1000
                 await (fields if key.startswith("map") else members).expire(ttl_s)
+        elif key == "number loaded":
+            began_ms = await self._load(key, ttl_s)
         else:
-            began_ms = self._stage.world.now_us // 1000
+            changes = [] if key in _LOADED_KEYS else [self._change(key)]
+            began_ms = await self._load(key, 5) if key in _LOADED_KEYS else self._stage.world.now_us // 1000
             expire = words("PEXPIREAT", key, began_ms + 1000 * ttl_s) if ttl_s else words("PERSIST", key)
-            await (await self._gateways.pick("leaked")).call([self._change(key), expire])
+            await (await self._gateways.pick("leaked")).call([*changes, expire])
         found_ms = self._due_ms[key] = await self._expiry_ms(self._gateways, key)
         if abs(found_ms - began_ms - 1000 * ttl_s) > _SHIFT_MS_MAX if ttl_s else found_ms != -1:
             self._stage.report.verdict("expiries", f"{key} got {ttl_s} s at {began_ms} ms, but ends at {found_ms}")
+
+    async def _load(self, key: str, ttl_s: int | None) -> int:
+        """Store a loader's value, and return the time of that in milliseconds."""
+        async with self._cluster.client("leaked", "exact") as client:
+            while True:
+                began_ms = self._stage.world.now_us // 1000
+                await client.get_or_set(key, lambda: b"1", ttl_s, stale=3_600 if ttl_s else 0)
+                await asyncio.sleep(0.5)
+                if await client.exists(key):
+                    return began_ms
 
     def _change(self, key: str) -> Words:
         command = _CHANGES[key.partition(" ")[0]]

@@ -115,4 +115,4 @@ def test_a_liars_mark_neither_stays_nor_changes_other_keys(cluster: Cluster, cha
 
 
 def test_a_client_that_does_not_know_marks_sees_an_expired_envelope() -> None:
-    assert envelope.parse(mark_by("w1").change(0).value) == envelope.Envelope(None, 0, 1)
+    assert envelope.present(mark_by("w1").change(0).value).kind is envelope.Kind.DELETING

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from quorumcache.core.client.outcome import Missed
-from quorumcache.core.model import DELETE, PUT, header_expires_at
+from quorumcache.core.model import DELETE, PUT
 from quorumcache.gateway.redis.commands.generic import conditions_of, expiry_reply
 from quorumcache.gateway.redis.execution.table import Call, plain
 from quorumcache.gateway.redis.protocol.numbers import DEADLINES, deadline_ms, expiry_of
@@ -59,7 +59,8 @@ def ttl(call: Call) -> Steps:
     (seen,) = yield from call.database.look_up([call.arguments[1]], strings_only=True)
     if seen.found is None:
         return -2
-    return expiry_reply(call.command.name, header_expires_at(seen.found.header) // 1000, call.database.now_ms)
+    space, slot = seen.slots[0] if seen.kind == STRING else seen.slots[-1]
+    return expiry_reply(call.command.name, space.present(slot, seen.found).ends_us // 1000, call.database.now_ms)
 
 
 @plain("expire", "pexpire", "expireat", "pexpireat")
@@ -77,8 +78,9 @@ def expire(call: Call) -> Steps:
     if at_ms <= now_ms:
         return (yield from delete_keys(database, [key]))
     database.check_expiry(expiry := expiry_of(at_ms, now_ms, since_epoch=DEADLINES[name][1]))
+    places = [(space, slot) for space, slot in seen.slots if space is not database.strings]
     # Nodes accept a new expiry time only for a hash or set that still exists, so no compare-and-set is needed.
-    outcomes = yield [space.write_request(slot, PUT, b"", expiry) for space, slot in seen.slots]
+    outcomes = yield [space.write_request(slot, PUT, b"", expiry) for space, slot in places]
     written = [outcome for outcome in outcomes if not isinstance(outcome, Missed)]
     check_written(written)
     return min(1, len(written))

@@ -14,9 +14,11 @@ from typing import Final, NamedTuple, cast
 from quorumcache.client import Change, Client, Gap
 from quorumcache.client.watch import Watch
 from quorumcache.core.client.outcome import Failed, Found
-from quorumcache.core.model import header_expires_at, header_time
+from quorumcache.core.model import SALT_BYTES, header_expires_at, header_time
 from quorumcache.driver.listing import scan
+from quorumcache.driver.namespace.changers import existing
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.values.envelope import present
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.state.messaging.background import Background, wait_for
 from quorumcache.redis_store.database import STRING, Database
@@ -155,6 +157,8 @@ class Follower:
                 self._unread[stored] = latest
             if is_shown:
                 is_stuck = False
+                if found is not None and latest is change and 0 < _end_us(found) < change.expires_at_us:
+                    self._expiries.set(stored, _end_us(found))
                 is_deleted = _is_removal(change) and found is None
                 self._tell(stored, b"del" if is_deleted else b"set" if self._kind == STRING else b"", found)
         if is_stuck:
@@ -179,7 +183,7 @@ class Follower:
             for at in range(0, len(keys), _READ_TOGETHER):
                 for stored, found in (await self._read(keys[at : at + _READ_TOGETHER])).items():
                     if found is not None and stored not in self._expiries.times_us:
-                        self._expiries.set(stored, header_expires_at(found.header))
+                        self._expiries.set(stored, _end_us(found))
             if (cursor := page.cursor) is None:
                 break
         self._needs_scan.clear()
@@ -206,8 +210,8 @@ class Follower:
                     continue  # The watch has reported a later change.
                 if stored not in read:
                     expiries.set(stored, at_us)
-                elif (found := read[stored]) is not None:
-                    expiries.set(stored, header_expires_at(found.header))
+                elif (found := read[stored]) is not None and existing(found.header, found.salted, now_us):
+                    expiries.set(stored, _end_us(found))
                 else:
                     expiries.set(stored, 0)
                     self._tell(stored, b"expired")
@@ -231,6 +235,10 @@ class Follower:
     def _tell(self, stored: bytes, event: bytes, found: Found | None = None) -> None:
         for database, key in self._names(stored):
             self._report(Observed(database, key, self._kind, event, found))
+
+
+def _end_us(found: Found) -> int:
+    return present(found.salted[SALT_BYTES:], header_expires_at(found.header)).ends_us
 
 
 def _is_removal(change: Change) -> bool:

@@ -1,0 +1,22 @@
+"""One cluster for the tests of a module."""
+
+import asyncio
+from collections.abc import Iterator
+
+import pytest
+
+pytest.register_assert_rewrite("tests.doors.house")
+
+from tests.doors.house import House  # noqa: E402
+from tests.support.virtual_time import VirtualLoop  # noqa: E402
+
+
+@pytest.fixture(scope="module")
+def house() -> Iterator[House]:
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        house = House(runner.run)
+        try:
+            house.run(house.open())
+            yield house
+        finally:
+            house.run(house.stack.aclose())
