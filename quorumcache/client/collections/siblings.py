@@ -65,7 +65,8 @@ class Sibling(NamedTuple):
 class Values(list[Any]):
     """The list of a key's values, oldest first. Its attribute `siblings` has a `Sibling` for each of them."""
 
-    def __init__(self, siblings: Iterable[Sibling] = ()) -> None:
+    def __init__(self, siblings: Iterable[Sibling] = (), _stored: Iterable[bytes] = ()) -> None:
+        self._stored = list(_stored)
         self.siblings = list(siblings)
         super().__init__(each.value for each in self.siblings)
 
@@ -121,7 +122,7 @@ class SiblingsHandle(Handle):
                     new.close()
                     raise Misuse("update takes a function that is not async: use read and write for an async one")
                 try:
-                    await self._add(self._operations.serialize(new), context)
+                    await self._add(self._operations.serialize(new, *values._stored), context)
                 except PermissionDenied as denied:
                     tries += 1
                     if tries == _FULL_TRIES or not _says_full(denied):
@@ -160,7 +161,9 @@ class SiblingsHandle(Handle):
         seen = None if context is None else context.seen
         if isinstance(seen, SeenInKey) and seen.key_tag not in (b"", self._key_tag):
             raise Misuse(f"nothing was written, because the context is from another key: read {self._key!r} first")
-        data = self._operations.serialize(value)
+        await self._write_data(self._operations.serialize(value), context)
+
+    async def _write_data(self, data: bytes, context: Context | None = None) -> None:
         async with self._turn():
             if self._merge is None or context is not None:
                 await self._add(data, context)
@@ -179,7 +182,7 @@ class SiblingsHandle(Handle):
         fields, generation = await self._fields_without_gaps()
         values, context = self._found_in(fields, generation, skip_unreadable)
         if skip_unreadable:
-            values = Values([each for each in values.siblings if await _takes(merge, each)])
+            values = Values([each for each in values.siblings if await _takes(merge, each)], values._stored)
         if not values:
             if _SIBLINGS.value_of(fields):
                 raise InvalidValue(
@@ -188,7 +191,7 @@ class SiblingsHandle(Handle):
             return None
         merged = await _merged(merge, values)
         if len(values) > 1 or skip_unreadable:
-            await self.write(merged, context)
+            await self._write_data(self._operations.serialize(merged, *values._stored), context)
         return merged
 
     def _found_in(self, fields: list[FieldEntry], generation: str, skip_unreadable: bool) -> Found:
@@ -255,16 +258,18 @@ class SiblingsHandle(Handle):
         values = self._value_of([(raw, salted[raw]) for raw in chosen])
         writer = operations.configuration.rights_table.name_of(operations.writer or b"")
         own = Sibling(operations.serializer.loads(data), writer, operations.cluster_us())
-        merged = operations.serialize(await _merged(self._rule(), Values([*values.siblings, own])))
+        merged = operations.serialize(
+            await _merged(self._rule(), Values([*values.siblings, own])), *values._stored, data
+        )
         replaced = [(raw, value) for raw, value in salted.items() if raw in chosen or raw not in sizes]
         return merged, Context(_SIBLINGS.seen_in(replaced), generation)
 
     def _value_of(self, fields: list[FieldEntry], skip_unreadable: bool = False) -> Values:
-        operations, by_header, siblings = self._operations, dict(highest(fields).values()), []
+        operations, by_header, siblings, stored = self._operations, dict(highest(fields).values()), [], []
         for raw in visible(by_header):
             writer = operations.configuration.rights_table.name_of(header_writer(raw))
             try:
-                value = operations.serializer.loads(operations.decrypt(header_slot(raw), raw, by_header[raw]))
+                value = operations.serializer.loads(data := operations.decrypt(header_slot(raw), raw, by_header[raw]))
             except Exception as fault:  # A user's serializer may raise anything.
                 if not skip_unreadable:
                     raise InvalidValue(
@@ -273,7 +278,8 @@ class SiblingsHandle(Handle):
                     ) from fault
             else:
                 siblings.append(Sibling(value, writer, header_time(raw)))
-        return Values(siblings)
+                stored.append(data)
+        return Values(siblings, stored)
 
     @asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:

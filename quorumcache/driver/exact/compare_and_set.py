@@ -20,6 +20,7 @@ from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key, integer_of
 from quorumcache.driver.values.envelope import Kind, Present, escape, present
+from quorumcache.driver.values.typed import reads_as
 from quorumcache.errors import InvalidValue, Unavailable
 
 #: The `expected` value of `cas` for a key that must not exist.
@@ -43,7 +44,14 @@ async def cas(operations: Operations, key: Key, expected: Any, new: Any, ttl: Du
         change = PutIfEqual(data, expiry, operations.serialize_any_size(expected), expected is None)
     if operations.connection.places and operations.engine.is_ready:
         await _wait_for_own_work(operations, slot)
-    return _token(await change_value(operations, slot, change))
+    outcome = await change_value(operations, slot, change)
+    if isinstance(outcome, Unchanged) and expected is not ABSENT:
+        old = existing(outcome.header, outcome.salted, operations.cluster_us())
+        # One value has many forms: a set has any order, and another release has other fields.
+        if old and (stored := old.value()) and reads_as(operations.serializer, stored, expected):
+            change = PutIfEqual(operations.encode_whole(new, stored), expiry, stored, expects_none=False)
+            outcome = await change_value(operations, slot, change)
+    return _token(outcome)
 
 
 async def _wait_for_own_work(operations: Operations, slot: bytes) -> None:

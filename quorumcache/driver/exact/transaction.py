@@ -161,7 +161,9 @@ class Transaction:
         With `keep_ttl`, an existing key keeps its expiry, and only a missing key gets `ttl`. That counts as a read of
         the key. Raises InvalidKey and InvalidValue.
         """
-        self._put(self._slot(key), _Write(self._operations.encode(value), ttl, keep_ttl))
+        stored = self._stored(slot) if (slot := self._slot(key)) in self._read else None
+        old = present(stored or b"", 0, self._operations.cluster_us())
+        self._put(slot, _Write(self._operations.encode(value, old.data if old.exists else None), ttl, keep_ttl))
 
     def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits."""

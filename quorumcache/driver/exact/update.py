@@ -149,7 +149,7 @@ class Update:
         return None if old is None or (data := old.value()) is None else self._operations.serializer.loads(data)
 
     def _keep(self, old: Present | None, new: Any) -> None:
-        self._old, self.new, self._data = old, new, self._operations.encode_whole(new)
+        self._old, self.new, self._data = old, new, self._operations.encode_whole(new, old.data if old else None)
 
     def _result(self) -> tuple[bytes, Expiry]:
         assert self._data is not None

@@ -29,6 +29,7 @@ from quorumcache.driver.values.encryption import Encryption, encryption_for
 from quorumcache.driver.values.envelope import STALE_VALUE, Stale
 from quorumcache.driver.values.keyring import Keyring
 from quorumcache.driver.values.serializers import SerializerSource, serializer_of
+from quorumcache.driver.values.typed import TypedSerializer
 from quorumcache.errors import InvalidKey, InvalidValue, Misuse
 
 #: The longest time to live whose end fits into a header, for any write before the year 10,000.
@@ -156,13 +157,13 @@ class Encoding:
             return value
         return self._encryption.open(slot, header_stamp(header), value)
 
-    def encode(self, value: Any) -> bytes:
+    def encode(self, value: Any, *sources: bytes | None) -> bytes:
         """Return the bytes to store for the value of a plain key. Raises InvalidValue."""
-        return envelope.escape(self.serialize(value))
+        return envelope.escape(self.serialize(value, *sources))
 
-    def serialize(self, value: Any) -> bytes:
+    def serialize(self, value: Any, *sources: bytes | None) -> bytes:
         """Return the serializer's bytes for `value`. Raises InvalidValue, also if the value is too large."""
-        data = self.serialize_any_size(value)
+        data = self.serialize_any_size(value, *sources)
         self.check_size(len(data), self.value_bytes_max)
         return data
 
@@ -171,9 +172,14 @@ class Encoding:
         if size > most:
             raise InvalidValue(f"a value of {size} bytes; the namespace {self.namespace!r} takes at most {most}")
 
-    def serialize_any_size(self, value: Any) -> bytes:
-        """Return the serializer's bytes for `value`, without checking their length."""
+    def serialize_any_size(self, value: Any, *sources: bytes | None) -> bytes:
+        """Return the serializer's bytes for `value`, without checking their length.
+
+        `sources` are the serialized values from which it was computed. A type keeps their fields that it does not know.
+        """
         data = self.serializer.dumps(value)
+        if sources and isinstance(self.serializer, TypedSerializer):
+            data = self.serializer.keeping(data, filter(None, sources))
         if type(data) is not bytes:
             # For example json.dumps. Without this check, the whole batch would fail when it is sent.
             raise InvalidValue(

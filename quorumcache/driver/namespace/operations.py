@@ -200,9 +200,9 @@ class Operations(Encoding):
         if known := [slot for slot in slots if slot in self.paging.known]:
             await self._direct.in_loop(self.paging.release(self._main or self, known))
 
-    def encode_whole(self, value: Any) -> bytes:
+    def encode_whole(self, value: Any, *sources: bytes | None) -> bytes:
         """Do `encode` for a value that may get pages."""
-        data = self.serialize_any_size(value)
+        data = self.serialize_any_size(value, *sources)
         if len(data) > self.value_bytes_max:
             self.check_size(len(data), self.whole_bytes_max)
         return envelope.escape(data)

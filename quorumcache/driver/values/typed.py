@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-import dataclasses
+import copy
+import json
 import sys
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from datetime import date
 from functools import cached_property, partial
 from types import SimpleNamespace, UnionType
 from typing import Any
+from uuid import UUID
 
 import msgspec
 
+from quorumcache.driver.values.hints import Hints
 from quorumcache.driver.values.interrupts import is_interrupt
+from quorumcache.driver.values.sameness import differences, is_model, is_same, objects_in
+from quorumcache.driver.values.unknown_fields import Unknown, unknown_fields, would_erase
 from quorumcache.errors import InvalidValue, Misuse
 
 
@@ -26,41 +32,82 @@ class TypedSerializer:
 
     def __init__(self, kind: Any) -> None:
         self._name = kind.__name__ if isinstance(kind, type) else str(kind)
-        self._encode: Callable[[Any], bytes]
+        self._encode: Callable[..., bytes]
         self._decode: Callable[[bytes], Any]
         try:
-            if _needs_pydantic(kind, set()):
+            self._hints = Hints(kind)
+            if self._hints.needs_pydantic:
                 adapter = sys.modules["pydantic"].TypeAdapter(kind)
                 self._encode = partial(adapter.dump_json, by_alias=True, round_trip=True, warnings=False)
                 self._decode = adapter.validate_json
             else:
                 self._encode, self._decode = msgspec.json.encode, msgspec.json.Decoder(kind).decode
-        except (TypeError, NameError, RuntimeError) as fault:
+        except (TypeError, NameError, RuntimeError, ImportError) as fault:
             raise Misuse(f"values of the type {self._name} cannot be stored: {fault}") from None
 
     def dumps(self, value: Any) -> bytes:
         try:
-            is_same = self._decode(data := self._encode(value)) == value
+            for data in self._forms_of(value):
+                if is_same(value, self._read(data)):
+                    return data
         except Exception as fault:  # A validator may raise anything.
             if is_interrupt(fault):
                 raise
             raise InvalidValue(f"a {type(value).__name__} that is no valid {self._name}: {_reason(fault)}") from None
-        if not is_same:
-            raise InvalidValue(
-                f"a {type(value).__name__} that would come back from JSON as an unequal {self._name}: look for fields "
-                "with a wrong type, a secret or an alias for one direction, or give the client a serializer of your own"
-            )
-        return data
+        raise InvalidValue(
+            f"a {type(value).__name__} that would come back from JSON as another {self._name}: look for fields with a "
+            "wrong type, a secret or an alias for one direction, or give the client a serializer of your own"
+        )
 
     def loads(self, data: bytes) -> Any:
         try:
-            return self._decode(data)
+            return self._read(data)
         except Exception as fault:  # A validator may raise anything.
             if is_interrupt(fault):
                 raise
             raise InvalidValue(
                 f"the stored value is no valid {self._name}: {_reason(fault)}. If the type has changed, use other keys"
             ) from None
+
+    def keeping(self, data: bytes, sources: Iterable[bytes]) -> bytes:
+        """Return `data` with the unknown fields of the values that it was computed from. Raises InvalidValue."""
+        new: dict[str, Any] = {}
+        by_name: dict[str, dict[int, Unknown]] = {}
+        for source in sources:
+            if (old := _read_or_none(self, source)) is None or (known := next(self._forms_of(old))) == source:
+                continue
+            new = new or {"": json.loads(data)}
+            for each in unknown_fields({"": json.loads(source)}, {"": json.loads(known)}, new):
+                if by_name.setdefault(each.name, {}).setdefault(id(each.holder), each).content != each.content:
+                    raise would_erase()
+        for fields in by_name.values():
+            before = [(each.holder, dict(each.holder)) for each in fields.values()]
+            for holder, name, content in fields.values():
+                holder[name] = content
+            kept = json.dumps(new[""], separators=(",", ":"), ensure_ascii=False).encode()
+            if is_same(self.loads(data), _read_or_none(self, kept)):
+                data = kept
+            else:  # The type does read this name, for example as the former name of a field.
+                for holder, items in before:
+                    holder.clear()
+                    holder.update(items)
+        return data
+
+    def _read(self, data: bytes) -> Any:
+        self._hints.check(value := self._decode(data))
+        return value
+
+    def _forms_of(self, value: Any) -> Iterator[bytes]:
+        """Yield JSON without unset fields, and then with them. A validator or a union may need them."""
+        whole = self._encode(value)
+        if self._hints.needs_pydantic and (short := self._encode(value, exclude_unset=True)) != whole:
+            if any(map(_needed_defaults, objects_in(value))):
+                for model in filter(is_model, objects_in(value := copy.deepcopy(value))):
+                    model.model_fields_set.update(_needed_defaults(model))
+                short = self._encode(value, exclude_unset=True)
+            if _read_or_none(self, short) is not None:
+                yield short
+        yield whole
 
 
 class ResultSerializer:
@@ -89,15 +136,43 @@ class ResultSerializer:
         return self._typed.loads(data)
 
 
-def _needs_pydantic(kind: Any, seen: set[type]) -> bool:
-    parts = typing.get_args(kind)
-    if isinstance(kind, type) and kind not in seen:
-        seen.add(kind)
-        if hasattr(kind, "__pydantic_validator__"):
-            return True
-        if dataclasses.is_dataclass(kind):
-            parts = tuple(typing.get_type_hints(kind).values())
-    return any(_needs_pydantic(part, seen) for part in parts)
+def reads_as(serializer: Any, stored: bytes, expected: Any) -> bool:
+    """Return whether `get` may have returned `expected` for bytes that differ from those of `expected`."""
+    if (found := _read_or_none(serializer, stored)) is None:
+        return False
+    if not isinstance(serializer, TypedSerializer):
+        try:
+            return bool(serializer.dumps(found) == serializer.dumps(expected))
+        except InvalidValue:  # JSON reads NaN, and does not write it.
+            return False
+    # A field that the bytes lack may get another default at each read, such as the time.
+    return set(differences(expected, found)) <= set(differences(serializer.loads(stored), found))
+
+
+def _read_or_none(serializer: Any, data: bytes) -> Any:
+    try:
+        return serializer.loads(data)
+    except Exception as fault:  # The application's serializer may raise anything.
+        if is_interrupt(fault):
+            raise
+        return None
+
+
+def _needed_defaults(value: Any) -> list[str]:
+    """Return the unset fields of a model that have to be stored, because a reader could not fill them in."""
+    fields = type(value).model_fields if is_model(value) else {}
+    return [
+        name for name in fields if name not in value.model_fields_set and not _is_fixed(fields[name], vars(value)[name])
+    ]
+
+
+def _is_fixed(field: Any, content: Any) -> bool:
+    if typing.get_origin(field.annotation) is typing.Literal and len(typing.get_args(field.annotation)) == 1:
+        return False  # It tells the members of a union apart.
+    if field.default_factory is not None:
+        return field.default_factory in (list, dict, set, tuple, frozenset) and not content
+    # A time or an id is mostly computed at the import, so each process has its own.
+    return not isinstance(content, date | UUID) and is_same(content, field.default)
 
 
 def _reason(fault: Exception) -> str:

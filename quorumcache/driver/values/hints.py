@@ -1,0 +1,82 @@
+"""Reads the annotations of a type: which library stores it, and which of its constraints that library would ignore."""
+
+from __future__ import annotations
+
+import dataclasses
+import importlib
+import typing
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Annotated, Any
+
+import msgspec
+
+from quorumcache.driver.values.sameness import field_names, objects_in
+
+
+class Hints:
+    """The annotations of `kind` at any depth. Raises the errors of the libraries for a type that they do not know."""
+
+    def __init__(self, kind: Any) -> None:
+        classes = [each for each in _hints_in(kind, set(), lambda _: True) if isinstance(each, type)]
+        self.needs_pydantic = any(hasattr(each, "__pydantic_validator__") for each in classes)
+        self._check_whole = self._check_for(kind)
+        self._checks: dict[type, dict[str, Callable[[Any], object]]] = {}
+        for owner in classes:
+            for name, hint in _fields_of(owner).items():
+                if (check := self._check_for(hint)) is not None:
+                    self._checks.setdefault(owner, {})[name] = check
+
+    def check(self, value: Any) -> None:
+        """Let the other library check its constraints, and raise its error."""
+        if self._check_whole is not None:
+            self._check_whole(value)
+        for each in objects_in(value) if self._checks else ():
+            for name, check in self._checks.get(type(each), {}).items():
+                check(getattr(each, name))
+
+    def _check_for(self, hint: Any) -> Callable[[Any], object] | None:
+        # The value of a TypedDict does not know its class, so the field that holds it checks it.
+        marks = [mark for each in _hints_in(hint, set(), _is_dict) for mark in getattr(each, "__metadata__", ())]
+        libraries = {type(mark).__module__.partition(".")[0] for mark in marks}
+        if self.needs_pydantic:
+            return partial(msgspec.convert, type=hint) if "msgspec" in libraries else None
+        if libraries.isdisjoint(("pydantic", "annotated_types")):
+            return None
+        adapter = importlib.import_module("pydantic").TypeAdapter(list[hint], config={"arbitrary_types_allowed": True})
+        return lambda value: adapter.validate_python([value])
+
+
+def _is_dict(kind: type) -> bool:
+    return issubclass(kind, dict)
+
+
+def _hints_in(hint: Any, seen: set[int], enters: Callable[[type], bool]) -> Iterator[Any]:
+    yield hint
+    parts = [*typing.get_args(hint), *filter(None, [typing.get_origin(hint)])]
+    if isinstance(hint, type | typing.NewType) or type(hint).__name__ == "TypeAliasType":
+        if id(hint) in seen:
+            return
+        seen.add(id(hint))
+        if not isinstance(hint, type):
+            parts.append(getattr(hint, "__supertype__" if isinstance(hint, typing.NewType) else "__value__"))
+        elif enters(hint):
+            parts += _fields_of(hint).values()
+    for part in parts:
+        yield from _hints_in(part, seen, enters)
+
+
+def _fields_of(kind: Any) -> dict[str, Any]:
+    if hasattr(kind, "__pydantic_validator__"):
+        fields = kind.model_fields if hasattr(kind, "model_fields") else kind.__pydantic_fields__
+        return {name: field.rebuild_annotation() for name, field in fields.items()}
+    if not (names := field_names(kind)) and not hasattr(kind, "__required_keys__"):
+        return {}
+    try:
+        hints = typing.get_type_hints(kind, include_extras=True)
+    except NameError:  # Pydantic also knows local names. A library that lacks the name refuses the type.
+        return {}
+    for field in dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ():
+        if type(field.default).__name__ == "FieldInfo":  # As in `count: int = Field(gt=0)`.
+            hints[field.name] = Annotated[hints[field.name], field.default]
+    return {name: hint for name, hint in hints.items() if not names or name in names}

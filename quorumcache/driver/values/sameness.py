@@ -1,0 +1,99 @@
+"""Compares values part by part. `==` would skip some fields, mistake 1 for True, and fail in a repeated hour."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import deque
+from collections.abc import Iterator, Mapping
+from datetime import datetime, time
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any, Final
+
+_SCALARS: Final = frozenset((str, int, float, bool, bytes, type(None)))
+_UNSET: Final = object()
+
+
+def is_model(value: object) -> bool:
+    """Return whether `value` is an instance of a Pydantic model."""
+    return hasattr(type(value), "__pydantic_fields_set__")
+
+
+@lru_cache(maxsize=1024)
+def field_names(kind: Any) -> tuple[str, ...] | None:
+    """Return the fields of a dataclass, struct, class of attrs or named tuple, and None for any other class."""
+    if dataclasses.is_dataclass(kind):
+        return tuple(field.name for field in dataclasses.fields(kind))
+    if hasattr(kind, "__attrs_attrs__"):
+        return tuple(field.name for field in kind.__attrs_attrs__)
+    return getattr(kind, "_fields" if issubclass(kind, tuple) else "__struct_fields__", None)
+
+
+def parts_of(value: Any) -> Mapping[Any, Any] | None:
+    """Return the parts of a value by their names, keys or indexes. Return None for a value without parts."""
+    kind: Any = type(value)
+    if isinstance(value, Mapping):
+        return value
+    if is_model(value):
+        fields = {name: vars(value).get(name, _UNSET) for name in kind.model_fields}
+        return fields | dict(value.__pydantic_extra__ or ()) | dict(value.__pydantic_private__ or ())
+    if (names := field_names(kind)) is not None:
+        return {name: getattr(value, name, _UNSET) for name in names}
+    if isinstance(value, set | frozenset):
+        return {item: item for item in value}
+    return dict(enumerate(value)) if isinstance(value, list | tuple | deque) else None
+
+
+def objects_in(value: Any) -> Iterator[Any]:
+    """Yield `value` and all its parts at any depth, except numbers and text."""
+    yield value
+    for part in (parts_of(value) or {}).values():
+        if type(part) not in _SCALARS:
+            yield from objects_in(part)
+
+
+def differences(value: Any, back: Any, path: tuple[int, ...] = ()) -> Iterator[tuple[int, ...]]:
+    """Yield the places at which `back` is not `value`. A place is a path of positions in `back`."""
+    if type(value) is not type(back) and not _may_become(value, back):
+        yield path
+    elif (parts := parts_of(value)) is None or (back_parts := parts_of(back)) is None:
+        if _plain(value) != _plain(back):
+            yield path
+    elif len(parts) != len(back_parts):
+        yield path
+    else:
+        if isinstance(value, Mapping | set | frozenset) and not _has_text_keys(parts, back_parts):
+            parts, back_parts = ({_plain(item[0]): item for item in each.items()} for each in (parts, back_parts))
+        for index, (name, back_part) in enumerate(back_parts.items()):
+            kind = type(part := parts.get(name, _UNSET))
+            if not (kind is type(back_part) and kind in _SCALARS and part == back_part):
+                yield from differences(part, back_part, (*path, index))
+
+
+def is_same(value: Any, back: Any) -> bool:
+    """Return whether a reader who gets `back` has got `value`."""
+    return next(differences(value, back), None) is None
+
+
+def _has_text_keys(*mappings: Mapping[Any, Any]) -> bool:
+    return all(type(key) is str for mapping in mappings for key in mapping)
+
+
+def _may_become(value: object, back: Any) -> bool:
+    """A field gives a number its declared type. A `defaultdict` is a dict, and the clock of a test has own classes."""
+    if type(value) in (int, float):
+        return type(back) in (float, Decimal)
+    if is_model(back):  # `Page(...)` is a `Page[Product]`.
+        return type(value) is back.__pydantic_generic_metadata__["origin"]
+    return type(back) in (dict, datetime) and isinstance(value, type(back))
+
+
+def _plain(value: Any) -> Any:
+    """Return a form for `==` and `hash`. JSON has the offset of a time, and not its zone."""
+    if isinstance(value, datetime | time):
+        return value.replace(tzinfo=None), value.utcoffset()
+    if isinstance(value, frozenset):
+        return frozenset(map(_plain, value))
+    if type(value) not in _SCALARS and type(value).__hash__ is not None and (parts := parts_of(value)) is not None:
+        return tuple(_plain(part) for part in parts.values() if type(part).__hash__ is not None)
+    return value

@@ -1,0 +1,177 @@
+"""A typed value comes back as it went in, or is refused. Releases with other fields lose nothing of each other."""
+
+import json
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from enum import IntEnum
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pydantic
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from typing_extensions import TypedDict
+
+from quorumcache import Client, InvalidValue, Misuse
+from quorumcache.driver.values.serializers import serializer_of
+
+Level = IntEnum("Level", "LOW HIGH")
+REPEATED = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+POSITIVE = [Annotated[int, pydantic.Field(gt=0)], Annotated[int, msgspec.Meta(gt=0)]]
+GOOD = [
+    *((type(value), value) for value in (7, 0.1, "é", b"x", True, Decimal("2.50"), Level.LOW, UUID(int=1))),
+    *((datetime, value) for value in (REPEATED, REPEATED.replace(fold=1), REPEATED.astimezone(UTC))),
+    *((kind, 1) for kind in POSITIVE),
+    (frozenset[datetime], frozenset([REPEATED])),
+    (Any, {"a": [1, None]}),
+]
+BAD = [*((kind, -1) for kind in POSITIVE), *((Any, x) for x in ({7: 1}, b"x", (1,), Level.LOW)), (int, "1"), (str, 1)]
+CLASSES = {
+    "dataclass": lambda kind: make_dataclass("Data", [("inner", kind, field(compare=False))]),
+    "struct": lambda kind: msgspec.defstruct("Struct", [("inner", kind)]),
+    "model": lambda kind: pydantic.create_model("Model", inner=(kind, ...), unset=(int | None, None)),
+    "named": lambda kind: NamedTuple("Named", [("inner", kind)]),
+    "typed dict": lambda kind: TypedDict("Typed", {"inner": kind}),
+}
+
+
+def wrapped(layer: str, kind: Any, value: Any) -> tuple[Any, Any]:
+    if layer not in CLASSES:
+        return {"list": (list[kind], [value]), "dict": (dict[int, kind], {0: value})}[layer]
+    outer = CLASSES[layer](kind)
+    return outer, getattr(outer, "model_construct", outer)(inner=value)
+
+
+def shown(value: Any) -> str:
+    """Return a text with all types and parts. It uses no code of the product."""
+    if isinstance(value, datetime):
+        return value.isoformat()
+    if hasattr(value, "inner"):
+        return f"{id(type(value))} {getattr(value, 'model_fields_set', '')} {shown(value.inner)}"
+    if isinstance(value, dict | list | tuple | frozenset):
+        return f"{type(value)} {[*map(shown, value.items() if isinstance(value, dict) else value)]}"
+    return repr(value)
+
+
+@settings(max_examples=300)
+@given(st.booleans(), st.lists(st.sampled_from([*CLASSES, "list", "dict"]), min_size=1, max_size=4), st.data())
+def test_a_nested_value_comes_back_or_is_refused(is_good: bool, layers: list[str], data: Any) -> None:
+    kind, value = data.draw(st.sampled_from(GOOD if is_good else BAD))
+    for layer in layers:
+        if layer == "model" and "struct" in layers[: len(layers) - layers[::-1].index("model")]:
+            return  # Pydantic makes no such class.
+        kind, value = wrapped(layer, kind, value)
+    if {"model", "struct"} <= set(layers):
+        with pytest.raises(Misuse, match="cannot be stored"):
+            serializer_of(kind)
+    elif is_good:
+        serializer = serializer_of(kind)
+        assert shown(serializer.loads(serializer.dumps(value))) == shown(value)
+    else:
+        with pytest.raises(InvalidValue):
+            serializer_of(kind).dumps(value)
+
+
+class Draft(pydantic.BaseModel):
+    kind: Literal["draft"] = "draft"
+    id: UUID = pydantic.Field(default_factory=uuid4)
+    tags: list[str] = []
+    city: str | None = None
+
+
+def test_only_defaults_that_a_reader_cannot_know_are_stored() -> None:
+    serializer, draft = serializer_of(Draft), Draft()
+    draft.tags.append("a")
+    back = serializer.loads(serializer.dumps(draft))
+    assert (back.id, back.tags, back.model_fields_set) == (draft.id, ["a"], {"kind", "id", "tags"})
+    assert not draft.model_fields_set
+
+
+@pytest.mark.parametrize("layer", ["dataclass", "struct", "model"])
+@pytest.mark.parametrize("kind", POSITIVE)
+def test_a_reader_checks_the_constraints_of_both_libraries(layer: str, kind: Any) -> None:
+    with pytest.raises(InvalidValue):
+        serializer_of(CLASSES[layer](kind)).loads(b'{"inner": 0}')
+
+
+@dataclass
+class Old:
+    n: float
+
+
+class Renamed(pydantic.BaseModel):
+    n: int = pydantic.Field(validation_alias=pydantic.AliasChoices("former", "n"))
+
+
+NEW = {"n": 1, "blocked": True}
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "new", "expected"),
+    [
+        (list[Old], [NEW], [Old(1), Old(2)], [NEW, {"n": 2}]),
+        (list[Old], [NEW], [], []),
+        (list[Old], [NEW], [Old(2)], None),
+        (dict[str, Old], {"a": NEW, "b": NEW}, {"a": Old(2)}, {"a": NEW | {"n": 2}}),
+        (dict[str, Old], {"a": NEW}, {"b": Old(1)}, None),
+        (dict[str, Old], {"a": NEW, "b": {"n": 2}}, {"a": Old(2), "b": Old(1)}, None),
+        (Renamed, {"former": 1, "blocked": True}, Renamed(n=2), NEW | {"n": 2}),
+    ],
+)
+def test_a_change_keeps_unknown_fields_or_is_refused(kind: Any, stored: Any, new: Any, expected: Any) -> None:
+    serializer = serializer_of(kind)
+    try:
+        found = json.loads(serializer.keeping(serializer.dumps(new), [json.dumps(stored).encode()]))
+    except InvalidValue:
+        found = None
+    assert found == expected
+
+
+async def test_no_change_by_an_older_release_erases_a_field(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Old))
+    await newer.set("k", NEW)
+    await older.update("k", lambda old: Old(old.n + 1))
+    assert await older.cas("k", await older.get("k"), Old(3))
+    async with older.transaction() as t:
+        t.set("k", Old((await t.get("k")).n + 1))
+    assert await newer.get("k") == NEW | {"n": 4}
+    await older.set("k", Old(5))
+    assert await newer.get("k") == {"n": 5}
+
+    await newer.siblings("k").write(NEW)
+    siblings = older.siblings("k", merge=lambda values: Old(max(each.n for each in values)))
+    await siblings.write(Old(2))
+    await siblings.resolve()
+    await siblings.update(lambda old: Old(old.n + 1))
+    assert await newer.siblings("k").values() == [NEW | {"n": 3}]
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "other"),
+    [
+        (Old, b'{"n":3}', Old(4)),
+        (Draft, b"{}", Draft(city="Oslo")),
+        (set[int], b"[2,1]", {1}),
+        ("json", b"[ 1 ]", [True]),
+    ],
+)
+async def test_cas_accepts_the_result_of_get_and_no_other(client: Client, kind: Any, stored: bytes, other: Any) -> None:
+    await client.namespace("exact").set("k", stored)
+    typed = client.namespace("exact", serializer=kind)
+    assert await typed.cas("k", other, other) is None
+    assert await typed.cas("k", await typed.get("k"), other)
+
+
+T = TypeVar("T")
+
+
+class Page(pydantic.BaseModel, Generic[T]):
+    items: list[T]
+
+
+def test_a_generic_model_needs_no_arguments_of_its_own() -> None:
+    assert serializer_of(Page[Old]).dumps(Page(items=[Old(1.5)])) == b'{"items":[{"n":1.5}]}'
