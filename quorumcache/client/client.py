@@ -248,6 +248,7 @@ class Client(Generic[V]):
         await self._connected()
         # Other clients may never be closed, and their event loop may end before a release in the background.
         self._engine.knowledge.answer_commits_early()
+        await self._couriers.resume()
         return self
 
     async def _connected(self) -> Self:
@@ -266,7 +267,7 @@ class Client(Generic[V]):
     async def close(self) -> None:
         """Close all sessions. Each unfinished call raises an error that says whether it may have taken effect.
 
-        A forked process leaves the sessions of its parent open.
+        Outboxes first deliver for up to 5 s. A forked process leaves the sessions of its parent open.
         """
         try:
             await self._couriers.close()
@@ -803,7 +804,7 @@ class Client(Generic[V]):
     async def cas(self, key: Key, expected: V, new: V, *, ttl: Duration | None = None) -> int | None:
         """Set the key to `new` only if its value is `expected`. Return the fencing token, or None if the value differs.
 
-        `expected=ABSENT` stands for no value. Values are compared as serialized bytes.
+        `expected=ABSENT` stands for no value. The result of `get` matches until the value changes.
         """
         return await compare_and_set.cas(self._operations, key, expected, new, ttl)
 

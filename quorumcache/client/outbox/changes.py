@@ -73,16 +73,31 @@ class Pending(msgspec.Struct, array_like=True):
     unused: float = 0.0
     #: For a removal: whether it replaces a write of its name, which may still create the key.
     undoes_write: bool = False
+    #: The number of the first call that would create the key.
+    creator: int = 0
+    #: The same among the calls that no round has read, with its `key_ttl_s`.
+    later_creator: tuple[int, float] | None = None
+
+    @property
+    def creates_key(self) -> bool:
+        """Whether the delivery creates a missing key, which then lives for `key_ttl_s`."""
+        return self.data is not None or self.undoes_write or self.target.type == "counter"
 
     @property
     def place(self) -> bytes:
         """A hash that is equal for changes that are combined."""
         return digest_of(self.target, self.life or self.name)
 
-    def after(self, earlier: Pending) -> Pending:
-        """Return this change combined with an earlier one of its place."""
+    def after(self, earlier: Pending, last_read: int = 0) -> Pending:
+        """Return this change combined with an earlier one of its place. Rounds have read calls up to `last_read`."""
+        creator, later = earlier if earlier.creates_key else self, earlier.later_creator
+        if self.creates_key and (later is None or later[0] <= last_read):
+            later = self.last, self.key_ttl_s
         return replace(
             self.undoing(earlier),
+            key_ttl_s=creator.key_ttl_s,
+            creator=creator.creator,
+            later_creator=later,
             amounts=plus(earlier.amounts, self.amounts),
             count=earlier.count + self.count,
             since_s=earlier.since_s,
@@ -96,12 +111,17 @@ class Pending(msgspec.Struct, array_like=True):
             return replace(self, undoes_write=True, key_ttl_s=earlier.key_ttl_s)
         return self
 
-    def without(self, part: Pending | Send, time_s: float) -> Pending | None:
+    def without(self, part: Pending | Send, time_s: float, is_delivered: bool) -> Pending | None:
         """Return the changes that came after `part` was read at `time_s`, if any."""
         if self.last == part.last:
             return None
         amounts, count = minus(self.amounts, part.amounts), self.count - part.count
-        return replace(self, amounts=amounts, count=count, since_s=time_s, first=part.last + 1, send=None)
+        rest = replace(self, amounts=amounts, count=count, since_s=time_s, first=part.last + 1, send=None)
+        if self.later_creator is not None and self.later_creator[0] > part.last:
+            rest.creator, rest.key_ttl_s = self.later_creator
+        elif is_delivered:
+            rest.undoes_write = False
+        return rest
 
 
 class OutboxLetter(NamedTuple):
@@ -166,7 +186,7 @@ def digest_of(*parts: object) -> bytes:
     return blake2b(msgspec.msgpack.encode(parts), digest_size=16).digest()
 
 
-def body_of(change: Pending) -> bytes:
+def body_of(change: msgspec.Struct) -> bytes:
     """Return the stored form of `change`. It has a checksum, because SQLite does not notice a changed value."""
     data = msgspec.msgpack.encode(change)
     return zlib.crc32(data).to_bytes(_CHECKSUM_BYTES) + data
@@ -174,6 +194,11 @@ def body_of(change: Pending) -> bytes:
 
 def change_in(body: object) -> Pending | None:
     """Return the change in its stored form, or None if that is damaged."""
+    return None if (data := checked(body)) is None else _decode(data)
+
+
+def checked(body: object) -> bytes | None:
+    """Return a stored form without its checksum, or None if that is wrong."""
     if not isinstance(body, bytes) or not (data := body[_CHECKSUM_BYTES:]):
         return None
-    return _decode(data) if zlib.crc32(data) == int.from_bytes(body[:_CHECKSUM_BYTES]) else None
+    return data if zlib.crc32(data) == int.from_bytes(body[:_CHECKSUM_BYTES]) else None

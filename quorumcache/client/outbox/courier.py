@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 import time
 from collections import OrderedDict
 from copy import copy
@@ -16,7 +17,8 @@ from quorumcache.client.outbox.delivery import KEY_PAUSE_S_MAX, Delivery
 from quorumcache.client.outbox.file import HeldUp, OutboxFile
 from quorumcache.client.outbox.handles import MergeRule
 from quorumcache.client.outbox.intake import Intake
-from quorumcache.client.outbox.tables import Tables
+from quorumcache.client.outbox.receipts import Receipts
+from quorumcache.client.outbox.tables import ROUND_ROWS_MAX, Tables
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.errors import DeadlineExceeded, Misuse, QuorumCacheError
@@ -27,6 +29,9 @@ GATHER_S_MIN: Final = 0.25
 GATHER_S_MAX: Final = 3.0
 #: An idle courier looks for the changes of dead processes at least so often.
 ORPHANS_S_MAX: Final = 30.0
+#: `close` begins rounds for so long, and then gives the last one this further time.
+CLOSE_S_MAX: Final = 3.0
+_LAST_ROUND_S_MAX: Final = 2.0
 #: The shortest pause while a `flush` waits.
 _FLUSH_PAUSE_S: Final = 0.02
 
@@ -48,6 +53,9 @@ class Courier:
         self._flushes: dict[asyncio.Future[None], int] = {}
         self._vain_count = 0
         self._spent_s = 0.0
+        self._operations = operations
+        #: Set by `close`: the monotonic time after which no round begins.
+        self._closes_s: float | None = None
 
     @property
     def is_running(self) -> bool:
@@ -63,6 +71,31 @@ class Courier:
             self._abandon()
         self._alarm, self._flushes = asyncio.Event(), {}
         self._task = loop.create_task(self._run(), name="delivering an outbox")
+
+    async def close(self) -> None:
+        """Deliver until nothing waits, an attempt fails or the time is over. Then log the rest, and stop."""
+        try:
+            if self._closes_s is None and os.path.isdir(self.file.directory):  # noqa: ASYNC240 - a local disk
+                self.start()
+                assert self._task is not None
+                self._closes_s = time.monotonic() + CLOSE_S_MAX
+                self._vain_count, self._delivery.is_impatient = 0, True
+                self._alarm.set()
+                await asyncio.wait([self._task], timeout=CLOSE_S_MAX + _LAST_ROUND_S_MAX)
+                self._task.cancel()
+                await self._log_rest()
+        finally:
+            await self.stop()
+
+    async def _log_rest(self) -> None:
+        try:
+            status = await self.file.call(self.status)
+        except QuorumCacheError as error:
+            _log.warning("changes may stay in a closed outbox: %s", error)
+            return
+        if status.waiting:
+            why = status.problem or "the time is over. Call flush before close to wait longer"
+            _log.warning("%d changes stay in %s for its next user: %s", status.waiting, self.file.directory, why)
 
     async def stop(self) -> None:
         """End the task. Waiting changes stay in the file."""
@@ -119,7 +152,7 @@ class Courier:
         self.file.end_turn()
 
     async def _run(self) -> None:
-        while True:
+        while self._closes_s is None or time.monotonic() < self._closes_s:
             self._alarm.clear()
             try:
                 pause_s = await self._step()
@@ -131,32 +164,41 @@ class Courier:
                 if isinstance(error, HeldUp):
                     self._fail_flushes(error)
                 self._delivery.problem, self._listens = str(error), False
-                pause_s = self._longer_pause_s(KEY_PAUSE_S_MAX)
+                pause_s = None if self._closes_s else self._longer_pause_s(KEY_PAUSE_S_MAX)
+            if pause_s is None:
+                return
             timer = asyncio.get_running_loop().call_later(pause_s, self._alarm.set)
             try:
                 await self._alarm.wait()
             finally:
                 timer.cancel()
 
-    async def _step(self) -> float:
-        """Run a round if changes wait, and return the pause before the next one."""
-        self._listens = True
+    async def _step(self) -> float | None:
+        """Run a round if there is work. Return the pause before the next one, or None if `close` need not wait."""
+        self._listens, is_closing, now_us = True, self._closes_s is not None, self._operations.cluster_us()
         if not await self._end_flushes():
             self._delivery.problem = ""
-            return self._longer_pause_s(ORPHANS_S_MAX)
+            if is_closing:
+                return None
+            if not await self.file.call(lambda tables: Receipts(tables).due(now_us, 1)):
+                return self._longer_pause_s(ORPHANS_S_MAX)
         self._listens, began_s = False, time.monotonic()
         self._alarm.clear()
         if (round_ := await self._delivery.run_round()) is None:
-            return self._longer_pause_s(GATHER_S_MIN if self._flushes else GATHER_S_MAX)
-        if round_.ended_count:
+            return self._longer_pause_s(GATHER_S_MIN if self._is_awaited else GATHER_S_MAX)
+        if round_.ended_count or round_.receipts:
             self._vain_count = 0
             self._spent_s += time.monotonic() - began_s
         elif round_.failures or not self._delivery.is_amid_pass:
-            return self._longer_pause_s(GATHER_S_MAX)
-        if self._delivery.is_amid_pass:
+            return None if is_closing and self._delivery.problem else self._longer_pause_s(GATHER_S_MAX)
+        if self._delivery.is_amid_pass or len(round_.receipts) == ROUND_ROWS_MAX:
             return 0
         spent_s, self._spent_s = self._spent_s, 0.0
-        return 0 if self._flushes else min(max(_GATHER_FACTOR * spent_s, GATHER_S_MIN), GATHER_S_MAX)
+        return 0 if self._is_awaited else min(max(_GATHER_FACTOR * spent_s, GATHER_S_MIN), GATHER_S_MAX)
+
+    @property
+    def _is_awaited(self) -> bool:
+        return bool(self._flushes or self._closes_s)
 
     async def _end_flushes(self) -> bool:
         """End the calls of `flush` whose changes have left. Return whether any change waits."""
@@ -173,4 +215,4 @@ class Courier:
 
     def _longer_pause_s(self, most_s: float) -> float:
         self._vain_count += 1
-        return backoff_s(self._vain_count, _FLUSH_PAUSE_S if self._flushes else GATHER_S_MIN, most_s)
+        return backoff_s(self._vain_count, _FLUSH_PAUSE_S if self._is_awaited else GATHER_S_MIN, most_s)

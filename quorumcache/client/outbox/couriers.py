@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
@@ -26,7 +27,7 @@ class Couriers:
         self._rules: OrderedDict[Target, MergeRule] = OrderedDict()
         self._is_closed = False
         #: The directories that were opened, also before a fork.
-        self.directories: set[str] = set()
+        self.directories: dict[str, Operations] = {}
 
     def of(self, directory: str, operations: Operations) -> Courier:
         """Return this process's courier. Raises Misuse if the client is closed."""
@@ -49,10 +50,14 @@ class Couriers:
         if len(self._rules) > RULES_MAX:
             self._rules.popitem(last=False)
 
+    async def resume(self) -> None:
+        """Deliver all directories in this process and event loop."""
+        for directory, operations in list(self.directories.items()):
+            self.of(directory, operations).start()
+
     async def close(self) -> None:
-        """Stop this process's couriers."""
+        """Let this process's couriers deliver for a short time, and stop them."""
         self._is_closed = True
         self.directories.clear()
-        for (process, _), courier in list(self._couriers.items()):
-            if process == this_process():
-                await courier.stop()
+        if own := [courier for (process, _), courier in list(self._couriers.items()) if process == this_process()]:
+            await asyncio.gather(*(courier.close() for courier in own))

@@ -6,27 +6,29 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorumcache.client.outbox.changes import Target
-from quorumcache.client.outbox.counters import CounterDelivery
+from quorumcache.client.outbox.changes import Pending, Target
+from quorumcache.client.outbox.counters import CounterDelivery, check_receipts
 from quorumcache.client.outbox.file import HeldUp, OutboxFile
 from quorumcache.client.outbox.handles import MergeRule
 from quorumcache.client.outbox.members import deliver_members, deliver_siblings
-from quorumcache.client.outbox.rounds import Parcel, Round, may_pass
+from quorumcache.client.outbox.rounds import BATCH_S_MAX, Parcel, Round, may_pass
 from quorumcache.client.outbox.tables import Tables
+from quorumcache.core.client.outcome import Failed
+from quorumcache.core.model import slot_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
-from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
+from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError, Unavailable
 
 #: The pause of a key after a failure doubles between these.
 KEY_PAUSE_S_MIN: Final = 1.0
 KEY_PAUSE_S_MAX: Final = 10.0
 #: A refusal is permanent if it comes so often in a row. A dead process's promise or a change of epoch can cause one.
 REFUSALS_MAX: Final = 3
-#: Replaces the client's time limit, which is meant for single calls.
-_BATCH_S_MAX: Final = 60.0
 #: If the round of another process lasts longer, that process is reported as stopped.
 TURN_S_MAX: Final = 120.0
 
@@ -60,7 +62,10 @@ class Delivery:
     async def run_round(self) -> Round | None:
         """Deliver the next page. Return None if another process delivers. Raises QuorumCacheError."""
         await self._operations.open()
-        self._check_writer()
+        if not self._is_writer_active:
+            await self._refresh()
+        if not self._is_writer_active:  # The changes wait for a process with a valid key.
+            raise PermissionDenied("this client has no active writer's key: open the outbox with one")
         with self._file.turn() as is_own:
             if not is_own:
                 self._check_other(await self._file.call(lambda tables: tables.fact("turn")))
@@ -69,6 +74,9 @@ class Delivery:
             if not self._after:
                 self._begin_pass(round_)
             await self._deliver(round_)
+            if not all(may_pass(error) for _, error in round_.failures):
+                with suppress(Unavailable):  # The fates of the other changes have to be stored.
+                    await self._refresh()  # The client may have refused by an outdated right or limit.
             self._judge(round_)
             await round_.finish()
         self._after = round_.following if round_.following < self._pass_last else 0
@@ -87,11 +95,17 @@ class Delivery:
                 "changes stay there: continue or kill the process that has the file `delivery` open"
             )
 
-    def _check_writer(self) -> None:
-        """The changes have to wait for a process with a valid key, and must not become dead letters."""
+    @property
+    def _is_writer_active(self) -> bool:
         writer = self._operations.configuration.writer_by_key(self._operations.writer or b"")
-        if writer is None or writer.status != "active":
-            raise PermissionDenied("this client has no active writer's key: open the outbox with one")
+        return writer is not None and writer.status == "active"
+
+    async def _refresh(self) -> None:
+        """Read any key, because an idle client hears of no later epoch or other agent. Raises Unavailable."""
+        operations = self._operations
+        outcome = await operations.read(slot_of(operations.namespace.encode(), b"quorumcache outbox"))
+        if isinstance(outcome, Failed) and may_pass(error := error_of(outcome)):
+            raise error
 
     def _read(self, tables: Tables, cluster_us: int) -> Round:
         tables.bind(self._operations.configuration.cluster_id)
@@ -105,27 +119,26 @@ class Delivery:
             self.problem = ""
 
     async def _deliver(self, round_: Round) -> None:
-        operations = self._operations.with_settings(serializer="bytes", timeout=_BATCH_S_MAX, attempts=1)
+        operations = self._operations.with_settings(serializer="bytes", timeout=BATCH_S_MAX, attempts=1)
         counters: list[Parcel] = []
         others: defaultdict[bytes, list[Parcel]] = defaultdict(list)
-        spaces: dict[str, Operations] = {}
-        for change in round_.changes:
-            kind, name, key = change.target
-            try:
-                if name not in spaces:
-                    spaces[name] = operations.with_settings(name=name)
-                if (space := spaces[name]).type != kind:
-                    raise Misuse(f"the namespace {name!r} is no longer of type {kind}")
-                space.check_size(len(change.data or b""), space.value_bytes_max)
-            except Misuse as error:
-                round_.bury(change, "refused", str(error))
-                continue
-            base = space.base_slot(key)
-            if change.until_s < round_.read_s:
+        spaces = _spaces_of(round_.changes, operations)
+        if any(isinstance(space, Misuse) for space in spaces):
+            await self._refresh()
+            spaces = _spaces_of(round_.changes, operations)
+        creating = (each for each in reversed(round_.changes) if each.creates_key and each.until_s >= round_.read_s)
+        first_ttls_s = {each.target: each.key_ttl_s for each in creating}
+        for change, space in zip(round_.changes, spaces, strict=True):
+            if isinstance(space, Misuse):
+                round_.bury(change, "refused", str(space))
+            elif change.until_s < round_.read_s:
                 round_.bury(change, "too old", "it was not confirmed within max_age")
-            elif self._pauses.get(base, _Pause()).until_s <= self._pass_s:
-                (counters if kind == "counter" else others[base]).append(Parcel(change, space, base))
-        await CounterDelivery(round_, operations).deliver(counters)
+            elif self._pauses.get(base := space.base_slot(change.target.key), _Pause()).until_s <= self._pass_s:
+                parcel = Parcel(change, space, base, first_ttls_s.get(change.target, change.key_ttl_s))
+                (counters if change.target.type == "counter" else others[base]).append(parcel)
+        both = CounterDelivery(round_, operations).deliver(counters), check_receipts(round_, operations)
+        for error in filter(None, await asyncio.gather(*both, return_exceptions=True)):
+            raise error
         await round_.outwait_doubt(operations)
         await asyncio.gather(*(self._deliver_key(round_, parcels) for parcels in others.values()))
 
@@ -138,7 +151,7 @@ class Delivery:
     def _judge(self, round_: Round) -> None:
         """Let the keys that have failed pause, and bury the changes whose refusal is permanent."""
         pauses, now_s = {}, time.monotonic()
-        for (change, _, base), error in round_.failures:
+        for (change, _, base, _), error in round_.failures:
             before = self._pauses.get(base, _Pause())
             refusals = 0 if may_pass(error) else before.refusals + 1
             self.problem = str(error) if isinstance(error, QuorumCacheError) else repr(error)
@@ -148,3 +161,20 @@ class Delivery:
                 pause_s = backoff_s(before.failures + 1, KEY_PAUSE_S_MIN, KEY_PAUSE_S_MAX)
                 pauses[base] = _Pause(now_s + pause_s, before.failures + 1, refusals)
         self._pauses |= pauses
+
+
+def _spaces_of(changes: list[Pending], operations: Operations) -> list[Operations | Misuse]:
+    """Return the namespace of each change, or the reason why the client's configuration refuses the change."""
+    by_name: dict[str, Operations] = {}
+    spaces: list[Operations | Misuse] = []
+    for change in changes:
+        kind, name, _ = change.target
+        try:
+            space = by_name[name] = by_name.get(name) or operations.with_settings(name=name)
+            if space.type != kind:
+                raise Misuse(f"the namespace {name!r} is no longer of type {kind}")
+            space.check_size(len(change.data or b""), space.value_bytes_max)
+            spaces.append(space)
+        except Misuse as error:
+            spaces.append(error)
+    return spaces

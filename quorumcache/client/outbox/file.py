@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from quorumcache.client.outbox.lives import home_of
+from quorumcache.client.outbox.presence import DATABASE_RANGE, INDEX_RANGE, set_presence
 from quorumcache.client.outbox.tables import OUTBOX_FORMAT, OUTBOX_SCHEMA, Tables
 from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.driver.runtime.backoff import backoff_s
@@ -51,6 +52,7 @@ class OutboxFile:
         self.directory = directory
         self._path, self._progress_path = os.path.join(directory, OUTBOX_FILE), os.path.join(directory, "progress")
         self._database: sqlite3.Connection | None = None
+        self._presences: list[FileIO] = []
         self._inode = 0
         self._syncs: bool | None = None
         self._turn: FileIO | None = None
@@ -140,8 +142,17 @@ class OutboxFile:
 
     def _disconnect(self) -> None:
         database, self._database, self._syncs, self._inode = self._database, None, None, 0
-        if database is not None:
-            database.close()
+        presences, self._presences = self._presences, []
+        with contextlib.ExitStack() as files:
+            for presence in map(files.enter_context, presences):
+                if self.thread.process == this_process():  # A fork shares these locks with its parent.
+                    set_presence(presence, None)
+            if database is not None:
+                database.close()
+
+    def _be_present(self, path: str, span: tuple[int, int]) -> None:
+        self._presences.append(FileIO(path))
+        set_presence(self._presences[-1], span)
 
     def _open_progress(self) -> FileIO:
         try:
@@ -176,18 +187,20 @@ class OutboxFile:
         self._database = database = connect(self._path, timeout=FILE_WAIT_S_MAX, check_same_thread=False)
         is_new = not database.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
         owner, version = (database.execute(f"PRAGMA {x}").fetchone()[0] for x in ("application_id", "user_version"))
-        if not is_new and (owner != _APPLICATION_ID or version not in (1, OUTBOX_FORMAT)):
+        if not is_new and (owner != _APPLICATION_ID or version not in range(1, OUTBOX_FORMAT + 1)):
             raise Misuse(f"{self._path} is another program's database, or from a later version of quorumcache")
         database.executescript(
             f"PRAGMA page_size={_PAGE_BYTES}; PRAGMA journal_mode=WAL; PRAGMA journal_size_limit={_LOG_BYTES_MAX};"
-            f"PRAGMA wal_autocheckpoint={_LOG_BYTES_MAX // _PAGE_BYTES * 9 // 10}"
+            f"PRAGMA wal_autocheckpoint={_LOG_BYTES_MAX // _PAGE_BYTES * 9 // 10}; PRAGMA temp_store=MEMORY"
         )
+        self._be_present(self._path, DATABASE_RANGE)
 
         def prepare(tables: Tables) -> None:
+            self._be_present(f"{os.path.realpath(self._path)}-shm", INDEX_RANGE)
             if is_new:
                 self._create(database, inode)
-            elif version == 1:
-                tables.upgrade()
+            elif version < OUTBOX_FORMAT:
+                tables.upgrade(version)
                 database.execute(f"PRAGMA user_version={OUTBOX_FORMAT}")
             tables.note_home(home_of(self._path))
             _compare(tables, inode, *(_PROGRESS.unpack(noted) if len(noted) == _PROGRESS.size else (0, 0)))

@@ -135,4 +135,4 @@ class OutboxSiblings(OutboxHandle[R]):
     def _combine(self, *changes: Pending) -> bytes:
         loads = self._inlet.operations.serializer.loads
         values = Values(Sibling(loads(each.data or b""), "", round(each.since_s * 1e6)) for each in changes)
-        return self._serialize(self._merge(values))
+        return self._inlet.operations.serialize(self._merge(values), *(each.data for each in changes))

@@ -66,12 +66,15 @@ class Intake:
     def _commit(self, deposits: list[Deposit], since_s: float) -> None:
         def work(tables: Tables) -> None:
             for deposit in deposits:
+                tables.execute("SAVEPOINT deposit")
                 try:
                     deposit.work(tables)
                 except Exception as error:  # A merge rule may raise anything. Only its own caller gets that.
                     if isinstance(error, sqlite3.Error | MemoryError) or is_interrupt(error):
                         raise
+                    tables.execute("ROLLBACK TO deposit")  # A signal's handler can raise between any two rows.
                     deposit.error = error
+                tables.execute("RELEASE deposit")
 
         try:
             self._file.run(work, syncs=any(deposit.syncs for deposit in deposits), since_s=since_s)

@@ -50,20 +50,19 @@ async def deliver_members(round_: Round, parcels: Sequence[Parcel]) -> None:
 
 
 async def _deliver_alike(round_: Round, parcels: list[Parcel]) -> None:
-    first, operations, _ = parcels[0]
+    first, operations, _, key_ttl_s = parcels[0]
     items: dict[str | bytes, bytes | None] = {parcel.change.name: parcel.change.data for parcel in parcels}
     failed: dict[str | bytes, QuorumCacheError] = {}
     key, is_set = first.target.key, first.target.type == "set"
-    undoing = next((parcel.change for parcel in parcels if parcel.change.undoes_write), None)
     try:
-        if undoing is not None:
-            await (_UndoingSet if is_set else _UndoingMap)(operations, key, undoing.key_ttl_s).remove(*items)
+        if any(parcel.change.undoes_write for parcel in parcels):
+            await (_UndoingSet if is_set else _UndoingMap)(operations, key, key_ttl_s).remove(*items)
         elif first.data is None:
             await (SetHandle if is_set else MapHandle)(operations, key, None).remove(*items)
         elif is_set:
-            await SetHandle(operations, key, first.key_ttl_s).add(*items, ttl=first.ttl_s)
+            await SetHandle(operations, key, key_ttl_s).add(*items, ttl=first.ttl_s)
         else:
-            await MapHandle(operations, key, first.key_ttl_s).set_many(items, ttl=first.ttl_s)
+            await MapHandle(operations, key, key_ttl_s).set_many(items, ttl=first.ttl_s)
     except QuorumCacheError as error:
         failed = dict(error.failed) or dict.fromkeys(items, error)
     for parcel in parcels:
@@ -85,14 +84,15 @@ async def deliver_siblings(round_: Round, parcels: Sequence[Parcel], rule: Merge
 
 
 async def _write_sibling(parcel: Parcel, rule: MergeRule | None) -> None:
-    change, operations, _ = parcel
+    change, operations, _, key_ttl_s = parcel
     key, data = change.target.key, change.data or b""
     if rule is not None:
         typed = operations.with_settings(serializer=rule.serializer)
-        await SiblingsHandle(typed, key, change.key_ttl_s, rule.merge).write(rule.serializer.loads(data))
+        rule.serializer.loads(data)  # A value that the rule cannot read must not reach the key.
+        await SiblingsHandle(typed, key, key_ttl_s, rule.merge)._write_data(data)
         return
     try:
-        await SiblingsHandle(operations, key, change.key_ttl_s).write(data)
+        await SiblingsHandle(operations, key, key_ttl_s).write(data)
     except PermissionDenied as denied:
         if denied._reason is not Reason.KEY_IS_FULL:
             raise

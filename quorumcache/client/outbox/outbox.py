@@ -119,7 +119,8 @@ class Outbox(OutboxKeys[Coroutine[Any, Any, None]]):
     async def retry_dead(self, *, letters: Iterable[OutboxLetter] | None = None) -> int:
         """Deliver these dead letters as fresh changes, and return how many they are.
 
-        The default is all except the undecided ones, which could count twice.
+        The default is all except the undecided ones, which could count twice. A letter is only dropped if this
+        directory has a later change of its member or name.
         """
         courier, chosen = self._started(), _numbers_of(letters)
         count = await courier.file.call(lambda tables: tables.retry(chosen), syncs=True)
@@ -135,7 +136,7 @@ class Outbox(OutboxKeys[Coroutine[Any, Any, None]]):
         if self._operations.writer is None:
             raise Misuse("an outbox needs a client with a writer's key")
         self._courier().file.check(self._operations.configuration.cluster_id)
-        self._couriers.directories.add(self._directory)
+        self._couriers.directories[self._directory] = self._operations
 
     def _begin(self) -> Outbox:
         """Begin to deliver, if an event loop runs. Otherwise the first call does that."""

@@ -9,12 +9,15 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorumcache.client.outbox.changes import Cause, Pending
 from quorumcache.client.outbox.file import OutboxFile
+from quorumcache.client.outbox.receipts import Receipts
 from quorumcache.client.outbox.tables import Tables
 from quorumcache.core.client.outcome import Reason
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.errors import OutcomeUnknown, Unavailable
 
 T = TypeVar("T")
+#: The time limit of a batch of requests. It replaces the client's, which is meant for single calls.
+BATCH_S_MAX: Final = 60.0
 #: The column `doubt` has this value while names are written, and after a write with an unknown outcome.
 _FRESH_DOUBT: Final = 1
 _TWIN_HAS_WRITTEN: Final = "a clone or a later state of this file has written the counter, perhaps with these adds"
@@ -27,6 +30,8 @@ class Parcel(NamedTuple):
     change: Pending
     operations: Operations
     base: bytes
+    #: How long the key lives if this round creates it.
+    key_ttl_s: float
 
 
 class Round:
@@ -35,7 +40,9 @@ class Round:
     def __init__(self, file: OutboxFile, tables: Tables, after: int, cluster_us: int) -> None:
         self._file = file
         tables.increase("turn")
-        self.changes, self.following = tables.page(after)
+        changes, self.following = tables.page(after)
+        self.changes = list(filter(tables.seal, changes))
+        self.receipts, self.began_us = Receipts(tables).due(cluster_us), cluster_us
         #: The cluster time since which a round has known that an earlier write of a name may still arrive, or 0.
         self._doubted_us: int = cluster_us if (doubt := tables.fact("doubt")) == _FRESH_DOUBT else doubt
         self._has_members = any(change.target.type != "counter" for change in self.changes)
@@ -43,6 +50,7 @@ class Round:
         self.read_s = time.time()
         self._turn: int = tables.fact("turn")
         self.last: int = tables.fact("last")
+        tables.note("last_read", self.last)
         self.life: bytes = tables.fact("life")
         self.failures: list[tuple[Parcel, Exception]] = []
         #: The steps of the round's last transaction.
@@ -70,12 +78,12 @@ class Round:
 
     def end(self, change: Pending, count_as: str = "delivered") -> None:
         """Let `change` leave the file, or only its send if it has one."""
-        self._remove(change)
+        self._remove(change, is_delivered=True)
         self.steps.append(lambda tables: tables.increase(count_as, (change.send or change).count))
 
     def bury(self, change: Pending, cause: Cause, message: str) -> None:
         """Make a dead letter of `change`, or only of its send if it has one."""
-        self._remove(change)
+        self._remove(change, is_delivered=False)
         self.steps.append(lambda tables: tables.bury(change, "undecided" if change.send else cause, message))
 
     def concede(self, change: Pending) -> None:
@@ -94,9 +102,9 @@ class Round:
         self.steps.append(lambda tables: tables.note("doubt", has_doubt))
         await self.call(lambda tables: [step(tables) for step in self.steps], syncs=syncs)
 
-    def _remove(self, change: Pending) -> None:
+    def _remove(self, change: Pending, is_delivered: bool) -> None:
         self.ended_count += 1
-        self.steps.append(lambda tables: tables.remove(change, self.read_s))
+        self.steps.append(lambda tables: tables.remove(change, self.read_s, is_delivered))
 
 
 def may_pass(error: Exception) -> bool:

@@ -28,7 +28,7 @@ from quorumcache.errors import Misuse, QueueFull
 if TYPE_CHECKING:
     import sqlite3
 
-OUTBOX_FORMAT: Final = 2
+OUTBOX_FORMAT: Final = 3
 _ABOUT: Final = """
 CREATE TABLE about (life BLOB, home TEXT, inode TEXT, cluster TEXT, last INTEGER DEFAULT 0, sends INTEGER DEFAULT 0,
                     turn INTEGER DEFAULT 0, doubt INTEGER DEFAULT 0,
@@ -37,12 +37,17 @@ CREATE TABLE about (life BLOB, home TEXT, inode TEXT, cluster TEXT, last INTEGER
 _RUNS: Final = """
 CREATE TABLE runs (number INTEGER PRIMARY KEY, place BLOB UNIQUE, name BLOB, writer BLOB, generation BLOB,
                    added INTEGER, taken INTEGER)"""
+_FORMAT_3: Final = """
+ALTER TABLE about ADD last_read INTEGER DEFAULT 0;
+ALTER TABLE about ADD receipt_bytes INTEGER DEFAULT 0;
+CREATE TABLE receipts (place BLOB UNIQUE, due INTEGER, body BLOB);
+CREATE INDEX receipts_by_due ON receipts (due)"""
 #: docs/internals/outbox.md explains the columns.
 OUTBOX_SCHEMA: Final = f"""{_ABOUT};
 CREATE TABLE waiting (number INTEGER PRIMARY KEY, place BLOB UNIQUE, first INTEGER, since REAL, count INTEGER,
                       body BLOB);
 CREATE TABLE letters (number INTEGER PRIMARY KEY AUTOINCREMENT, place BLOB UNIQUE, cause TEXT, message TEXT, body BLOB);
-{_RUNS}
+{_RUNS};{_FORMAT_3}
 """
 #: The file remembers the runs of so many counters.
 RUNS_MAX: Final = 4096
@@ -52,6 +57,8 @@ ROUND_BYTES_MAX: Final = 1 << 20
 _MESSAGE_LENGTH_MAX: Final = 300
 #: About the room that a row takes beside its body.
 _ROW_BYTES: Final = 70
+#: The name of the row of siblings that rounds deliver. Later values are not merged into it.
+_SEALED: Final = b"sealed"
 _LOST: Final = Pending(Target("", "", b""))
 
 #: Makes one serialized value of a waiting change and a later one.
@@ -62,7 +69,7 @@ class Tables:
     """The waiting changes, the dead letters, and the facts about one file."""
 
     def __init__(self, database: sqlite3.Connection) -> None:
-        self._execute = database.execute
+        self.execute = database.execute
         #: The causes and messages of this transaction's dead letters, for the log.
         self.buried: dict[Cause, str] = {}
 
@@ -74,11 +81,11 @@ class Tables:
 
     def note(self, name: str, value: object) -> None:
         """Set a column of the table `about`."""
-        self._execute(f"UPDATE about SET {name} = ?", (value,))
+        self.execute(f"UPDATE about SET {name} = ?", (value,))
 
     def increase(self, name: str, amount: int = 1) -> None:
         """Add to a column of the table `about`."""
-        self._execute(f"UPDATE about SET {name} = {name} + ?", (amount,))
+        self.execute(f"UPDATE about SET {name} = {name} + ?", (amount,))
 
     def bind(self, cluster_id: str) -> None:
         """Let the file belong to a cluster. Raises Misuse if it belongs to another one."""
@@ -89,7 +96,7 @@ class Tables:
 
     def status(self) -> OutboxStatus:
         """Return the numbers of the file."""
-        count, since_s = self._execute("SELECT sum(count), min(since) FROM waiting").fetchone()
+        count, since_s = self.execute("SELECT sum(count), min(since) FROM waiting").fetchone()
         oldest_s = max(0.0, time.time() - since_s) if count else 0.0
         ended = self.fact("delivered"), self.fact("overtaken"), self._one("SELECT count(*) FROM letters")
         return OutboxStatus(count or 0, *ended, oldest_s, self._used_bytes())
@@ -98,25 +105,41 @@ class Tables:
         """Return whether a change waits whose number is at most `up_to`."""
         return bool(self._one("SELECT EXISTS (SELECT 1 FROM waiting WHERE first <= ?)", up_to))
 
-    def upgrade(self) -> None:
+    def file_bytes(self) -> int:
+        """Return the room that all tables take."""
+        pages_count = self._one("PRAGMA page_count") - self._one("PRAGMA freelist_count")
+        return int(pages_count * self._one("PRAGMA page_size"))
+
+    def upgrade(self, version: int) -> None:
+        """Turn an earlier format into the present one."""
+        if version == 1:
+            self._upgrade_first()
+        for statement in _FORMAT_3.split(";"):
+            self.execute(statement)
+        for number, body in self.execute("SELECT number, body FROM letters ORDER BY number DESC").fetchall():
+            if (change := change_in(body)) is not None and change.target.type in ("set", "map"):
+                place = None if self._at(change.place) else change.place
+                self.execute("UPDATE OR IGNORE letters SET place = ? WHERE number = ?", (place, number))
+
+    def _upgrade_first(self) -> None:
         """Turn format 1 into format 2. Its waiting adds get a life on which all clones of the file agree."""
-        life, facts = digest_of(self.fact("id")), self._execute("SELECT * FROM about").fetchone()
+        life, facts = digest_of(self.fact("id")), self.execute("SELECT * FROM about").fetchone()
         for statement in ("DROP TABLE about", "DROP TABLE fields", _ABOUT, _RUNS):
-            self._execute(statement)
-        self._execute("INSERT INTO about VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 0, 0, NULL)", facts)
-        for (place,) in self._execute("SELECT place FROM waiting").fetchall():
+            self.execute(statement)
+        self.execute("INSERT INTO about VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 0, 0, NULL)", facts)
+        for (place,) in self.execute("SELECT place FROM waiting").fetchall():
             if (change := self._at(place)) is not None and change.target.type == "counter":
                 change.life = life
                 row = change.place, body_of(change), place
-                self._execute("UPDATE waiting SET place = ?, body = ? WHERE place = ?", row)
+                self.execute("UPDATE waiting SET place = ?, body = ? WHERE place = ?", row)
         self.begin_life()
 
     # --- lives ---
 
     def begin_life(self) -> None:
         """Give all further adds other rows and fields."""
-        self._execute("UPDATE about SET life = ?, brief_until = NULL", (fresh_bytes(),))
-        self._execute("DELETE FROM runs WHERE place NOT IN (SELECT place FROM waiting)")
+        self.execute("UPDATE about SET life = ?, brief_until = NULL", (fresh_bytes(),))
+        self.execute("DELETE FROM runs WHERE place NOT IN (SELECT place FROM waiting)")
 
     def note_home(self, home: str) -> None:
         """Begin a life if the file has moved, unless this period has had too many."""
@@ -131,18 +154,19 @@ class Tables:
     def _name_life(self, now_s: float) -> bytes:
         """Count and name the present life at its first add. Machines that were cloned before that get two names."""
         life, count = fresh_bytes(), self._lives_in(period := now_s // PERIOD_S) + 1
-        self._execute("UPDATE about SET life = ?, period = ?, lives = ?, brief_until = 0", (life, period, count))
+        self.execute("UPDATE about SET life = ?, period = ?, lives = ?, brief_until = 0", (life, period, count))
         return life
 
     # --- waiting changes ---
 
     def accept(self, changes: Sequence[Pending], bytes_max: float, combine: Combine | None = None) -> None:
         """Store all `changes`, whose places differ, or none. Raises QueueFull, and the errors of `combine`."""
-        last, life = self._execute("SELECT last, CASE WHEN brief_until NOT NULL THEN life END FROM about").fetchone()
+        facts = self.execute("SELECT last, last_read, CASE WHEN brief_until NOT NULL THEN life END FROM about")
+        last, last_read, life = facts.fetchone()
         now_s, rows, growth = time.time(), [], 0
         for given in changes:
             last += 1
-            change = replace(given, first=last, last=last, since_s=now_s)
+            change = replace(given, first=last, last=last, since_s=now_s, creator=last, later_creator=None)
             if change.target.type == "counter":
                 change.life = life = life or self._name_life(now_s)
             elif change.data is None and (buried := self._buried_at(change.place)) is not None:
@@ -152,7 +176,7 @@ class Tables:
             else:
                 if combine is not None:
                     change.data = combine(earlier, change)
-                change = change.after(earlier)
+                change = change.after(earlier, last_read)
                 growth += len(change.data or b"") - len(earlier.data or b"")
             if max(change.amounts) > TOTAL_MAX:
                 raise QueueFull("the waiting amounts of this counter would exceed 2^63-1: wait for their delivery")
@@ -163,17 +187,19 @@ class Tables:
                 "raise bytes_max"
             )
         for place, change, has_row in rows:
+            if change.target.type in ("set", "map"):
+                self._outdate_letter(place)
             if has_row:
                 self._update(place, change)
             else:
                 row = change.last, place, change.first, change.since_s, change.count, body_of(change)
-                self._execute("INSERT INTO waiting VALUES (?, ?, ?, ?, ?, ?)", row)
+                self.execute("INSERT INTO waiting VALUES (?, ?, ?, ?, ?, ?)", row)
         self.note("last", last)
 
     def page(self, after: int) -> tuple[list[Pending], int]:
         """Return the changes for one round, in their order, and the `after` of the next page. That is 0 at the end."""
         rows, size, following = [], 0, 0
-        cursor = self._execute("SELECT number, body FROM waiting WHERE number > ? ORDER BY number", (after,))
+        cursor = self.execute("SELECT number, body FROM waiting WHERE number > ? ORDER BY number", (after,))
         for number, body in cursor:
             rows.append((number, body))
             size += len(body) if isinstance(body, bytes) else 0
@@ -183,18 +209,26 @@ class Tables:
         cursor.close()
         return [change for row in rows if (change := self._checked(*row)) is not None], following
 
+    def seal(self, change: Pending) -> bool:
+        """Keep later siblings out of a row, because no merge can be undone. Return False if the row has to wait."""
+        if change.target.type != "siblings" or change.name:
+            return True
+        place, change.name = change.place, _SEALED
+        row = change.place, body_of(change), place
+        return bool(self.execute("UPDATE OR IGNORE waiting SET place = ?, body = ? WHERE place = ?", row).rowcount)
+
     def set_send(self, change: Pending, send: Send | None) -> None:
         """Record the write that is about to deliver `change`, or that there is none."""
         if (present := self._present(change)) is not None:
             self._update(change.place, replace(present, send=send))
 
-    def remove(self, change: Pending, read_s: float) -> None:
+    def remove(self, change: Pending, read_s: float, is_delivered: bool) -> None:
         """Remove `change` as it was read at `read_s`, or only its send if it has one. Later changes stay."""
         if (present := self._present(change)) is None:
             return
         send = change.send
-        if (rest := present.without(send or change, send.time_s if send else read_s)) is None:
-            self._execute("DELETE FROM waiting WHERE place = ?", (change.place,))
+        if (rest := present.without(send or change, send.time_s if send else read_s, is_delivered)) is None:
+            self.execute("DELETE FROM waiting WHERE place = ?", (change.place,))
         else:
             self._update(change.place, rest)
 
@@ -202,24 +236,24 @@ class Tables:
 
     def run_of(self, change: Pending) -> Run | None:
         """Return the run of a counter's row, if the file remembers one."""
-        row = self._execute("SELECT * FROM runs WHERE place = ?", (change.place,)).fetchone()
+        row = self.execute("SELECT * FROM runs WHERE place = ?", (change.place,)).fetchone()
         return None if row is None else Run(*row[2:])
 
     def remember(self, change: Pending, run: Run) -> None:
         """Store the run of a counter's row."""
-        self._execute("INSERT OR REPLACE INTO runs VALUES (NULL, ?, ?, ?, ?, ?, ?)", (change.place, *run))
+        self.execute("INSERT OR REPLACE INTO runs VALUES (NULL, ?, ?, ?, ?, ?, ?)", (change.place, *run))
 
     def trim_runs(self) -> bool:
         """Forget the runs that were not used for longest. Return whether there is room for more."""
         excess: int = self._one("SELECT count(*) FROM runs") - RUNS_MAX
         if excess > 0:
-            self._execute("DELETE FROM runs WHERE number IN (SELECT number FROM runs ORDER BY 1 LIMIT ?)", [excess])
+            self.execute("DELETE FROM runs WHERE number IN (SELECT number FROM runs ORDER BY 1 LIMIT ?)", [excess])
         return excess < 0
 
     def concede(self, change: Pending, message: str) -> None:
         """Leave a counter's field to a twin. It may have any add of the row, so all become one dead letter."""
         if (present := self._present(change)) is not None:
-            self._execute("DELETE FROM waiting WHERE place = ?", (change.place,))
+            self.execute("DELETE FROM waiting WHERE place = ?", (change.place,))
             self.bury(replace(present, send=None), "undecided", message)
         if change.life == self.fact("life"):
             self.begin_life()
@@ -228,7 +262,7 @@ class Tables:
         """Make dead letters of all waiting changes, because another copy of the file may deliver them too."""
         while self.has_waiting():
             for change in self.page(0)[0]:
-                self._execute("DELETE FROM waiting WHERE number = (SELECT min(number) FROM waiting)")
+                self.execute("DELETE FROM waiting WHERE number = (SELECT min(number) FROM waiting)")
                 self.bury(replace(change, send=None), "undecided", message)
         self.begin_life()
         self.increase("turn")
@@ -242,9 +276,9 @@ class Tables:
         if change.life:
             self.remember(change, Run())  # These amounts may still reach the field, from a send or from a clone.
         change, place = replace(change, life=b""), None
-        if change.target.type in ("set", "map"):  # A later removal looks for the last letter of its name.
-            place = change.place
-            self._execute("UPDATE letters SET place = NULL WHERE place = ?", (place,))
+        if change.target.type in ("set", "map"):
+            self._outdate_letter(change.place)
+            place = None if self._at(change.place) else change.place
         elif (change.target.type, cause) == ("counter", "refused"):  # One such counter must not fill the outbox.
             earlier = self._buried_at(change.place)
             both = change if earlier is None else change.after(earlier)
@@ -252,8 +286,8 @@ class Tables:
                 place, change = change.place, both
         self.buried[cause] = message = message[:_MESSAGE_LENGTH_MAX]
         row = cause, message, body_of(change), place
-        if not self._execute("UPDATE letters SET cause = ?, message = ?, body = ? WHERE place = ?", row).rowcount:
-            self._execute("INSERT INTO letters (cause, message, body, place) VALUES (?, ?, ?, ?)", row)
+        if not self.execute("UPDATE letters SET cause = ?, message = ?, body = ? WHERE place = ?", row).rowcount:
+            self.execute("INSERT INTO letters (cause, message, body, place) VALUES (?, ?, ?, ?)", row)
 
     def note_loss(self, message: str, remains: bytes | None = None) -> None:
         """Add a dead letter that stands for changes which cannot be read."""
@@ -261,21 +295,20 @@ class Tables:
 
     def letters(self, limit: int) -> list[OutboxLetter]:
         """Return the oldest dead letters."""
-        rows = self._execute("SELECT number, cause, message, body FROM letters ORDER BY number LIMIT ?", (limit,))
+        rows = self.execute("SELECT number, cause, message, body FROM letters ORDER BY number LIMIT ?", (limit,))
         return [_letter_of(*row) for row in rows]
 
     def retry(self, numbers: Sequence[int] | None) -> int:
         """Let these dead letters wait again, or all that have certainly not counted. Return how many do."""
-        count, last = 0, self.fact("last")
-        for number, cause, body in self._chosen(numbers):
+        count = 0
+        for number, place, cause, body in self._chosen(numbers):
             change = change_in(body) or _LOST
             needs_word = numbers is None and cause == "undecided"
             if needs_word or not change.target.type:
                 continue
             if change.target.type == "siblings":
                 change.name = number.to_bytes(8)  # No merge rule is at hand, so the value gets its own place.
-            waiting = None if change.target.type == "counter" else self._at(change.place)
-            if waiting is None or waiting.last > last:  # A later change that waits already replaces the letter.
+            if place is not None or change.target.type not in ("set", "map"):
                 self.accept([replace(change, until_s=math.inf)], math.inf)
             count += self.drop([number])
         return count
@@ -283,26 +316,30 @@ class Tables:
     def drop(self, numbers: Sequence[int] | None) -> int:
         """Delete these dead letters, or all. Return how many there were."""
         if numbers is None:
-            return self._execute("DELETE FROM letters").rowcount
-        return sum(self._execute("DELETE FROM letters WHERE number = ?", (number,)).rowcount for number in numbers)
+            return self.execute("DELETE FROM letters").rowcount
+        return sum(self.execute("DELETE FROM letters WHERE number = ?", (number,)).rowcount for number in numbers)
 
     # --- internals ---
 
-    def _chosen(self, numbers: Sequence[int] | None) -> Iterator[tuple[int, Cause, bytes]]:
+    def _chosen(self, numbers: Sequence[int] | None) -> Iterator[tuple[int, bytes | None, Cause, bytes]]:
         if numbers is None:
-            numbers = [number for (number,) in self._execute("SELECT number FROM letters")]
+            numbers = [number for (number,) in self.execute("SELECT number FROM letters")]
         for number in sorted(numbers):
-            yield from self._execute("SELECT number, cause, body FROM letters WHERE number = ?", (number,)).fetchall()
+            query = "SELECT number, place, cause, body FROM letters WHERE number = ?"
+            yield from self.execute(query, (number,)).fetchall()
+
+    def _outdate_letter(self, place: bytes) -> None:
+        """The letter of a name keeps its place only while it is the name's last change. No other one is repeated."""
+        self.execute("UPDATE letters SET place = NULL WHERE place = ?", (place,))
 
     def _one(self, query: str, *values: object) -> Any:
-        return self._execute(query, values).fetchone()[0]
+        return self.execute(query, values).fetchone()[0]
 
     def _used_bytes(self) -> int:
-        pages_count = self._one("PRAGMA page_count") - self._one("PRAGMA freelist_count")
-        return int(pages_count * self._one("PRAGMA page_size"))
+        return int(self.file_bytes() - self.fact("receipt_bytes"))
 
     def _at(self, place: bytes) -> Pending | None:
-        row = self._execute("SELECT number, body FROM waiting WHERE place = ?", (place,)).fetchone()
+        row = self.execute("SELECT number, body FROM waiting WHERE place = ?", (place,)).fetchone()
         return None if row is None else self._checked(*row)
 
     def _buried_at(self, place: bytes) -> Pending | None:
@@ -315,14 +352,16 @@ class Tables:
 
     def _checked(self, number: int, body: object) -> Pending | None:
         if (change := change_in(body)) is None:
-            self._execute("DELETE FROM waiting WHERE number = ?", (number,))
+            self.execute("DELETE FROM waiting WHERE number = ?", (number,))
             self.note_loss("a change has a wrong checksum: check the disk", body if isinstance(body, bytes) else None)
             self.begin_life()  # It may have had a send.
         return change
 
     def _update(self, place: bytes, change: Pending) -> None:
         row = change.first, change.since_s, change.count, body_of(change), place
-        self._execute("UPDATE waiting SET first = ?, since = ?, count = ?, body = ? WHERE place = ?", row)
+        self.execute("UPDATE waiting SET first = ?, since = ?, count = ?, body = ? WHERE place = ?", row)
+        if change.creator and change.target.type in ("set", "map"):  # The first row of a key gives it its ttl.
+            self.execute("UPDATE OR IGNORE waiting SET number = ? WHERE place = ?", (change.creator, place))
 
 
 def _letter_of(number: int, cause: Cause, message: str, body: bytes) -> OutboxLetter:

@@ -26,6 +26,18 @@ def is_uwsgi_master() -> bool:
     return uwsgi is not None and hasattr(uwsgi, "mule_id") and not uwsgi.worker_id() and not uwsgi.mule_id()
 
 
+def call_in_workers(function: Callable[[], None]) -> None:
+    """Let uWSGI call `function` in each worker that it forks from this master, after the application's own hook."""
+    uwsgi: Any = sys.modules["uwsgi"]
+    earlier = getattr(uwsgi, "post_fork_hook", lambda: None)
+
+    def hook() -> None:
+        earlier()
+        function()
+
+    uwsgi.post_fork_hook = hook
+
+
 class SleepingSelector(selectors.DefaultSelector):
     """The selector of `loop`. It ignores sockets and timers while no call has a task."""
 

@@ -27,6 +27,7 @@ from sim.product.process import AWAIT, Process, current
 from sim.product.programs import Programs
 from sim.product.stage import HEALING_S_MAX, Stage
 from sim.product.workloads.outbox_clones import DIGITS, Clones, digit
+from sim.product.workloads.outbox_scripts import Scripts
 
 _DAY_US: Final = 86_400_000_000
 #: The sign of the amounts for each kind of counter. Users delete the last kind.
@@ -209,6 +210,7 @@ async def run(stage: Stage) -> None:
     """Check that each accepted add counts once, and that each name ends with its last change."""
     simulate_outboxes(stage.patches, lambda: current().on_death)
     site = _Site(stage)
+    await Scripts(site.cluster).play()
     for _ in range(2):
         stage.start_faults(0.5)
         site.cluster.start_faults()
@@ -220,6 +222,7 @@ async def run(stage: Stage) -> None:
     site.cluster.start_faults()
     await asyncio.gather(*(clones.use() for _ in range(3)))
     await stage.healed()
+    await clones.settle()
     async with asyncio.timeout(HEALING_S_MAX):
         while True:
             await asyncio.sleep(2)

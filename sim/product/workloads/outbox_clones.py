@@ -16,6 +16,8 @@ from sim.product.programs import Programs
 DIGITS: Final = 23
 _KEYS: Final = ("cloned1", "cloned2")
 _DISKS_MAX: Final = 3
+#: The manual promises the dead letter of a replaced add after this time.
+NOTICE_US: Final = 200_000_000
 
 
 def digit(total: int, place: int) -> int:
@@ -67,9 +69,14 @@ class Clones:
         key = self._draw.choice(_KEYS)
         await asyncio.gather(*(self._disks[each].call(partial(self._race, each, key)) for each in (disk, clone)))
 
-    async def problems(self) -> list[str]:
-        """Deliver everything, and return each breach."""
+    async def settle(self) -> None:
+        """Deliver everything, and give each disk the promised time to notice a twin."""
         await asyncio.gather(*(programs.insist(Outbox.flush) for programs in self._disks.values()))
+        self._stage.skip(NOTICE_US)
+        await asyncio.sleep(5)
+
+    async def problems(self) -> list[str]:
+        """Return each breach."""
         problems, undecided = [], set()
         for programs in self._disks.values():
             for letter in await programs.insist(Outbox.dead_letters):

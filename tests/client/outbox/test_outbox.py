@@ -21,13 +21,14 @@ from quorumcache import Client, DeadlineExceeded, Misuse, QueueFull, SyncClient,
 from quorumcache.cli.app import app
 from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.metrics import client_metrics
-from quorumcache.client.outbox import counters, delivery, file, lives, tables
+from quorumcache.client.outbox import counters, courier, delivery, file, lives, receipts, tables
 from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
 from quorumcache.core.client.outcome import Written
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.core.model import PUT
 from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.counter import Counter
+from quorumcache.driver.namespace.operations import Operations
 from quorumcache.errors import ConfigurationError
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import SigningKey
@@ -51,8 +52,9 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 def held(directory: Path) -> Iterator[None]:
     """Let nobody deliver."""
     directory.mkdir(exist_ok=True)
-    with OutboxFile(str(directory)).turn() as is_own:
+    with OutboxFile(str(directory)).turn() as is_own, pytest.MonkeyPatch.context() as patch:
         assert is_own
+        patch.setattr(courier, "CLOSE_S_MAX", 0)
         yield
 
 
@@ -153,7 +155,7 @@ async def test_many_restarts_leave_no_further_fields(
     for number in range(1, 7):
         await leave_add(cluster, tmp_path, 1)
         assert await deliver(cluster, tmp_path) == (number, [])
-    assert len(await (await cluster.client()).counter("n")._fields()) == 2 * lives_count
+    assert len(await (await cluster.client()).counter("n")._fields()) == lives_count
 
 
 async def test_full_and_forgotten_fields_lose_nothing(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
@@ -172,7 +174,7 @@ async def test_forgotten_runs_leave_no_further_fields(client: Client, tmp_path: 
     for key in "ab" * 4:
         await outbox.counter(key).add()
         await outbox.flush()
-    assert (await client.counter("a").value(), len(await client.counter("a")._fields())) == (4, 4)
+    assert (await client.counter("a").value(), len(await client.counter("a")._fields())) == (4, 2)
 
 
 async def test_a_restore_during_a_send_makes_a_dead_letter(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
@@ -185,7 +187,7 @@ async def test_a_restore_during_a_send_makes_a_dead_letter(client: Client, tmp_p
 
     await outbox.counter("n").add(100)
     await outbox.flush()
-    after_next(monkeypatch, "_unchanged", restore)
+    after_next(monkeypatch, "_begin", restore)
     await outbox.counter("n").add(10)
     await outbox.flush()
     assert [(letter.cause, letter.amount) for letter in await outbox.dead_letters()] == [("undecided", 10)]
@@ -198,7 +200,7 @@ async def test_a_deletion_just_before_a_send_brings_no_old_add_back(
     await outbox.counter("n").add(100)
     await outbox.flush()
     with monkeypatch.context() as patch:
-        after_next(patch, "_unchanged", client.counter("n").delete)
+        after_next(patch, "_begin", client.counter("n").delete)
         await outbox.counter("n").add(10)
         assert (await outbox.flush()).overtaken == 1
         assert "'n' has ended during the delivery of +10" in caplog.text
@@ -207,35 +209,61 @@ async def test_a_deletion_just_before_a_send_brings_no_old_add_back(
     assert await client.counter("n").value() == 1
 
 
-async def test_a_deletion_just_after_a_claim_takes_no_waiting_add(
+async def test_a_further_add_takes_one_read_and_one_write(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
+    outbox, run, sent = client.outbox(tmp_path), Operations.run_many, []
+    monkeypatch.setattr(Operations, "run_many", lambda *call, **more: sent.extend(call[1]) or run(*call, **more))
+    for _ in range(2):
+        sent.clear()
+        await outbox.counter("n").add()
+        await outbox.flush()
+    assert [type(request).__name__ for request in sent] == ["ReadEntry", "WriteSlot"]
+
+
+async def test_receipts_are_bounded_and_take_no_room_of_changes(
     client: Client, tmp_path: Path, monkeypatch: Any
 ) -> None:
+    monkeypatch.setattr(receipts, "RECEIPTS_MAX", 30)
     outbox = client.outbox(tmp_path)
-    await outbox.counter("n").add(100)
-    await outbox.flush()
-    after_next(monkeypatch, "_claim", client.counter("n").delete)
-    await outbox.counter("n").add(10)
-    assert ((await outbox.flush()).overtaken, await client.counter("n").value()) == (0, 10)
+    empty = await outbox.status()
+    await asyncio.gather(*(outbox.counter(f"{number:0200}").add() for number in range(40)))
+    assert (await outbox.flush()).used_bytes < empty.used_bytes + 40 * 250
+    await outbox.set_("s").add("a")
+    assert not (await outbox.flush()).dead_letters
+    assert outbox._courier().file.run(lambda tables: tables._one("SELECT count(*) FROM receipts")) == 30
 
 
-async def test_the_claim_of_a_forgotten_dead_letter_is_no_twin(
-    client: Client, tmp_path: Path, monkeypatch: Any
+async def test_close_delivers_and_logs_the_rest(
+    cluster: LocalCluster, client: Client, tmp_path: Path, caplog: Any
 ) -> None:
-    async def refuse(self: Any, shares: Any) -> list[Any]:
-        self._round.bury(shares[0].parcel.change, "refused", "no room")
-        return []
+    await leave_add(cluster, tmp_path, 1)
+    assert "1 changes stay" in caplog.text
+    caplog.clear()
+    script = Client(cluster.signed, key=cluster.writers["default"])
+    await script.outbox(tmp_path).counter("n").add(10)
+    await script.close()
+    assert (await client.counter("n").value(), "stay" in caplog.text) == (11, False)
 
-    outbox = client.outbox(tmp_path)
-    with monkeypatch.context() as patch:
-        patch.setattr(tables, "RUNS_MAX", 0)
-        patch.setattr(counters.CounterDelivery, "_unchanged", refuse)
-        await outbox.counter("n").add(AMOUNT_MAX)
-        await outbox.flush(30)
-    monkeypatch.setattr(tables, "RUNS_MAX", 1)
-    for key in "an":
-        await outbox.counter(key).add()
-        assert (await outbox.flush(30)).dead_letters == 1
-    assert await client.counter("n").value() == 1
+
+async def test_an_idle_client_learns_of_a_namespace_before_it_refuses(tmp_path: Path) -> None:
+    async with changing_cluster.live(tmp_path, is_new=True) as cluster:
+        key, directory = cluster.founded.writers["alice"], tmp_path / "outbox"
+        async with Client(cluster.signed, key=key) as idle:
+            await cluster.change(amend.add_namespace(cluster.configuration, NamespaceInfo("usage", "counter")))
+            with held(directory):
+                async with Client(cluster.signed, key=key, namespace="usage") as fresh:
+                    await fresh.outbox(directory).counter("n").add()
+            assert (await idle.outbox(directory).flush(30))[:4] == (0, 1, 0, 0)
+
+
+async def test_a_worker_learns_of_its_next_agents_key(cluster: LocalCluster, tmp_path: Path) -> None:
+    agent = await LocalAgent(cluster).start()
+    outbox = (worker := await agent.worker()).outbox(tmp_path)
+    await agent.kill()
+    await asyncio.sleep(0.1)
+    worker._engine.knowledge.writer = bytes(32)  # As if the last agent's key were retired.
+    await agent.start()
+    await outbox.counter("n").add()
+    assert (await outbox.flush(30)).delivered == 1
 
 
 async def test_a_full_key_of_siblings_waits_for_its_rule(cluster: LocalCluster, tmp_path: Path) -> None:
@@ -290,7 +318,42 @@ async def test_the_command_lists_repeats_and_drops_old_changes(client: Client, t
     assert await outbox.drop_dead() == 1
 
 
+async def test_a_repeated_letter_undoes_no_later_change(client: Client, tmp_path: Path) -> None:
+    outbox = client.outbox(tmp_path)
+    await client.outbox(tmp_path, max_age=1e-9).map_("m").set_many(dict.fromkeys("abc", b"old"))
+    await outbox.flush()
+    await outbox.map_("m").remove("a")
+    await outbox.map_("m").set("b", b"new")
+    await outbox.flush()
+    await outbox.retry_dead()
+    assert not (await outbox.flush()).dead_letters
+    assert await client.map_("m").items() == {"b": b"new", "c": b"old"}
+
+
 # --- the file ---
+
+
+async def test_an_error_amid_a_call_stores_none_of_it(client: Client, tmp_path: Path, monkeypatch: Any) -> None:
+    with held(tmp_path):
+        outbox = client.outbox(tmp_path)
+        await outbox.set_("s").add("b")
+        with monkeypatch.context() as patch:
+            patch.setattr(tables.Tables, "_update", lambda *_: 1 / 0)
+            with pytest.raises(ZeroDivisionError):
+                await outbox.set_("s").add("a", "b")
+        assert (await outbox.status()).waiting == 1
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs locks of open file descriptions")
+def test_a_program_that_copies_its_directory_keeps_its_log(tmp_path: Path) -> None:
+    own = OutboxFile(str(tmp_path / "own"))
+    program = "import sqlite3, sys; d = sqlite3.connect(sys.argv[1])"
+    program += "; print(*d.execute('SELECT turn FROM about')); d.close()"
+    for turn in (1, 2):
+        own.run(lambda tables: tables.increase("turn"))
+        shutil.copytree(own.directory, tmp_path / str(turn))
+        assert subprocess.check_output([sys.executable, "-c", program, own._path], text=True) == f"({turn},)\n"
+    own.close()
 
 
 async def test_a_full_outbox_or_disk_refuses_the_whole_call(client: Client, tmp_path: Path) -> None:
@@ -470,7 +533,7 @@ async def test_a_changed_bit_or_an_emptied_file_is_a_dead_letter(
 
 async def test_a_foreign_later_or_broken_file_is_refused(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:
     await leave_add(cluster, tmp_path, 1)
-    for script, text in [("UPDATE about SET cluster = 'x'", "belongs to"), ("PRAGMA user_version=3", "later version")]:
+    for script, text in [("UPDATE about SET cluster = 'x'", "belongs to"), ("PRAGMA user_version=99", "later version")]:
         execute(tmp_path, script)
         with pytest.raises(Misuse, match=text):
             client.outbox(tmp_path)
@@ -644,11 +707,35 @@ async def test_the_adds_of_forked_and_killed_workers_count_once(tmp_path: Path, 
         assert await deliver(cluster, tmp_path) == (4800, [])
 
 
+IDLE_WORKER = """
+import os, pickle, sys, time
+from quorumcache import SyncClient
+from quorumcache.client.outbox.file import OutboxFile
+from quorumcache.wire.keys import SigningKey
+
+signed, seed = pickle.load(sys.stdin.buffer)
+cache, file, end_s = SyncClient(signed, key=SigningKey(seed)), OutboxFile(sys.argv[1]), time.time() + 60
+with file.turn():
+    cache.outbox(sys.argv[1]).counter("n").add()
+    if os.fork():
+        os._exit(0)
+while OutboxFile(sys.argv[1]).run(lambda tables: tables.has_waiting()) and time.time() < end_s:
+    time.sleep(0.1)
+"""
+
+
+async def test_a_forked_worker_delivers_without_a_call(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:
+    given = pickle.dumps((cluster.signed, cluster.writers["default"].seed))
+    command = [sys.executable, "-c", IDLE_WORKER, tmp_path]
+    ended = await asyncio.to_thread(subprocess.run, command, input=given, capture_output=True)
+    assert await client.counter("n").value() == 1, ended.stderr
+
+
 async def test_short_runs_share_the_wait_after_a_killed_delivery(tmp_path: Path) -> None:
     async def run(member: str) -> None:
         async with await cluster.client() as client:
             await client.outbox(tmp_path).set_("s").add(member)
-            await client.outbox(tmp_path).flush(16)
+            await client.outbox(tmp_path).flush(12)
 
     async with LocalCluster(tls=False, max_skew=10, op_time=60, shards=2) as cluster:
         await run("a")

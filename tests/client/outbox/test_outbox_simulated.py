@@ -81,3 +81,29 @@ def test_blocking_workers_that_are_killed_count_exactly_once(tmp_path: Path) -> 
             assert await (await cluster.client()).counter("sum").value() == 111_111
 
     sim.check(program, range(8))
+
+
+def test_close_at_any_step_of_a_delivery_loses_no_add(tmp_path: Path) -> None:
+    async def job(cluster: Any, reader: Any, step: int) -> int:
+        cache = await cluster.client()
+        await cache.outbox(tempfile.mkdtemp(dir=tmp_path)).counter(str(step), ttl=2).add(5)
+        await asyncio.sleep(step / 10)
+        await cache.close()
+        return await reader.counter(str(step)).value()
+
+    async def program(cluster: Any) -> list[int]:
+        reader = await cluster.client()
+        return await asyncio.gather(*(job(cluster, reader, step) for step in range(8)))
+
+    assert sim.check(program, [0], faults=0, round_trip_ms=100) == [[5] * 8]
+
+
+def test_close_ends_in_its_stated_time_during_an_outage(tmp_path: Path) -> None:
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        await asyncio.sleep(2)
+        await cache.outbox(tempfile.mkdtemp(dir=tmp_path)).counter("n").add()
+        async with asyncio.timeout(5.1):
+            await cache._couriers.close()
+
+    sim.check(program, [0], timeline="at 1 s cut client 1; at 30 s heal")

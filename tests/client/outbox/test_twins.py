@@ -1,7 +1,6 @@
 """Two outboxes in one life, as a machine leaves them that is cloned with its memory."""
 
 import asyncio
-import random
 from itertools import combinations
 from pathlib import Path
 from typing import Any
@@ -10,12 +9,13 @@ import pytest
 
 from quorumcache import Client
 from quorumcache.client.outbox.counters import CounterDelivery
+from quorumcache.client.outbox.receipts import Receipts
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.testing import LocalCluster
 from sim.product.outbox_files import clone_outbox
 
-#: A delivery has five batches of requests. An order says which of the ten are those of the second twin.
-ORDERS = list(combinations(range(10), 5))
+#: A delivery has two batches of requests. An order says which of the four are those of the second twin.
+ORDERS = list(combinations(range(4), 2))
 
 
 class Race:
@@ -54,18 +54,19 @@ class Race:
 
 
 @pytest.mark.parametrize("amounts", [(1, 1), (1, 2**40), (-(2**40), 2**41)])
-@pytest.mark.parametrize("count", [8, pytest.param(len(ORDERS), marks=pytest.mark.slow)])
 async def test_an_add_of_a_twin_counts_or_is_a_dead_letter(
-    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, amounts: tuple[int, int], count: int
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, amounts: tuple[int, int]
 ) -> None:
     race = Race(monkeypatch)
-    for number, order in enumerate(random.Random(1).sample(ORDERS, count)):
+    for number, order in enumerate(ORDERS):
         key, disks = str(number), [tmp_path / f"{name}{number}" for name in "ab"]
         async with await cluster.client() as one, await cluster.client() as other:
             await add(one, disks[0], key, 100)
+            assert not await later_letters(one, disks[0])
             clone_outbox(*disks)
-            race.turns = [str(disks[step in order]) for step in range(10)]
-            buried = await asyncio.gather(*map(add, (one, other), disks, (key, key), amounts))
+            race.turns = [str(disks[step in order]) for step in range(4)]
+            await asyncio.gather(*map(add, (one, other), disks, (key, key), amounts))
+            buried = [await later_letters(one, disks[0]), await later_letters(other, disks[1])]
             allowed = {100}
             for amount, letters in zip(amounts, buried, strict=True):
                 assert letters in ([], [("undecided", amount)])
@@ -81,6 +82,17 @@ async def test_twins_that_part_before_their_first_add_need_no_dead_letter(client
     clone_outbox(tmp_path / "a", tmp_path / "b")
     assert [await add(client, tmp_path / name, "n", 1) for name in "ab"] == [[], []]
     assert await client.counter("n").value() == 2
+
+
+async def later_letters(client: Client, disk: Path) -> list[tuple[str, int]]:
+    """Return the dead letters after a round for which all receipts are due."""
+    outbox, due, settle = client.outbox(disk), Receipts.due, Receipts.settle
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Receipts, "due", lambda self, *_: due(self, 2**62))
+        patch.setattr(Receipts, "settle", lambda self, found, _: settle(self, found, 2**62))
+        await outbox.set_("other").add("change")
+        await outbox.flush(30)
+    return [(letter.cause, letter.amount) for letter in await outbox.dead_letters()]
 
 
 async def add(client: Client, disk: Path, key: str, amount: int) -> list[tuple[str, int]]:

@@ -1,0 +1,136 @@
+"""The confirmed sends that a twin's write may still replace. Each method runs within a transaction of file.py."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import reduce
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorumcache.client.outbox.changes import Pending, Totals, body_of, checked, digest_of, exceeds, plus
+from quorumcache.client.outbox.tables import ROUND_ROWS_MAX, Tables
+
+#: Beyond so many receipts, the oldest are checked and forgotten before their time.
+RECEIPTS_MAX: Final = 65_536
+#: The sends of so long a time are one part of a receipt. A check that fails waits as long.
+_PART_US: Final = 30_000_000
+_REPLACED: Final = "a clone of this file has written the counter just after these adds, and may have replaced them"
+
+
+class Receipt(msgspec.Struct, array_like=True):
+    """The latest confirmed sends to one field. This is stored data."""
+
+    change: Pending
+    field: bytes
+    generation: bytes
+    #: The confirmed totals, and those of the next send.
+    totals: Totals
+    next_totals: Totals
+    #: Amounts, by the cluster time from which on no twin can replace them.
+    parts: dict[int, Totals]
+
+    @property
+    def place(self) -> bytes:
+        """A hash that names the field."""
+        return digest_of(self.change.target, self.field, self.generation)
+
+
+_decode: Final = msgspec.msgpack.Decoder(Receipt).decode
+
+
+class Receipts:
+    """The table `receipts`."""
+
+    def __init__(self, tables: Tables) -> None:
+        self._tables, self._execute = tables, tables.execute
+
+    def due(self, now_us: int, limit: int = ROUND_ROWS_MAX) -> list[Receipt]:
+        """Return the receipts whose fields have to be read."""
+        rows = self._execute("SELECT place, due FROM receipts ORDER BY due LIMIT ?", (limit,)).fetchall()
+        excess = self._excess()
+        places = [place for index, (place, due_us) in enumerate(rows) if due_us <= now_us or index < excess]
+        return [receipt for receipt in map(self._at, places) if receipt is not None]
+
+    def note_sends(self, sends: Sequence[tuple[Pending, Totals]]) -> None:
+        """Note the recorded send of each change. The totals are those that its field had before."""
+        with self._apart():
+            for change, found in sends:
+                fresh = _receipt_for(change)
+                if (receipt := self._at(fresh.place)) is not None and self._stands(receipt, found):
+                    self._save(replace(receipt, totals=found, next_totals=fresh.totals))
+
+    def add(self, changes: Sequence[Pending], safe_us: int) -> None:
+        """Remember the confirmed sends of `changes` until a read after `safe_us`."""
+        due_us = (safe_us // _PART_US + 1) * _PART_US
+        with self._apart():
+            for change in changes:
+                receipt = _receipt_for(change)
+                parts = receipt.parts = (self._at(receipt.place) or receipt).parts
+                parts[due_us] = plus(parts.get(due_us, (0, 0)), receipt.change.amounts)
+                self._save(receipt)
+
+    def settle(self, found: dict[bytes, Totals | None], read_us: int) -> None:
+        """Judge receipts by the totals that a read found after `read_us`. None stands for a read that has failed."""
+        with self._apart():
+            excess = self._excess()
+            for index, (place, totals) in enumerate(found.items()):
+                if (receipt := self._at(place)) is None or not self._stands(receipt, totals or (0, 0)):
+                    continue
+                if index < excess:
+                    receipt.parts = {}
+                elif totals is None:
+                    receipt.parts = {max(read_us + _PART_US, *receipt.parts): reduce(plus, receipt.parts.values())}
+                else:
+                    receipt.parts = {due_us: part for due_us, part in receipt.parts.items() if due_us > read_us}
+                self._save(receipt)
+
+    def _stands(self, receipt: Receipt, found: Totals) -> bool:
+        """Return False, and make a dead letter of the receipt, if `found` are the totals of a twin."""
+        if found == receipt.next_totals or not exceeds(found, receipt.totals):
+            return True
+        tables = self._tables
+        if (run := tables.run_of(receipt.change)) and found == (run.added, run.taken):
+            return True  # A worker of format 2 still runs, and keeps no receipts.
+        self._save(replace(receipt, parts={}))
+        with self._apart(-1):
+            amounts = reduce(plus, receipt.parts.values())
+            # The run stays, so that a waiting row of this life meets the twin too.
+            tables.bury(replace(receipt.change, amounts=amounts, life=b""), "undecided", _REPLACED)
+            if receipt.change.life == tables.fact("life"):
+                tables.begin_life()
+        return False
+
+    @contextmanager
+    def _apart(self, sign: int = 1) -> Iterator[None]:
+        """Keep the room that the block takes out of `bytes_max`. Otherwise delivered adds could fill the outbox."""
+        before = self._tables.file_bytes()
+        yield
+        self._tables.increase("receipt_bytes", sign * (self._tables.file_bytes() - before))
+
+    def _excess(self) -> int:
+        return int(self._execute("SELECT count(*) FROM receipts").fetchone()[0] - RECEIPTS_MAX)
+
+    def _at(self, place: bytes) -> Receipt | None:
+        if (row := self._execute("SELECT body FROM receipts WHERE place = ?", (place,)).fetchone()) is None:
+            return None
+        if (data := checked(row[0])) is None:
+            self._execute("DELETE FROM receipts WHERE place = ?", (place,))
+            self._tables.note_loss("the record of a delivered add has a wrong checksum: check the disk")
+        return None if data is None else _decode(data)
+
+    def _save(self, receipt: Receipt) -> None:
+        if receipt.parts:
+            row = receipt.place, min(receipt.parts), body_of(receipt)
+            self._execute("INSERT OR REPLACE INTO receipts VALUES (?, ?, ?)", row)
+        else:
+            self._execute("DELETE FROM receipts WHERE place = ?", (receipt.place,))
+
+
+def _receipt_for(change: Pending) -> Receipt:
+    send = change.send
+    assert send is not None
+    sent = replace(change, amounts=send.amounts, count=send.count, send=None)
+    return Receipt(sent, send.field, send.generation, send.totals, send.totals, {})
