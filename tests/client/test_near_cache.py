@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from quorumcache.client import Client, NearCache, SyncClient
 from quorumcache.core.client.outcome import Found, Missed, Outcome
+from quorumcache.driver.namespace.encoding import Encoding
 from quorumcache.driver.values.serializers import BytesSerializer
 from quorumcache.errors import InvalidKey, Misuse, Unavailable
 from quorumcache.testing import LocalCluster
@@ -55,6 +56,11 @@ class History:
 
     def check_miss(self, outcome: Outcome, strict: bool | None = None) -> None:
         pass
+
+    present, left_s = Encoding.present, Encoding.left_s
+
+    def cluster_us(self) -> int:
+        return round(self.clock.now_s * 1e6)
 
     def bytes_of(self, slot: bytes, found: Found) -> bytes:
         return found.salted

@@ -16,7 +16,7 @@ from redis.exceptions import WatchError
 
 from quorumcache.client import Client
 from quorumcache.core.config import Limits, NamespaceInfo
-from quorumcache.core.model import PUT
+from quorumcache.core.model import PUT, SALT_BYTES
 from quorumcache.driver.runtime.window import COUNT_MAX, EXACT_BYTES
 from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.redis_store.database import Database, DatabaseNames
@@ -60,7 +60,7 @@ async def pages_of(client: Client, value_id: bytes) -> int:
 
 
 async def id_of(client: Client, key: str) -> bytes:
-    head = head_of(await client.namespace("exact").get(key))
+    head = head_of((await client.namespace("exact").read(key)).salted[SALT_BYTES:])
     assert head is not None
     return head.id
 

@@ -229,7 +229,7 @@ async def test_after_other_losses_each_list_is_whole_or_missing(tmp_path: Path, 
         await party.run("rpush", "kept", *ITEMS)
         assert await party.run("rpush", "lost", "last") == len(ITEMS) + 1
         await cluster.change(after)
-        assert await client.get("lost") is not None
+        assert await client.exists("lost")
         assert (await party.run("llen", "lost"), await party.run("lrange", "kept", 0, -1)) == (0, ITEMS)
 
 
