@@ -34,6 +34,7 @@ QUICK = {
     "core/proofs": "certificate evidence",
     "dashboard": "page",
     "deploy": "files",
+    "doors": "mixed_calls",
     "e2e": "demo",  # Four real node processes, one of which lies.
     "examples": "seat_booking",
     "files": "disk secret_file text_file",
