@@ -11,7 +11,14 @@ from quorumcache.core.client.expiry import Expiry, Lifetime, expiry_at
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import Configuration, NamespaceInfo
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import KEY_BYTES_MAX, SALT_BYTES, TIME_US_MAX, VALUE_BYTES_MAX, header_stamp
+from quorumcache.core.model import (
+    KEY_BYTES_MAX,
+    SALT_BYTES,
+    TIME_US_MAX,
+    VALUE_BYTES_MAX,
+    header_expires_at,
+    header_stamp,
+)
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.namespace.paging import Joined, is_root
 from quorumcache.driver.namespace.tracing import Trace
@@ -22,6 +29,7 @@ from quorumcache.driver.values.encryption import Encryption, encryption_for
 from quorumcache.driver.values.envelope import STALE_VALUE, Stale
 from quorumcache.driver.values.keyring import Keyring
 from quorumcache.driver.values.serializers import SerializerSource, serializer_of
+from quorumcache.driver.values.typed import TypedSerializer
 from quorumcache.errors import InvalidKey, InvalidValue, Misuse
 
 #: The longest time to live whose end fits into a header, for any write before the year 10,000.
@@ -130,10 +138,13 @@ class Encoding:
         """Do the same as `decode` for stored bytes that are not encrypted."""
         if data[:1] != b"\xc1":
             return self.serializer.loads(data)
-        stored = envelope.parse_value(data)
-        if stored.fresh_until_us and self.cluster_us() >= stored.fresh_until_us:
+        if not (held := envelope.present(data, 0, self.cluster_us())).exists:
             return STALE_VALUE
-        return None if stored.data is None else self.serializer.loads(stored.data)
+        return None if (value := held.value()) is None else self.serializer.loads(value)
+
+    def present(self, slot: bytes, found: Found) -> envelope.Present:
+        """Return the content of the entry that a read found. Raises CannotOpen."""
+        return envelope.present(self.bytes_of(slot, found), header_expires_at(found.header), self.cluster_us())
 
     def bytes_of(self, slot: bytes, found: Found) -> bytes:
         """Return the decrypted bytes that a read found, including any envelope. Raises CannotOpen."""
@@ -146,13 +157,13 @@ class Encoding:
             return value
         return self._encryption.open(slot, header_stamp(header), value)
 
-    def encode(self, value: Any) -> bytes:
+    def encode(self, value: Any, *sources: bytes | None) -> bytes:
         """Return the bytes to store for the value of a plain key. Raises InvalidValue."""
-        return envelope.escape(self.serialize(value))
+        return envelope.escape(self.serialize(value, *sources))
 
-    def serialize(self, value: Any) -> bytes:
+    def serialize(self, value: Any, *sources: bytes | None) -> bytes:
         """Return the serializer's bytes for `value`. Raises InvalidValue, also if the value is too large."""
-        data = self.serialize_any_size(value)
+        data = self.serialize_any_size(value, *sources)
         self.check_size(len(data), self.value_bytes_max)
         return data
 
@@ -161,9 +172,14 @@ class Encoding:
         if size > most:
             raise InvalidValue(f"a value of {size} bytes; the namespace {self.namespace!r} takes at most {most}")
 
-    def serialize_any_size(self, value: Any) -> bytes:
-        """Return the serializer's bytes for `value`, without checking their length."""
+    def serialize_any_size(self, value: Any, *sources: bytes | None) -> bytes:
+        """Return the serializer's bytes for `value`, without checking their length.
+
+        `sources` are the serialized values from which it was computed. A type keeps their fields that it does not know.
+        """
         data = self.serializer.dumps(value)
+        if sources and isinstance(self.serializer, TypedSerializer):
+            data = self.serializer.keeping(data, filter(None, sources))
         if type(data) is not bytes:
             # For example json.dumps. Without this check, the whole batch would fail when it is sent.
             raise InvalidValue(
