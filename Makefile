@@ -22,10 +22,12 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up lab test test-all test-thorough test-ci test-slow test-lowest test-postgres test-programs test-like-redis test-deploy test-machine attack fuzz check docs reference bench sim likely-seeds model soak coverage notebooks notebooks-save
+.PHONY: help install demo up lab test test-all test-thorough test-ci test-nightly test-slow test-lowest test-postgres test-programs test-like-redis test-deploy test-machine attack fuzz check docs reference bench sim likely-seeds model soak coverage notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
+
+install: $(READY)  ## Install all extras and the tools of developers into .venv.
 
 demo: $(RUNS)  ## Four nodes, one of them lying, writers racing: about 20 seconds.
 	$(PY) -m quorumcache.cli demo $(ARGS)
@@ -52,6 +54,8 @@ test-thorough: $(READY)  ## Run the tests marked thorough: more seeds, mutants a
 
 test-ci: $(READY)  ## Run test and test-all in one go, and fail if redis-server is missing.
 	$(PYTEST) -m "not slow" --require-redis $(ARGS)
+
+test-nightly: test-ci notebooks  ## Run all shares of the tests, search until each mutant is caught, and execute all notebooks.
 
 test-slow: $(READY)  ## Run all tests that CI leaves out: long loads, browsers, PostgreSQL.
 	$(PY) -m pytest -q -m slow $(ARGS)
@@ -102,7 +106,7 @@ bench: $(READY)  ## Measure the hot path; make bench ARGS=--help lists the other
 	$(PY) -m bench $(or $(ARGS),hotpath)
 
 notebooks: $(READY)  ## Execute the notebooks: they fail if their text is no longer true.
-	$(PY) -m pytest -q --nbmake --nbmake-timeout=180 notebooks $(ARGS)
+	$(PY) -m pytest -q --nbmake --nbmake-timeout=180 $(or $(NOTEBOOKS),notebooks) $(ARGS)
 
 notebooks-save: $(READY)  ## Execute the notebooks and save them with their outputs.
 	$(PY) notebooks/save.py $(ARGS)
@@ -143,11 +147,12 @@ INSTALL := $(PY) -m pip install --quiet --disable-pip-version-check -c constrain
 	@touch $@
 
 .venv/.installed: .venv/.tests
-	@echo "Installing the tools of developers into .venv, this once: a minute or two."
-	@$(INSTALL) -e '.[all,dev,docs]'
+	@echo "Installing the tools of developers into .venv, this once."
+	@$(INSTALL) uv
+	@$(PY) -m uv pip install --quiet --python $(PY) -c constraints.txt -e '.[all,dev,docs]'
 	@touch $@
 
 .venv/.lab: .venv/.runs
 	@echo "Installing JupyterLab into .venv, this once: a minute or two."
-	@$(INSTALL) -e '.[lab]'
+	@$(INSTALL) --no-compile -e '.[lab]'
 	@touch $@

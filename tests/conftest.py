@@ -33,7 +33,7 @@ from tests.support.forked import Forked
 from tests.support.virtual_time import CLOCK, VirtualLoop
 from tests.support.watchdog import Watchdog
 
-pytest_plugins = ["tests.support.left_out", "tests.support.liars", "tests.support.quick", "tests.support.seeded"]
+pytest_plugins = [f"tests.support.{name}" for name in ("left_out", "liars", "quick", "seeded", "shares")]
 
 _WATCHDOG = pytest.StashKey[Watchdog]()
 _LIMIT_S = pytest.StashKey[float]()

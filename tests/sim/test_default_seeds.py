@@ -42,6 +42,5 @@ def test_the_source_code_shows_the_ways() -> None:
 
 @pytest.mark.thorough
 @pytest.mark.timeout(1800)
-def test_seeds_take_every_way_of_storing_or_dropping_an_entry() -> None:
-    _, missing = ways.search()
-    assert not missing, "let seeds reach these: docs/internals/mutants.md says how"
+def test_seeds_take_every_way_of_storing_or_dropping_an_entry(assert_found) -> None:
+    assert_found(lambda only_listed: ", ".join(ways.search(only_listed=only_listed)[1]))

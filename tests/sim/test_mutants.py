@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -35,9 +36,9 @@ def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.Mo
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", LIKELY_SEEDS)
-def test_a_seed_catches_each_mutant(name: str) -> None:
+def test_a_seed_catches_each_mutant(name: str, assert_found: Any) -> None:
     """Mutants of other scripts are left out, because tests/sim/test_scripts.py covers them."""
-    assert LISTINGS["protocol"].find(name, LIKELY_SEEDS[name]) is not None
+    assert_found(partial(LISTINGS["protocol"].survivor, name))
 
 
 def test_mutants_leave_no_trace() -> None:

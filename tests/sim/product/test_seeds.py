@@ -5,17 +5,18 @@ import shlex
 import subprocess
 import sys
 import time
-import tomllib
-from pathlib import Path
+from functools import partial
+from typing import Any
 
 import pytest
 
 from quorumcache.driver.runtime import engine
+from sim.mutants.base import Patches
 from sim.product.__main__ import main
-from sim.product.hunt import hunt
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.runner import run_seed
 from sim.product.workloads import WITHOUT_FAULTS, WORKLOADS
+from tests.sim.likely_seeds import LISTINGS
 
 CHECKERS = {
     "whole": {"model", "results"},
@@ -53,10 +54,10 @@ CHECKERS = {
     "recipes": {"purpose"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }
-LIKELY_SEEDS = tomllib.loads(Path(__file__).with_name("likely_seeds.toml").read_text())
 QUICK = ("whole", "maps", "behind")
 
 
+@pytest.mark.each_commit
 @pytest.mark.parametrize(
     "workload", [x if x in QUICK else pytest.param(x, marks=pytest.mark.thorough) for x in WORKLOADS]
 )
@@ -94,8 +95,17 @@ def test_a_failure_prints_the_command_that_replays_it(capsys: pytest.CaptureFixt
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", PRODUCT_MUTANTS)
-def test_random_seeds_catch_the_mutant(name: str) -> None:
-    assert hunt(name, LIKELY_SEEDS.get(name, 0), 100) is not None
+def test_random_seeds_catch_the_mutant(name: str, assert_found: Any) -> None:
+    assert_found(partial(LISTINGS["product"].survivor, name))
+
+
+def test_each_mutant_finds_the_code_that_it_replaces() -> None:
+    for mutant in PRODUCT_MUTANTS.values():
+        patches = Patches()
+        try:
+            mutant.patch(patches)
+        finally:
+            patches.undo()
 
 
 def test_get_does_not_report_a_string_as_missing_because_of_a_liar_and_a_dead_node() -> None:
