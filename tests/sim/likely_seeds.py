@@ -19,6 +19,7 @@ from sim.product.hunt import hunt
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.progress import counted, shown
 from tests.sim import ways
+from tests.sim.product.scripted import SCRIPTED
 
 COMMAND: Final = "python -m tests.sim.likely_seeds"
 _HEAD: Final = f"# The seeds that tests try first. An outdated seed only costs time. `{COMMAND}` writes them.\n"
@@ -56,9 +57,10 @@ def _find_in_product(name: str, first: int, only_first: bool) -> int | None:
 
 #: Most seeds of a script catch its mutants, so these need no list. But the seeds of half_written play different cases.
 _HUNTED: Final = [name for name, each in MUTANTS.items() if each.aim.get("scenario") in (None, "half_written")]
+_HUNTED_IN_PRODUCT: Final = [name for name in PRODUCT_MUTANTS if name not in SCRIPTED]
 LISTINGS: Final = {
     "protocol": Listing(_HERE / "likely_seeds.toml", _HUNTED, _find_in_protocol, 1),
-    "product": Listing(_HERE / "product" / "likely_seeds.toml", list(PRODUCT_MUTANTS), _find_in_product, 0),
+    "product": Listing(_HERE / "product" / "likely_seeds.toml", _HUNTED_IN_PRODUCT, _find_in_product, 0),
 }
 
 

@@ -17,6 +17,7 @@ from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.runner import run_seed
 from sim.product.workloads import WITHOUT_FAULTS, WORKLOADS
 from tests.sim.likely_seeds import LISTINGS
+from tests.sim.product.scripted import SCRIPTED
 
 CHECKERS = {
     "whole": {"model", "results"},
@@ -94,9 +95,18 @@ def test_a_failure_prints_the_command_that_replays_it(capsys: pytest.CaptureFixt
 
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", PRODUCT_MUTANTS)
+@pytest.mark.parametrize("name", LISTINGS["product"].names)
 def test_random_seeds_catch_the_mutant(name: str, assert_found: Any) -> None:
     assert_found(partial(LISTINGS["product"].survivor, name))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", SCRIPTED)
+def test_a_scripted_run_catches_the_mutant(name: str, pytestconfig: pytest.Config) -> None:
+    options = ["-qx", "--tb=line", "--assert=plain", "-p", "no:cacheprovider", "-p", "tests.sim.product.scripted"]
+    command = [sys.executable, "-m", "pytest", *options, "--mutant", name, "tests/" + "::".join(SCRIPTED[name])]
+    ended = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True, check=False)
+    assert (ended.returncode, ": AssertionError" in ended.stdout) == (1, True), ended.stdout + ended.stderr
 
 
 def test_each_mutant_finds_the_code_that_it_replaces() -> None:

@@ -1,0 +1,51 @@
+"""Mutants that few seeds catch. Each has a test that plays its order of events, so it needs no listed seed.
+
+As a plugin, this module runs tests with a mutant: `pytest -p tests.sim.product.scripted --mutant NAME TEST`.
+"""
+
+from collections.abc import Iterator
+
+import pytest
+
+from sim.mutants.base import Patches
+from sim.product.mutants import PRODUCT_MUTANTS
+
+#: By mutant: a file in tests/, and its test.
+SCRIPTED = {
+    "backend-loads-without-lock": (
+        "frameworks/test_claims.py",
+        "test_a_loader_that_ran_after_an_uncertain_miss_does_not_reset_a_counter",
+    ),
+    "backend-touches-without-lock": ("frameworks/test_backends.py", "test_touch_does_not_undo_an_increment"),
+    "large-value-swept-early": (
+        "client/values/test_large_values.py",
+        "test_a_sweep_frees_the_pages_of_a_sleeping_writer_which_then_fails",
+    ),
+    "late-holder-releases": (
+        "client/exact/test_locks.py",
+        "test_a_late_holder_leaves_the_next_holder_of_one_object_alone",
+    ),
+    "sweep-without-fence": (
+        "redis_store/executor/test_sweeper.py",
+        "test_a_gateway_that_sleeps_between_pages_and_root_writes_its_pages_again",
+    ),
+    "expired-pages-freed-without-fence": (
+        "redis_store/executor/test_sweeper.py",
+        "test_an_unfinished_persist_does_not_revive_a_root_without_its_pages",
+    ),
+    "new-root-ignores-owner": (
+        "redis_store/executor/test_sweeper.py",
+        "test_a_gateway_that_sleeps_between_pages_and_root_writes_its_pages_again",
+    ),
+}
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--mutant", choices=PRODUCT_MUTANTS, metavar="NAME", help="put this bug into the product")
+
+
+@pytest.fixture(autouse=True)
+def _mutant(request: pytest.FixtureRequest) -> Iterator[None]:
+    PRODUCT_MUTANTS[request.config.getoption("mutant")].patch(patches := Patches())
+    yield
+    patches.undo()
