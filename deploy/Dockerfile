@@ -4,6 +4,7 @@ WORKDIR /source
 COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY quorumcache quorumcache
 COPY sim sim
+COPY notebooks notebooks
 RUN python -m venv /opt/quorumcache \
     && /opt/quorumcache/bin/pip install --no-cache-dir --constraint constraints.txt '.[cli,scripts]'
 

@@ -48,10 +48,12 @@ from sim.study.replay import replay
 from sim.study.saved import read_table, save_table
 from sim.study.study import Study, run
 from sim.study.sweep import sweep
+from sim.world.costs import Costs
 from sim.world.record import Op
 
 if TYPE_CHECKING:
     from sim.product.lab.panel import Lab
+    from sim.product.user.calibration import measure_costs
     from sim.product.user.check import check
     from sim.product.user.injector import calm
     from sim.product.user.processes import process
@@ -62,6 +64,7 @@ else:
         """Load the real client only for those who need it."""
         homes = {
             "check": "user.check",
+            "measure_costs": "user.calibration",
             "calm": "user.injector",
             "process": "user.processes",
             "SimulatedCluster": "user.simulation",
@@ -83,6 +86,7 @@ __all__ = [
     "CacheTrace",
     "Call",
     "Checker",
+    "Costs",
     "Fault",
     "Grade",
     "Lab",
@@ -103,6 +107,7 @@ __all__ = [
     "grade_cart",
     "grade_reader",
     "mark_faults",
+    "measure_costs",
     "messages",
     "plot_latency",
     "plot_sweep",

@@ -12,6 +12,7 @@ from typing import Any
 from quorumcache.errors import QuorumCacheError
 from sim import scenarios
 from sim.campaign import Result, Verdicts, results_of
+from sim.jobs import add_seed, seed_of
 from sim.mutants import MUTANTS, applied
 from sim.mutants.hunt import Hunted, hunt
 from sim.progress import counted, shown
@@ -69,7 +70,7 @@ def _parser(program: str) -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
 
     one = commands.add_parser("run", help="run one seed and print what happened")
-    one.add_argument("--seed", type=_count, required=True, help="the number that decides the run")
+    add_seed(one, _count)
     one.add_argument("--history", type=Path, metavar="FILE", help="save the operations in this file")
     one.add_argument("--page", type=Path, metavar="FILE", help="save an HTML page that steps through the run")
     one.add_argument("--form", choices=HISTORY_FORMS, default="lines", help="the form of the history (default: lines)")
@@ -81,7 +82,7 @@ def _parser(program: str) -> argparse.ArgumentParser:
 
     many = commands.add_parser("seeds", help="run many seeds; exit status 1 if any fails")
     many.add_argument("--count", type=_count, default=500, help="how many seeds (default: 500)")
-    many.add_argument("--start", type=_count, default=0, help="the first seed (default: 0)")
+    many.add_argument("--start", "--first", type=_count, default=0, help="the first seed (default: 0)")
     many.add_argument("--jobs", type=_positive, default=1, help="how many processes (default: 1)")
     many.add_argument("--digests", action="store_true", help="print each seed's digest")
     _settings(many)
@@ -93,6 +94,7 @@ def _parser(program: str) -> argparse.ArgumentParser:
     bugs.add_argument("names", nargs="*", metavar="MUTANT", help="only these mutants (see the command rules)")
     bugs.add_argument("--fast", action="store_true", help="only the mutants that are caught quickly")
     bugs.add_argument("--count", type=_positive, default=2000, help="run at most this many seeds for each mutant")
+    bugs.add_argument("--start", "--first", type=_count, default=0, help="the first seed (default: 0)")
     bugs.add_argument("--jobs", type=_positive, default=1, help="how many processes (default: 1)")
     bugs.add_argument("--markdown", action="store_true", help="print the table as Markdown")
     bugs.set_defaults(do=_mutants)
@@ -218,6 +220,7 @@ def _positive(text: str) -> int:
 
 
 def _run(options: argparse.Namespace) -> int:
+    options.seed = seed_of(options)
     config = _config(options)
     study = Study(found := run(config, options.seed))
     print(_summary(found))
@@ -314,7 +317,7 @@ def _mutants(options: argparse.Namespace) -> int:
     survivors = 0
     if options.markdown:
         print("| mutant | rule that it breaks | caught at seed | by |\n|---|---|---|---|")
-    for found in counted(hunt(names, options.count, jobs=options.jobs), len(names), "mutants"):
+    for found in counted(hunt(names, options.count, jobs=options.jobs, start=options.start), len(names), "mutants"):
         survivors += not found.checker
         print(_row(found, options.markdown), flush=True)
     print(f"{len(names)} mutants, {survivors} not caught within {options.count} seeds")

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from typing import NamedTuple
 
 from sim.checkers.base import EXCUSES_SEPARATOR
+from sim.jobs import mapped
 from sim.results import run
 from sim.settings import SimConfig
 
@@ -82,18 +82,6 @@ def run_chunk(config: SimConfig, seeds: Sequence[int]) -> list[Result]:
 
 def results_of(config: SimConfig, seeds: range, *, jobs: int = 1) -> Iterator[Result]:
     """Run seeds and yield their results in order."""
-    if jobs <= 1:
-        for seed in seeds:
-            yield from run_chunk(config, [seed])
-        return
-    chunks = [seeds[at : at + _CHUNK] for at in range(0, len(seeds), _CHUNK)]
-    with ProcessPoolExecutor(max_workers=min(jobs, 4 * (os.cpu_count() or 1))) as pool:
-        # Submit only a few chunks at a time, because a million seeds would need too many futures.
-        ahead = 4 * jobs
-        waiting = [pool.submit(run_chunk, config, chunk) for chunk in chunks[:ahead]]
-        following = ahead
-        while waiting:
-            yield from waiting.pop(0).result()
-            if following < len(chunks):
-                waiting.append(pool.submit(run_chunk, config, chunks[following]))
-                following += 1
+    size = _CHUNK if jobs > 1 else 1
+    for chunk in mapped(partial(run_chunk, config), (seeds[at : at + size] for at in range(0, len(seeds), size)), jobs):
+        yield from chunk

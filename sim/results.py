@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -72,6 +73,10 @@ class Run:
     exact_loss_us: int | None = None
     #: The result of the program, if the run has one.
     value: object = None
+    #: The failure of the program in one line, or an empty string.
+    error: str = ""
+    #: With `costs`: how often each node and client has paid each of them.
+    work: dict[str, Counter[str]] = field(default_factory=dict)
 
     @property
     def fault_count(self) -> int:

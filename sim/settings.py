@@ -16,7 +16,7 @@ import msgspec
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import Misuse
 from quorumcache.testing.behaviours import LIES
-from quorumcache.testing.calls import Workload
+from quorumcache.testing.calls import Workload, plain_number
 from quorumcache.testing.timeline import LinkEnds, Timeline, node_of, parse_timeline
 from sim.adversary.epoch_lies import EPOCH_LIES
 from sim.adversary.exact import EXACT_LIES
@@ -27,6 +27,7 @@ from sim.adversary.proofs import PROOF_LIES
 from sim.adversary.schemes import ALL_SCHEMES
 from sim.adversary.writers import Scheme
 from sim.checkers import Checker
+from sim.world.costs import Costs, costs_of
 from sim.world.crypto import SUITES
 from sim.world.latencies import ROUND_TRIP_MS_MAX, Latencies, latencies_of
 from sim.world.links import TOPOLOGIES, Links
@@ -93,7 +94,7 @@ _MAJORITY_FEATURES: Final = (
     *("expire", "delete", "burst", "contention", "far"),
 )
 #: The settings that need a program, and those that a program's run cannot follow.
-_ONLY_WITH_PROGRAM: Final = ("writers", "namespaces", "time_s_max", "events_max")
+_ONLY_WITH_PROGRAM: Final = ("writers", "namespaces", "time_s_max", "events_max", "memory_mib", "costs", "cores")
 _NOT_WITH_PROGRAM: Final = (
     *("majority", "clients", "operations", "byzantine_writers", "pieces", "keys", "crypto", "wire", "features", "also"),
     *("schemes", "drama", "max_skew_ms", "workload", "mutant", "checkers"),
@@ -201,8 +202,14 @@ class SimConfig:
     namespaces: tuple[NamespaceInfo, ...] | None = None
     time_s_max: float = 604_800
     events_max: float = 1_000_000
+    #: The memory of each node, as for `quorumcache node --memory-mib`.
+    memory_mib: float | None = None
+    #: The time that work takes. Nodes and clients share so many `cores`, or else have one each.
+    costs: Costs | None = None
+    cores: int | None = None
 
     def __post_init__(self) -> None:
+        vars(self).update({name: without_numpy(value) for name, value in vars(self).items()})
         # The constructor takes functions and tables in the same forms as `but` does.
         given = {name: getattr(self, name) for name in ("lies", "schemes", "faults", *_CONVERTERS)}
         given = {name: value for name, value in given.items() if value is not None and not isinstance(value, Number)}
@@ -307,6 +314,12 @@ class SimConfig:
             if getattr(self, name) != getattr(SimConfig, name):
                 need = "needs a program" if self.program is None else "works only in sim.run without a program"
                 raise BadSetting(f"{name} {need}: leave it out")
+        if self.memory_mib is not None:
+            _within("memory_mib", self.memory_mib, 0.01, 1 << 20)
+        if self.cores is not None:
+            _within("cores", self.cores, 1, 10_000)
+            if self.costs is None:
+                raise BadSetting('cores has no effect while work takes no time: give costs, such as costs="reference"')
 
     def _fit_to_majority(self) -> None:
         for name in ("byzantine_writers", "schemes", "drama", "mutant", "pieces", "also"):
@@ -400,7 +413,7 @@ class SimConfig:
         kinds = {field.name: str(field.type) for field in fields(self)}
         clean: dict[str, Any] = {}
         for name, value in changes.items():
-            kind = kinds.get(name)
+            kind, value = kinds.get(name), without_numpy(value)
             if kind is None:
                 raise BadSetting(f"there is no setting {name[:80]!r}; choose from {', '.join(kinds)}")
             if name == "lies" and isinstance(value, Mapping):
@@ -417,6 +430,14 @@ class SimConfig:
             else:
                 clean[name] = _typed(name, kind, value)
         return clean
+
+
+def without_numpy(value: Any) -> Any:
+    """Return NumPy's numbers and arrays as those of Python, also among a partial's keywords. Other values stay."""
+    if type(value) is partial:
+        keywords = {name: plain for name, x in value.keywords.items() if (plain := plain_number(x)) is not x}
+        return partial(value, **keywords) if keywords else value
+    return value.tolist() if type(value).__module__ == "numpy" and hasattr(value, "tolist") else value
 
 
 def name_of(part: object) -> str:
@@ -438,6 +459,7 @@ def _with_own(name: str, value: Any, earlier: Iterable[Any]) -> dict[str, Any]:
     if not isinstance(value, list | tuple) or not all(isinstance(item, str) or callable(item) for item in value):
         raise BadSetting(f"{name}: {value!r} is not a list of strings or functions")
     own: dict[str, Any] = {}
+    value = list(map(without_numpy, value))
     for function in filter(callable, value):
         called = name_of(function)
         is_included = called in (_included_lies() if name == "lies" else ALL_SCHEMES)
@@ -450,7 +472,7 @@ def _with_own(name: str, value: Any, earlier: Iterable[Any]) -> dict[str, Any]:
 
 def _functions(name: str, value: Any) -> tuple[Any, ...]:
     if isinstance(value, list | tuple) and all(map(callable, value)):
-        return tuple(value)
+        return tuple(map(without_numpy, value))
     raise BadSetting(f"{name}: {value!r:.80} is not a list of functions")
 
 
@@ -490,6 +512,7 @@ def _namespaces(value: Any) -> tuple[NamespaceInfo, ...]:
 
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
     "program": _program,
+    "costs": costs_of,
     "topology": topology_of,
     "namespaces": _namespaces,
     **{name: partial(_names, name) for name in ("writers", "places", "client_places")},
@@ -524,7 +547,7 @@ def _typed(name: str, kind: str, value: Any) -> Any:
     return value
 
 
-def _within(name: str, value: float, low: int, high: int) -> None:
+def _within(name: str, value: float, low: float, high: int) -> None:
     if not low <= value <= high:
         raise BadSetting(f"{name} = {value} is not allowed; it must be {low} to {high}")
 

@@ -107,7 +107,7 @@ PYTHON_PAGES: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
     "python-simulator.md": (
         "Python: the simulator",
         (
-            *(sim.check, sim.calm, sim.process, sim.SimulatedCluster),
+            *(sim.check, sim.calm, sim.process, sim.SimulatedCluster, sim.measure_costs, sim.Costs),
             *(sim.run, sim.Study, sim.sweep, sim.replay, sim.save_table, sim.read_table),
             *(sim.plot_latency, sim.plot_sweep, sim.mark_faults, sim.Call, sim.steady, sim.CacheTrace, sim.Stage),
             *(sim.Checker, sim.Op, sim.Lab, sim.grade_reader, sim.grade_cart, sim.Grade),

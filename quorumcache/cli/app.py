@@ -27,6 +27,7 @@ SUBCOMMANDS: Final[dict[str, tuple[str, str, str]]] = {
     "up": (_LOOK, "quorumcache.cli.up", "up"),
     "replay": (_LOOK, "quorumcache.cli.replay", "replay"),
     "sim": (_LOOK, "quorumcache.cli.simulator", "sim"),
+    "lab": (_LOOK, "quorumcache.cli.lab", "lab"),
     "get": (_USE, "quorumcache.cli.data", "get"),
     "set": (_USE, "quorumcache.cli.data", "set_"),
     "add": (_USE, "quorumcache.cli.data", "add"),

@@ -78,7 +78,10 @@ def get(
     found = _run(_get(path, connect, bytes_of(key), proof is not None, strict, field))
     if found is None:
         named = "" if field is None else f" with the field {field!r}"
-        say(f"No value: there is no key {key!r}{named}, or it has expired.", err=True)
+        where = "the default namespace" if namespace is None else f"the namespace {namespace!r}"
+        say(f"No value: there is no key {key!r}{named} in {where}, or it has expired.", err=True)
+        if namespace is None:
+            say("Counters, sets, maps, siblings and exact keys have their own: name it with --namespace.", err=True)
         raise typer.Exit(exit_codes.EXIT_NOT_FOUND)
     value, proof_bytes = found
     if proof is not None:

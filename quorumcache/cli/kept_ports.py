@@ -3,14 +3,32 @@
 from __future__ import annotations
 
 import socket
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, BinaryIO
 
 import msgspec
 
 from quorumcache.cli.output import say
-from quorumcache.files.disk import replace_file
+from quorumcache.errors import Misuse
+from quorumcache.files.disk import lock, replace_file
 from quorumcache.net.http_server import free_ports
+
+
+def claim_directory(directory: Path) -> BinaryIO:
+    """Return a file that keeps another `up` from the directory and its ports, until it is closed. Raises Misuse."""
+    try:
+        with ExitStack() as stack:
+            lock((file := stack.enter_context((directory / "up.lock").open("ab"))).fileno())
+            stack.pop_all()
+    except BlockingIOError:
+        raise Misuse(
+            f"another `quorumcache up` already runs the cluster in {directory}. Use that cluster with the file env.sh "
+            "there, stop it with Ctrl-C, or name another --directory"
+        ) from None
+    except OSError as fault:
+        raise Misuse(f"{directory} cannot be locked: {fault.strerror}. Name another --directory") from None
+    return file
 
 
 def ports_for(servers: list[str], file: Path, first: int | None) -> dict[str, int]:

@@ -216,7 +216,7 @@ async def _up(
 
     from quorumcache.cli.child_processes import Children
     from quorumcache.cli.event_loops import end_of_service
-    from quorumcache.cli.kept_ports import ports_for
+    from quorumcache.cli.kept_ports import claim_directory, ports_for
     from quorumcache.core.config import warnings_of
     from quorumcache.errors import Misuse
     from quorumcache.files.founding import cluster_file_of
@@ -230,6 +230,7 @@ async def _up(
         raise Misuse("a cluster with f = 0 withstands no liar: leave --liar out, or use another directory with --f 1")
     cluster = cluster_file_of(directory)
     writer = _writer_key(cluster, signed, key_file)
+    claim = claim_directory(directory)
     children = Children(directory / "logs")
     told = asyncio.create_task(end.wait(), name="told to end")
     troubled = asyncio.create_task(children.troubled.wait(), name="a child fails")
@@ -266,7 +267,8 @@ async def _up(
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await children.stop()
+        with claim:
+            await children.stop()
 
 
 async def _start_agent(directory: Path, cluster: Path, writer: Path, children: Children) -> Path | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Final, Literal, NamedTuple, get_args
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 from quorumcache.core.model import KEY_BYTES_MAX
 from quorumcache.errors import Misuse
@@ -15,6 +15,10 @@ WORKLOAD_CALLS_MAX: Final = 1_000_000
 STORY_S_MAX: Final = 86_400
 CallKind = Literal["read", "write", "delete", "fetch"]
 _CALL_KINDS: Final = get_args(CallKind)
+
+
+class WorkloadTooLong(Misuse):
+    """A workload has too many calls, or lasts too long."""
 
 
 class Call(NamedTuple):
@@ -54,14 +58,22 @@ def calls_of(workload: Workload | None, seed: int, clients: int, end_s: float | 
         raise Misuse(f"a workload has to return or yield calls, but this one returned {made!r:.80}")
     calls: list[Call] = []
     for number, call in enumerate(made):
+        if isinstance(call, Call):
+            call = Call._make(map(plain_number, call))
         if problem := _problem_with(call, calls[-1].at_s if calls else 0, clients):
-            raise Misuse(f"call {number} of the workload, {call!r:.120}: {problem}")
+            is_late = isinstance(at_s := getattr(call, "at_s", None), int | float) and at_s > STORY_S_MAX
+            raise (WorkloadTooLong if is_late else Misuse)(f"call {number} of the workload, {call!r:.120}: {problem}")
         if end_s is not None and call.at_s >= end_s:
             break
         if number == WORKLOAD_CALLS_MAX:
-            raise Misuse(f"the workload has more than {WORKLOAD_CALLS_MAX:,} calls: let it end earlier")
+            raise WorkloadTooLong(f"the workload has more than {WORKLOAD_CALLS_MAX:,} calls: let it end earlier")
         calls.append(call if call.client is not None else call._replace(client=number % clients))
     return calls
+
+
+def plain_number(value: Any) -> Any:
+    """Return a number of NumPy as one of Python. Other values stay as they are."""
+    return value.item() if getattr(value, "shape", None) == () else value
 
 
 def _problem_with(call: object, previous_s: float, clients: int) -> str:

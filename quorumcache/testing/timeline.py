@@ -5,13 +5,16 @@ The simulator and `LocalCluster` play the same timelines, and report them in the
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Collection, Iterable
+import warnings
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from quorumcache.errors import Misuse
-from quorumcache.testing.calls import STORY_S_MAX
+from quorumcache.testing.calls import STORY_S_MAX, Call, Workload, WorkloadTooLong, calls_of
 
 TIMELINE_CHARS_MAX: Final = 100_000
 #: The default time limits of `LocalCluster`, and of a simulated run with a timeline.
@@ -19,6 +22,8 @@ OP_TIME_S: Final = 5.0
 LOCAL_GRACE_S: Final = 0.2
 #: Without the event "end", a timeline ends this long after its last event.
 _AFTERMATH_US: Final = 2_000_000
+#: A workload lasts this much longer than the start of its last call.
+LAST_CALL_US: Final = 200_000
 #: The lie of "corrupt", and of "let ... lie" without a name.
 _DEFAULT_LIE: Final = "forged-value"
 #: After these faults, a node does not run until it is healed.
@@ -28,9 +33,12 @@ _LET: Final = re.compile(r"(.+?) lie(?: (.+))?")
 _CLIENT: Final = re.compile(r"client(\d{1,4})", re.ASCII)
 _BY: Final = re.compile(r"(.+) by ([-+]?\d{1,9}(?:\.\d{1,6})?) ?(s|ms)", re.ASCII)
 _LINK: Final = re.compile(r"(.+?) (->|-) (.+)")
+_PROCESS: Final = re.compile(r"n\d+|client \d+", re.ASCII)
+_QUOTED: Final = re.compile(r'"(?:[^"\\\n]|\\.){0,1000}"')
 _VERBS: Final = (
     "kill NODES, wipe NODES, pause NODES, cut NODES, corrupt NODES, let NODES lie NAME, shift NODES by TIME, "
-    "split NAMES | NAMES, cut A - B, cut A -> B, slow A - B by TIME, heal [NODES], heal A - B, end"
+    "split NAMES | NAMES, cut A - B, cut A -> B, slow A - B by TIME, heal [NODES], heal A - B, end. "
+    'The last sentence may be "never heal", without a time'
 )
 
 #: The columns of the tables of operations and of faults.
@@ -98,13 +106,15 @@ class LinkEnds(NamedTuple):
 
     def fault(self, kind: str, text: str, delay_us: int = 0) -> LinkFault:
         """Return the fault of a link such as "n0 -> n1", or of the sides "n0 n1 | n2 n3". Raises Misuse."""
+        text = _escaped(text)
         if kind == "split":
             sides = tuple(tuple(map(self._name_of, self._names_on(side))) for side in text.split("|"))
             fault = LinkFault(kind, sides)
             if len(sides) < 2 or not all(sides):
                 raise Misuse("name two sides or more, as in: split client 1 n0 | n1 n2 n3")
         elif link := _LINK.fullmatch(text):
-            fault = LinkFault(kind, ((self._name_of(link[1]),), (self._name_of(link[3]),)), link[2] == "->", delay_us)
+            here, arrow, there = self._only_reading(text) or link.groups()
+            fault = LinkFault(kind, ((self._name_of(here),), (self._name_of(there),)), arrow == "->", delay_us)
         else:
             raise Misuse("name a link as n0 - n1, or one direction as n0 -> n1")
         names = [name for side in fault.sides for name in side]
@@ -114,6 +124,18 @@ class LinkEnds(NamedTuple):
             raise Misuse("a link can only be slowed by a time above 0")
         return fault
 
+    def _only_reading(self, link: str) -> tuple[str, str, str] | None:
+        """Return the ends of a link with the arrow between them, if both exist. A place's name may have a dash."""
+        readings = []
+        for arrow in re.finditer(r" (->|-) ", link):
+            here, there = link[: arrow.start()], link[arrow.end() :]
+            with suppress(Misuse):
+                self._name_of(here), self._name_of(there)
+                readings.append((here, arrow[1], there))
+        if len(readings) > 1:
+            raise Misuse('this can mean several links: put the places in double quotes, as in "A - B" - "C"')
+        return readings[0] if readings else None
+
     def _names_on(self, side: str) -> list[str]:
         """Return the names on one side of a split. That of a place may have spaces or commas."""
         places = "|".join(map(re.escape, sorted(self.places, key=len, reverse=True)))
@@ -121,8 +143,15 @@ class LinkEnds(NamedTuple):
         return [name for part in parts for name in ([part] if part in self.places else _names_in(part))]
 
     def _name_of(self, name: str) -> str:
-        if name in self.places:
-            return name
+        if _QUOTED.fullmatch(name):
+            with suppress(ValueError):
+                name = json.loads(name)
+            if name not in self.places:
+                raise Misuse(f"there is no place {name!r:.40}; only places of a graph stand in quotes")
+            return label_of(name)
+        processes = (*(f"n{number}" for number in range(self.nodes)), *(f"client {number}" for number in self.clients))
+        if name in self.places and name not in processes:
+            return label_of(name)
         if client := _CLIENT.fullmatch(name.replace(" ", "")):
             if int(client[1]) not in self.clients:
                 raise Misuse(f"a timeline can name client {self.clients.start} to client {self.clients.stop - 1}")
@@ -132,6 +161,16 @@ class LinkEnds(NamedTuple):
         return f"n{node_of(name, self.nodes)}"
 
 
+def label_of(place: str) -> str:
+    """Return the name of a place in a `LinkFault`. It has quotes if it looks like that of a node or client."""
+    return f'"{place}"' if _PROCESS.fullmatch(place) else place
+
+
+def _escaped(text: str) -> str:
+    """Return `text` with JSON's escapes for the separators inside quotes."""
+    return _QUOTED.sub(lambda name: re.sub(r"[\s;#|,]", lambda sign: f"\\u{ord(sign[0]):04x}", name[0]), text)
+
+
 class Timeline(NamedTuple):
     """The events of a timeline in the order of time. At `end_us`, all nodes are healed."""
 
@@ -139,6 +178,34 @@ class Timeline(NamedTuple):
     end_us: int
     #: The faults of the network. One without an end lasts until `end_us`.
     links: tuple[LinkSpan, ...] = ()
+    #: Whether the text has "end", "never heal", or neither. Only with "end" is `end_us` the user's choice.
+    ending: Literal["end", "never", ""] = ""
+    #: Whether some fault has no "heal".
+    leaves_faults: bool = False
+
+    @property
+    def heals_unasked(self) -> bool:
+        """Whether a fault ends at `end_us`, although the text does not say so."""
+        return self.leaves_faults and not self.ending
+
+    def calls(self, workload: Workload | None, seed: int, clients: int) -> list[Call]:
+        """Return the calls of `workload`, or of the default one. Only "end" cuts a finite workload short."""
+        end_s = self.end_us / 1e6
+        if workload is not None and self.ending != "end":
+            try:
+                return calls_of(workload, seed, clients, None)
+            except WorkloadTooLong:
+                advice = f'the workload seems endless, so it stops at {end_s:g} s. Give the timeline an "end"'
+                warnings.warn(advice, stacklevel=2)
+        return calls_of(workload, seed, clients, end_s)
+
+    def around(self, workload: Workload | None, calls: Sequence[Call], op_time_us: int) -> Timeline:
+        """Return the timeline with an end after its `calls`. Faults without a "heal" last until these time out."""
+        has_own_length = self.ending == "end" or (workload is None and not self.ending)
+        if has_own_length or not calls:
+            return self
+        last_us = round(calls[-1].at_s * 1e6) + LAST_CALL_US + (op_time_us if self.leaves_faults else 0)
+        return self._replace(end_us=max(self.end_us, last_us))
 
     def nodes_with(self, verb: str) -> list[int]:
         """Return the nodes that suffer this fault at some time."""
@@ -222,11 +289,13 @@ def parse_timeline(
     """
     if len(text) > TIMELINE_CHARS_MAX:
         raise Misuse(f"a timeline has at most {TIMELINE_CHARS_MAX:,} characters")
-    parts = (part for line in text.splitlines() for part in line.partition("#")[0].split(";"))
+    parts = (part for line in _escaped(text).splitlines() for part in line.partition("#")[0].split(";"))
     events: list[Event] = []
     links: list[LinkSpan] = []
     spans, last_us, has_ended = Spans(), None, False
-    for sentence in filter(None, (" ".join(part.split()) for part in parts)):
+    sentences = [" ".join(part.split()) for part in parts if part.strip()]
+    never_heals = bool(sentences) and sentences[-1].lower() == "never heal"
+    for sentence in sentences[:-1] if never_heals else sentences:
         try:
             at_us, verb, rest = _words_of(sentence)
             if has_ended or at_us < (last_us or 0):
@@ -242,10 +311,20 @@ def parse_timeline(
                 events.append(_event(at_us, verb, rest, nodes, lies, clients))
                 _follow(events[-1], spans, nodes)
         except Misuse as problem:
-            raise Misuse(f"timeline, {sentence[:80]!r}: {problem}") from None
+            shown = re.sub(r"\\u(00[0-7][0-9a-f])", lambda escape: chr(int(escape[1], 16)), sentence)
+            raise Misuse(f"timeline, {shown[:80]!r}: {problem}") from None
     if last_us is None:
         raise Misuse('the timeline is empty. An example is "at 2 s cut n0; at 5 s heal"')
-    return Timeline(tuple(events), last_us if has_ended else last_us + _AFTERMATH_US, tuple(links))
+    if has_ended and never_heals:
+        raise Misuse('timeline: "end" heals all faults, so leave out either "end" or "never heal"')
+    faults: list[Span | LinkSpan] = [*spans.all, *links]
+    return Timeline(
+        tuple(events),
+        last_us if has_ended else last_us + _AFTERMATH_US,
+        tuple(links),
+        ending="end" if has_ended else "never" if never_heals else "",
+        leaves_faults=any(span.end_us is None for span in faults),
+    )
 
 
 def _words_of(sentence: str) -> tuple[int, str, str]:

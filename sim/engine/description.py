@@ -11,12 +11,13 @@ import networkx as nx
 from quorumcache.core.config import NamespaceInfo
 from sim.adversary.liar import Lie
 from sim.engine.stage import Fault
+from sim.world.costs import Costs
 
 if TYPE_CHECKING:
     import pandas as pd
 
 
-class Description(TypedDict, total=False):
+class ClusterDescription(TypedDict, total=False):
     """`SimConfig` explains each setting."""
 
     nodes: int
@@ -30,11 +31,19 @@ class Description(TypedDict, total=False):
     places: Sequence[str | int]
     client_places: Sequence[str | int]
     faults: int | Sequence[Fault]
-    timeline: str | None
     lies: Sequence[str | Lie] | Mapping[str, str | Lie] | None
     byzantine_nodes: int | None
     lie_percent: int | None
     over: bool
+    memory_mib: float | None
+    costs: Costs | Mapping[str, float] | str | None
+    cores: int | None
+
+
+class Description(ClusterDescription, total=False):
+    """Adds the keywords that `check` names in its signature."""
+
+    timeline: str | None
     writers: Sequence[str]
     namespaces: Sequence[NamespaceInfo] | None
     time_s_max: float

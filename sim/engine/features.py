@@ -74,10 +74,10 @@ HINDERING: Final = (
     *("sessions", "disk", "lag"),
 )
 DISTURBING: Final = (*HINDERING, "evict", "expire", "far")
-#: With `faults=0`, a seed draws only these features. They add kinds of keys and calls, and let nothing fail.
+#: With `faults=0`, a seed draws only these features. They add kinds of keys and calls, and change no limit or delay.
 _HARMLESS: Final = (
-    *("expire", "delete", "burst", "shared_writer", "contention", "lull", "types", "large", "wear", "cold", "exact"),
-    *("primary", "transactions", "pieces", "old_protocol", "watch", "leases", "increments", "copies", "verify"),
+    *("expire", "delete", "burst", "shared_writer", "contention", "lull", "types", "exact", "primary", "transactions"),
+    *("watch", "leases", "increments", "copies", "verify"),
 )
 #: Each of these features needs another one. A seed draws it only beside that one, and a setting brings that one along.
 _NEEDS: Final = {"transactions": "exact", "outage": "exact", "wear": "types", "within_f": "wipe", "turnover": "epochs"}

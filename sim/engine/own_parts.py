@@ -8,13 +8,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorumcache.testing.calls import Call, calls_of
-from quorumcache.testing.timeline import LOCAL_GRACE_S, OP_TIME_S
+from quorumcache.testing.timeline import LAST_CALL_US, LOCAL_GRACE_S, OP_TIME_S
 from sim.engine.plan import Plan, plan_of
 from sim.settings import BadSetting, SimConfig
 from sim.world.topology import Topology
 
-#: A workload's phase lasts this much longer than the start of its last call.
-_LAST_CALL_US: Final = 200_000
 #: For each fault of a stage: the feature that excuses the same failures.
 _FEATURE_OF_FAULT: Final = {"kill": "crash", "wipe": "wipe", "pause": "slow", "cut": "partition", "shift": "slow"}
 
@@ -54,7 +52,11 @@ def plan_for(config: SimConfig, seed: int) -> Plan:
     calls = calls_for(config, seed)
     if story is None and not calls:
         raise BadSetting("the workload has no calls")
-    span_us = max(1, story.end_us) if story is not None else round(calls[-1].at_s * 1e6) + _LAST_CALL_US
+    span_us = (
+        max(1, story.around(config.workload, calls, plan.op_time_us).end_us)
+        if story is not None
+        else round(calls[-1].at_s * 1e6) + LAST_CALL_US
+    )
     return replace(
         plan,
         steps=(),
@@ -67,9 +69,9 @@ def plan_for(config: SimConfig, seed: int) -> Plan:
 
 def calls_for(config: SimConfig, seed: int) -> list[Call]:
     """Return the calls that replace the operations which the seed draws, if there are any."""
-    if config.story is None and config.workload is None:
-        return []
-    return calls_of(config.workload, seed, config.clients, config.story and config.story.end_us / 1e6)
+    if config.story is not None:
+        return config.story.calls(config.workload, seed, config.clients)
+    return [] if config.workload is None else calls_of(config.workload, seed, config.clients, None)
 
 
 def as_judged(plan: Plan, config: SimConfig, calls: Sequence[Call]) -> Plan:

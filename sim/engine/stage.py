@@ -12,7 +12,7 @@ from quorumcache.testing.calls import Call
 from quorumcache.testing.timeline import Event, LinkFault, LinkSpan, Span, Spans, node_of
 from sim.adversary.own_lies import OwnLiar
 from sim.engine.cluster import Cluster
-from sim.settings import BadSetting, SimConfig, name_of
+from sim.settings import BadSetting, SimConfig, name_of, without_numpy
 from sim.world.clock import World
 from sim.world.links import Links
 from sim.world.record import MISS, Op
@@ -98,7 +98,8 @@ class Stage:
     def _change(self, span: Span | LinkSpan) -> None:
         """Carry out the start or the end of a fault. This class only notes them."""
 
-    def _start_faults(self) -> None:
+    def schedule(self) -> None:
+        """Schedule the faults of the run. The simulator calls this once, at the start."""
         for fault in self._config.own_faults:
             self._world.at(self._start_us, self._start_fault, fault)
 
@@ -119,7 +120,7 @@ class Stage:
     def _go_on(self, waits: Iterator[object], name: str) -> None:
         if self._is_over:
             return
-        for wait_s in waits:
+        for wait_s in map(without_numpy, waits):
             if not (isinstance(wait_s, int | float) and 0 < wait_s < math.inf):
                 raise BadSetting(f"the fault {name} has to yield seconds above 0, but yielded {wait_s!r:.80}")
             self._world.at(self._world.now_us + max(1, round(wait_s * 1e6)), self._go_on, waits, name)
@@ -140,7 +141,7 @@ class Stage:
 def spans_ahead(config: SimConfig, seed: int, byzantine: Iterable[str]) -> list[Span | LinkSpan]:
     """Return the faults that the user's functions make in their first steps. They need no cluster for that."""
     stage = Stage(config, world := World(seed), config.links(), byzantine)
-    stage._start_faults()
+    stage.schedule()
     for _ in range(_STEPS_AHEAD_MAX):
         world.run_until(world.next_us)
     if world.next_us > world.now_us:  # A function was stopped before its end.
@@ -167,9 +168,9 @@ class ClusterStage(Stage):
                 cluster.world.at(self._start_us + span.start_us, self._begin_link, span.fault)
                 if span.end_us is not None:
                     cluster.world.at(self._start_us + span.end_us, self._end_link, span.fault)
-            for event in (*story.events, Event(story.end_us, "heal", ())):
+            for event in (*story.events, Event(max(story.end_us, cluster.plan.span_us), "heal", ())):
                 cluster.world.at(self._start_us + event.at_us, self._happen, event)
-        self._start_faults()
+        super().schedule()
 
     def _happen(self, event: Event, _second: object) -> None:
         if event.verb not in ("lie", "shift"):

@@ -5,12 +5,13 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from sim import scenarios
 from sim.engine.features import features_of, with_needed
+from sim.jobs import mapped
 from sim.mutants import MUTANTS, applied
 from sim.results import run
 from sim.settings import FEATURES, SimConfig
@@ -55,8 +56,10 @@ def aimed(config: SimConfig, aim: dict[str, Any], seed: int) -> SimConfig:
     return replace(config, **changes)
 
 
-def hunt_one(name: str, count: int, *, mutated: bool = True, first: int = 0, only_aimed: bool = False) -> Hunted:
-    """Run the seed `first` and then the other seeds below `count`, until one fails only with the mutant.
+def hunt_one(
+    name: str, count: int, *, mutated: bool = True, first: int = 0, only_aimed: bool = False, start: int = 0
+) -> Hunted:
+    """Run the seed `first` and then `count` seeds from `start` on, until one fails only with the mutant.
 
     If the mutant has an aim, odd seeds use it, and `only_aimed` skips the others after `first`.
     With `mutated=False`, run the same seeds without the bug.
@@ -64,7 +67,7 @@ def hunt_one(name: str, count: int, *, mutated: bool = True, first: int = 0, onl
     began = time.perf_counter()
     mutant = MUTANTS[name]
     base = SimConfig()
-    seeds = range(1, count, 2) if only_aimed and mutant.aim else range(count)
+    seeds = range(start | 1, start + count, 2) if only_aimed and mutant.aim else range(start, start + count)
     for seed in dict.fromkeys((first, *seeds)):
         is_aimed = bool(mutant.aim) and seed % 2 == 1
         config = aimed(base, dict(mutant.aim), seed) if is_aimed else base
@@ -77,11 +80,6 @@ def hunt_one(name: str, count: int, *, mutated: bool = True, first: int = 0, onl
     return Hunted(name, count, "", "", False, time.perf_counter() - began)
 
 
-def hunt(names: Sequence[str], count: int, *, jobs: int = 1) -> Iterator[Hunted]:
+def hunt(names: Sequence[str], count: int, *, jobs: int = 1, start: int = 0) -> Iterator[Hunted]:
     """Look for a seed that catches each of the named mutants, and yield the results in order."""
-    if jobs <= 1:
-        for name in names:
-            yield hunt_one(name, count)
-        return
-    with ProcessPoolExecutor(max_workers=jobs) as pool:
-        yield from pool.map(hunt_one, names, [count] * len(names))
+    return mapped(partial(hunt_one, count=count, first=start, start=start), names, jobs)

@@ -6,9 +6,11 @@ import argparse
 import re
 import sys
 from collections import Counter
+from functools import partial
 from typing import get_type_hints
 
 from sim.campaign import Verdicts
+from sim.jobs import add_seed, mapped, seed_of
 from sim.product.hunt import hunt
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.plan import PLAN_CHOICES, Plan
@@ -22,20 +24,21 @@ def main(arguments: list[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     if options.command == "run":
         show = print if options.trace else None
-        result = run_seed(options.seed, options.workload, mutant=options.mutant, show=show, **dict(options.set))
+        result = run_seed(seed_of(options), options.workload, mutant=options.mutant, show=show, **dict(options.set))
         _print_violations(result)
         _print_summary([result])
         print(f"digest: {result.digest}")
         return int(bool(result.violations))
-    seeds = range(options.first, options.first + options.count)
+    seeds = range(options.start, options.start + options.count)
     if options.command == "mutants":
-        return int(not all([_hunt(name, seeds) for name in options.names or PRODUCT_MUTANTS]))  # noqa: C419 - hunts them all
+        caught = list(mapped(partial(_hunt, seeds=seeds), options.names or PRODUCT_MUTANTS, options.jobs))
+        return int(not all(caught))
     results: list[Result] = []
-    for seed in seeds:
+    for result in mapped(partial(run_seed, workload=options.workload, **dict(options.set)), seeds, options.jobs):
+        results.append(result)
+        _print_violations(result)
         if sys.stderr.isatty():
-            print(f"seed {seed}, {len(results)} of {len(seeds)} done", end="\r", file=sys.stderr)
-        results.append(run_seed(seed, options.workload, **dict(options.set)))
-        _print_violations(results[-1])
+            print(f"{len(results)} of {len(seeds)} done", end="\r", file=sys.stderr)
     _print_summary(results)
     return int(any(result.violations for result in results))
 
@@ -46,13 +49,14 @@ def _parser() -> argparse.ArgumentParser:
     seeds = commands.add_parser("seeds", help="run a range of seeds")
     run = commands.add_parser("run", help="run one seed")
     mutants = commands.add_parser("mutants", help="put known faults in, and run seeds until one finds each")
-    run.add_argument("seed", type=int)
+    add_seed(run, int)
     run.add_argument("--mutant", choices=PRODUCT_MUTANTS, default="", metavar="NAME", help="put this fault in")
     run.add_argument("--trace", action="store_true", help="print each call, reply and fault")
     mutants.add_argument("names", nargs="*", type=_mutant_name, metavar="NAME", help="default: all")
     for command, count in ((seeds, 50), (mutants, 300)):
-        command.add_argument("--first", type=int, default=0, help="the first seed (default: 0)")
+        command.add_argument("--start", "--first", type=int, default=0, help="the first seed (default: 0)")
         command.add_argument("--count", type=_count, default=count, help=f"how many seeds (default: {count})")
+        command.add_argument("--jobs", type=_count, default=1, help="how many processes (default: 1)")
     for command in (seeds, run):
         command.add_argument("--workload", choices=WORKLOADS, default="", help="default: the seed chooses")
         command.add_argument(

@@ -229,12 +229,16 @@ class NodeProgram:
             if message.type is WSMsgType.PING:
                 await socket.pong(message.data)
             elif parts := self._answer((socket, channel), codec.decode_requests(channel.opener.open(message.data))):
+                await self._synced()
                 frame: bytes | None = channel.sealer.seal(codec.join(parts))
                 if frame is not None and self.machine.behaviour is not None:
                     frame = await self.machine.behaviour.frame(frame)
                 if frame is not None:
                     await socket.send_bytes(frame)
         self._held.forget((socket, channel), self._clock_us())
+
+    async def _synced(self) -> None:
+        """Wait until the disk has the last answers. This disk needs no time."""
 
     def _answer(self, session: _Session, requests: list[m.AnyRequest]) -> list[bytes]:
         """Handle the requests of one frame, sign, store, and return the encoded replies."""

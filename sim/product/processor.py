@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from typing import Final
+from typing import Final, Literal
 
 from quorumcache.core import messages as m
 from sim.product.process import Process
@@ -25,22 +25,26 @@ _EXACT_US: Final = 40
 
 def request_us(request: m.Request) -> int:
     """Return the time that a node needs for `request`, without its frame and signatures."""
+    kind, count = keys_in(request)
+    return _REQUEST_US + count * {"read": _READ_US, "write": WRITE_US, "exact": _EXACT_US}[kind]
+
+
+def keys_in(request: m.Request) -> tuple[Literal["read", "write", "exact"], int]:
+    """Return the kind of a request, and its number of keys. An unlisted request counts as one read."""
     match request:
         case m.Prepare() | m.Put():
-            keys_us = WRITE_US * len(request.headers)
+            return "write", len(request.headers)
         case m.Commit() | m.Forward():
-            keys_us = WRITE_US * sum(len(bundle.items) for bundle in request.bundles)
+            return "write", sum(len(bundle.items) for bundle in request.bundles)
         case m.VoteAll() | m.LockAll():
-            keys_us = _EXACT_US * len(request.headers)
+            return "exact", len(request.headers)
         case m.CommitAll():
-            keys_us = _EXACT_US * len(request.slots)
+            return "exact", len(request.slots)
         case m.Vote() | m.Lock():
-            keys_us = _EXACT_US
+            return "exact", 1
         case m.Read() | m.ReadFull() | m.Get() | m.Confirm():
-            keys_us = _READ_US * len(request.slots)
-        case _:
-            keys_us = _READ_US
-    return _REQUEST_US + keys_us
+            return "read", len(request.slots)
+    return "read", 1
 
 
 class FiniteProcess(Process):

@@ -36,13 +36,13 @@ class _PaperFigure(Figure):
 
 
 @contextmanager
-def canvas(ax: Axes | None, height_inches: float) -> Iterator[Axes]:
-    """Yield `ax` with the caller's style, or new Axes of one column with the paper style."""
+def canvas(ax: Axes | None, height_inches: float, columns: int = 1) -> Iterator[Axes]:
+    """Yield `ax` with the caller's style, or new Axes of so many columns with the paper style."""
     if ax is not None:
         yield ax
         return
     # The first figure of a notebook switches on the display of figures. Inside the block, that would be undone.
-    size = (COLUMN_INCHES, height_inches)
+    size = (columns * COLUMN_INCHES, height_inches)
     figure = pyplot.figure(figsize=size, dpi=_SCREEN_DPI, layout="constrained", FigureClass=_PaperFigure)
     with pyplot.style.context(PAPER_STYLE):
         ax = figure.add_subplot()

@@ -8,17 +8,20 @@ from itertools import combinations
 from typing import TYPE_CHECKING, Any, Final
 
 import networkx as nx
+import numpy as np
 
-from quorumcache.testing.timeline import LinkSpan, Span
+from quorumcache.testing.timeline import LinkSpan, Span, label_of
 from sim.engine.plan import liars_in
 from sim.results import Run
 from sim.settings import BadSetting
 from sim.study.canvas import canvas, font_points, short
+from sim.study.graph_layout import by_hops, moved_apart
 from sim.study.tables import process_name
 from sim.world.links import Links
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
+    from matplotlib.text import Text
 
 _RED, _BLUE, _GREY = "#D55E00", "#0072B2", "#999999"
 _EDGE_LOOKS: Final[dict[str, dict[str, Any]]] = {
@@ -29,7 +32,9 @@ _EDGE_LOOKS: Final[dict[str, dict[str, Any]]] = {
 }
 _STATES: Final = {"lie": "lies", "kill": "is down", "wipe": "is down", "pause": "pauses", "shift": "is off time"}
 _LABELLED_EDGES_MAX: Final = 16
-_DRAWN_PLACES_MAX: Final = 40
+#: More places get two columns of a paper, and no circle.
+_FEW_PLACES_MAX: Final = 12
+_DRAWN_PLACES_MAX: Final = 60
 
 
 def plot_graph(found: Run, ax: Axes | None, at_s: float | None, positions: Mapping[Any, Any] | None) -> Axes:
@@ -47,31 +52,64 @@ def plot_graph(found: Run, ax: Axes | None, at_s: float | None, positions: Mappi
         pairs = [pair for pair in combinations(residents, 2) if not pair[0].startswith("client")]
     else:
         pairs = list(whole.graph.to_undirected().edges)
+    has_times = whole.graph is not None and len(pairs) <= _LABELLED_EDGES_MAX
+    is_large = len(residents) > _FEW_PLACES_MAX
+    if is_large and not positions and whole.graph is not None:
+        positions = by_hops(whole.graph.to_undirected())
     at = {str(place): point for place, point in (positions or nx.circular_layout(list(residents))).items()}
     if lacking := residents.keys() - at.keys():
         raise BadSetting(f"positions lacks the place {min(lacking)}")
-    with canvas(ax, 2.9) as ax:
+    with canvas(ax, 5.6, columns=2) if is_large else canvas(ax, 2.9) as ax:
         entries, words = {}, dict[str, Any](ha="center", va="center", size=0.85 * font_points(ax))
+        labels = {
+            place: ax.text(
+                at[place][0], at[place][1], _label(place, names, whole), bbox=_box(names, is_large), zorder=4, **words
+            )
+            for place, names in residents.items()
+        }
+        if is_large:
+            at = _move_apart(labels, ax)
         for pair in pairs:
             before, now = _times_ms(whole, *pair), _times_ms(links, *pair)
             kind = "link" if now == before else "slow" if len(now) == len(before) else "cut one way" if now else "cut"
             xs, ys = zip(at[pair[0]], at[pair[1]], strict=True)
             (entries[kind],) = ax.plot(xs, ys, **_EDGE_LOOKS[kind])
-            if whole.graph is not None and len(pairs) <= _LABELLED_EDGES_MAX:
+            if has_times:
                 text, colour = (f"{sum(now) / len(now):g}", "black") if now else ("✕", _RED)
                 ax.text(sum(xs) / 2, sum(ys) / 2, text, color=colour, bbox={"fc": "white", "lw": 0, "pad": 1}, **words)
-        for place, names in residents.items():
-            has_liar = any(" lies" in name for name in names)
-            box = {"boxstyle": "round", "fc": "#fdf0e6" if has_liar else "white", "ec": _RED if has_liar else "black"}
-            has_own_name = whole.graph is not None and not (names and (place.isdigit() or names[0].startswith(place)))
-            lines = [short(place)] * has_own_name + (names if len(names) < 4 else textwrap.wrap(", ".join(names), 20))
-            ax.text(at[place][0], at[place][1], "\n".join(lines), bbox=box | {"lw": 0.6 + has_liar}, **words)
         ax.margins(0.14)
         ax.axis("off")
-        ax.set_title(f"at {at_s:g} s" + ", round trips in ms" * (whole.graph is not None), loc="left")
+        ax.set_title(f"at {at_s:g} s" + ", round trips in ms" * has_times, loc="left")
         below: dict[str, Any] = {"loc": "upper center", "bbox_to_anchor": (0.5, 0), "frameon": False}
         ax.legend(entries.values(), entries, ncols=len(_EDGE_LOOKS), columnspacing=1, **below)
     return ax
+
+
+def _label(place: str, names: list[str], links: Links) -> str:
+    is_implied = bool(names) and (place.isdigit() or f"{names[0]} ".startswith(f"{place} "))
+    title = [] if links.graph is None or is_implied else [short(label_of(place))]
+    return "\n".join(title + (names if len(names) < 4 else textwrap.wrap(", ".join(names), 20)))
+
+
+def _box(names: list[str], is_large: bool) -> dict[str, Any]:
+    """Return the look of a place. In a large graph, those with processes stand out."""
+    box = {"boxstyle": "round", "fc": "white", "ec": "black", "lw": 0.6}
+    if any(" lies" in name for name in names):
+        return box | {"fc": "#fdf0e6", "ec": _RED, "lw": 1.6}
+    if is_large:
+        return box | ({"fc": "#dcecf7"} if names else {"ec": _GREY})
+    return box
+
+
+def _move_apart(labels: dict[str, Text], ax: Axes) -> dict[str, Any]:
+    """Move the labels until none covers another, and return their positions."""
+    padding = font_points(ax) * ax.figure.dpi / 72
+    sizes = {place: np.add(label.get_window_extent().size, padding) / ax.bbox.size for place, label in labels.items()}
+    at = moved_apart({place: label.get_position() for place, label in labels.items()}, sizes)
+    for place, label in labels.items():
+        label.set_position(at[place])
+    ax.set(xlim=(0, 1), ylim=(0, 1))
+    return at
 
 
 def _spans_at(found: Run, time_us: int) -> list[Span | LinkSpan]:

@@ -25,6 +25,7 @@ from sim.engine.plan import Plan
 from sim.settings import BadSetting, SimConfig, name_of
 from sim.study.cache_trace import CacheTrace
 from sim.study.code_digest import SIMULATOR_DIGEST, client_digest, source_digest
+from sim.world.costs import Costs
 from sim.world.latencies import Latencies
 from sim.world.topology import Topology
 
@@ -96,7 +97,7 @@ def settings_of(config: SimConfig) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
-    if isinstance(value, Topology | NamespaceInfo):
+    if isinstance(value, Topology | NamespaceInfo | Costs):
         return json.loads(msgspec.json.encode(value))
     if value == float("inf"):
         return sys.float_info.max  # JSON has no infinity.

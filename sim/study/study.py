@@ -16,7 +16,7 @@ import networkx as nx
 
 from sim import results, tracing
 from sim.engine.plan import Plan
-from sim.settings import BadSetting, SimConfig
+from sim.settings import BadSetting, SimConfig, without_numpy
 from sim.study import history, tables
 from sim.study.engines import run_of, trace_of
 from sim.study.options import Settings
@@ -122,6 +122,11 @@ class Study:
         return self._marked(tables.states(self.raw))
 
     @cached_property
+    def processes(self) -> pd.DataFrame:
+        """With `costs`: the share of the run for which each node and client was `busy`, and its seconds by cost."""
+        return self._marked(tables.processes(self.raw))
+
+    @cached_property
     def trace(self) -> tracing.Trace:
         """The details that `lies` and `plot_messages` need. The seed runs a second time for them."""
         return trace_of(self.raw)
@@ -171,7 +176,8 @@ class Study:
     ) -> Axes:
         """Draw the network with the cuts and liars at the time `at_s`, or when most faults of its timeline last.
 
-        `positions` has a point for each place, as the layouts of networkx return it. The default is a circle.
+        `positions` has a point for each place, as the layouts of networkx return it. The default is a circle. Of
+        more than 12 places, neighbours stand together, and places move apart until each name can be read.
         """
         from sim.study.graph_plot import plot_graph
 
@@ -201,6 +207,7 @@ class Study:
     def __repr__(self) -> str:
         raw = self.raw
         found = raw.violations[0].checker if raw.violations else "no violation"
+        found = f"the program fails: {raw.error}" if raw.error else found
         return f"<run of seed {raw.seed}: {raw.op_count} operations, {raw.message_count} messages, {found}>"
 
     def _repr_html_(self) -> str:
@@ -250,4 +257,4 @@ def run(
     first: object = config
     if not isinstance(first, SimConfig | None):
         raise BadSetting(f"the first argument has to be a SimConfig, not {first!r:.80}. Give a seed as run(seed=7)")
-    return Study(run_of((config or SimConfig()).but(**settings), seed, plan), plan)
+    return Study(run_of((config or SimConfig()).but(**settings), without_numpy(seed), plan), plan)

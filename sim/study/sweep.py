@@ -10,7 +10,7 @@ import os
 import pickle
 import platform
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from dataclasses import fields
 from functools import partial
@@ -22,7 +22,7 @@ from quorumcache.version import VERSION
 from sim import scenarios
 from sim.engine.plan import Plan
 from sim.progress import counted
-from sim.settings import BadSetting, SimConfig, name_of
+from sim.settings import BadSetting, SimConfig, name_of, without_numpy
 from sim.study import tables
 from sim.study.code_digest import SIMULATOR_DIGEST, loaded_digest
 from sim.study.engines import run_of
@@ -41,7 +41,7 @@ Task = tuple[str, str, bytes, int, Plan | None]
 
 
 def sweep(
-    grid: Mapping[str, Sequence[Any]] | Iterable[Mapping[str, Any]],
+    grid: Mapping[str, Collection[Any]] | Iterable[Mapping[str, Any]],
     seeds: Iterable[int],
     *,
     executor: Any = None,
@@ -150,6 +150,7 @@ def _packed(config: SimConfig) -> bytes:
 
 def _shown(value: Any) -> Any:
     """Return a setting as a cell of a table."""
+    value = without_numpy(value)
     if isinstance(value, tuple | list):
         return ",".join(str(_shown(each)) for each in value)
     if isinstance(value, nx.Graph):
@@ -163,6 +164,7 @@ def _shown(value: Any) -> Any:
 
 def _points(grid: Any, seeds_count: int, base: SimConfig, shared: Mapping[str, Any]) -> list[Point]:
     if isinstance(grid, Mapping):
+        grid = {name: values.tolist() if hasattr(values, "tolist") else values for name, values in grid.items()}
         for name, values in grid.items():
             if isinstance(values, (str, bytes)) or not isinstance(values, (Sequence, range)):
                 raise BadSetting(f"grid: {name} needs a list of values, not {values!r:.80}")

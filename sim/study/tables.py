@@ -5,6 +5,7 @@ Times are microseconds of true time since the run began. pandas is imported only
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +13,7 @@ from quorumcache.core.model import slot_parts
 from quorumcache.testing.timeline import FAULTS_TABLE, OPS_TABLE, OPS_TYPES
 from sim.checkers.base import describe
 from sim.results import Run
-from sim.settings import BadSetting
+from sim.settings import BadSetting, without_numpy
 from sim.study.percentiles import percentile
 from sim.world.record import MESSAGE_KINDS, PENDING, Op
 
@@ -176,11 +177,38 @@ def summary(found: Run) -> dict[str, Any]:
     if found.config.program is not None:
         named = found.value.items() if isinstance(found.value, dict) else ()
         values = {f"value_{name}": value for name, value in named} or {"value": found.value}
-        row |= {name: value for name, value in values.items() if isinstance(value, int | float | str)}
+        row["error"] = found.error
+        row |= {name: x for name, value in values.items() if isinstance(x := without_numpy(value), int | float | str)}
+    if found.config.costs is not None:
+        for kind in ("node", "client"):
+            shares = (each["busy"] for each in _busy_rows(found) if each["process"].startswith(kind))
+            row[f"{kind}_busy"] = max(shares, default=0.0)
     row["virtual_s"] = (found.end_us - found.start_us) / 1e6
     row["wall_s"] = found.wall_s
     row["digest"] = found.digest
     return row
+
+
+def processes(found: Run) -> pd.DataFrame:
+    """Return how busy each node and client was. Raises BadSetting if the run has no costs."""
+    if found.config.costs is None:
+        raise BadSetting('work takes no time in this run: give a program and costs, such as costs="reference"')
+    return pandas().DataFrame(_busy_rows(found))
+
+
+def _busy_rows(found: Run) -> list[dict[str, Any]]:
+    assert found.config.costs is not None
+    rows, lasted_s = [], max(1, found.end_us - found.start_us) / 1e6
+    for process, name in found.graph.nodes(data="name"):
+        counts = found.work.get(name, Counter())
+        spent = {
+            f"{cost.removesuffix('_us')}_s": counts[cost] * us / 1e6 for cost, us in vars(found.config.costs).items()
+        }
+        cpu_s = sum(spent.values()) - spent["sync_s"]
+        rows.append(
+            {"process": process_name(found, process), "busy": min(1.0, cpu_s / lasted_s), "cpu_s": cpu_s, **spent}
+        )
+    return rows
 
 
 def outcome_of(found: Run, op: Op) -> str:

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from itertools import pairwise
+from itertools import cycle, pairwise
 from typing import Final, NamedTuple
 
 import networkx as nx
 
 from quorumcache.errors import Misuse
-from quorumcache.testing.timeline import LinkFault
+from quorumcache.testing.timeline import LinkFault, label_of
 from sim.world.latencies import Latencies
 from sim.world.topology import Topology
 
@@ -67,9 +67,16 @@ class Links:
         self._first_client = first_client
         self._routes: dict[tuple[str, str], Route | None] = {}
         known = distances.places if isinstance(distances, Topology | Latencies) else ()
-        self._known = known
+        #: The place for each label, and for each process that does not take its place in turn.
+        self._fixed = {label_of(place): place for place in known}
         self._node_places = places or [place for place in known if not place.startswith("client ")] or known
-        taken = {self.place_of(f"n{number}") for number in range(nodes)}
+        names = [f"n{number}" for number in range(nodes)]
+        if known and not places:
+            others = cycle(sorted(self._node_places, key=names.__contains__))
+            self._fixed |= {name: name if name in known else next(others) for name in names}
+        if not client_places:
+            self._fixed |= {place: place for place in known if place.startswith("client ")}
+        taken = set(map(self.place_of, names))
         free = [place for place in known if place not in taken] if isinstance(distances, Topology) else []
         self._client_places = client_places or free or self._node_places
 
@@ -81,9 +88,9 @@ class Links:
         return self._graph
 
     def place_of(self, name: str) -> str:
-        """Return the place of a process. The name of a place stands for itself."""
-        if name in self._known or not isinstance(self.distances, Topology | Latencies | str):
-            return name
+        """Return the place of a process, or the place that has this label in a fault."""
+        if name in self._fixed or not isinstance(self.distances, Topology | Latencies | str):
+            return self._fixed.get(name, name)
         is_client = name.startswith("client ")
         turn = int(name.removeprefix("client ")) - self._first_client if is_client else int(name[1:])
         if isinstance(self.distances, str):
@@ -121,7 +128,7 @@ class Links:
     def _with_faults(self, graph: nx.DiGraph) -> nx.DiGraph:
         for fault in self.faults:
             if fault.kind == "split":
-                graph.remove_edges_from([edge for edge in graph.edges if self._separates(fault, *edge)])
+                graph.remove_edges_from([edge for edge in graph.edges if self._separates(fault, *map(label_of, edge))])
                 continue
             edges = [(self.place_of(here), self.place_of(there)) for here, there in fault.directions]
             if fault.kind == "cut":

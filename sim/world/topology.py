@@ -58,18 +58,27 @@ def topology_of(source: Any) -> Topology | str:
             source = msgspec.convert(source, Topology).graph()
         except msgspec.ValidationError as problem:
             raise Misuse(f"topology: give a networkx graph. This dict is no saved one: {problem}") from None
-    if not isinstance(source, nx.Graph) or source.is_multigraph():
-        raise Misuse(f"topology: give a name, a networkx Graph or a DiGraph, not a {type(source).__name__}")
+    if not isinstance(source, nx.Graph):
+        raise Misuse(f"topology: give a name or a networkx graph, not a {type(source).__name__}")
     places = tuple(map(str, source))
     if not 1 <= len(places) <= PLACES_MAX or len(set(places)) < len(places):
         raise Misuse(f"topology: the graph needs 1 to {PLACES_MAX} places with different names")
-    edges = tuple(_edge_of(str(a), str(b), source[a][b]) for a in source for b in source[a] if a != b)
+    edges = tuple(_quickest_edge(source, a, b) for a in source for b in source[a] if a != b)
     topology = Topology(str(source.name), places, edges)
     graph = topology.graph()
     for here, there in (pair for other in places[1:] for pair in ((places[0], other), (other, places[0]))):
         if not nx.has_path(graph, here, there):
-            raise Misuse(f"topology: there is no path from {here} to {there}. Add an edge, which a timeline can cut")
+            other_way = "give graph.to_undirected()" if nx.is_weakly_connected(graph) else "remove a place"
+            raise Misuse(
+                f"topology: there is no path from {here} to {there}. "
+                f"Add an edge, which a timeline can cut, or {other_way}"
+            )
     return topology
+
+
+def _quickest_edge(graph: nx.Graph, here: object, there: object) -> Edge:
+    parallel = graph[here][there].values() if graph.is_multigraph() else [graph[here][there]]
+    return min(_edge_of(str(here), str(there), attributes) for attributes in parallel)
 
 
 def _edge_of(here: str, there: str, attributes: Mapping[str, Any]) -> Edge:

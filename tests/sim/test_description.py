@@ -275,7 +275,7 @@ def test_a_split_can_name_places_with_spaces_and_commas() -> None:
         ({"topology": timed(nx.DiGraph([(0, 1)]))}, "no path from 1 to 0"),
         ({"topology": timed(nx.path_graph(2), loss=5)}, "loss = 5"),
         ({"topology": timed(nx.path_graph(2), round_trip_ms=float("nan"))}, "round_trip_ms = nan"),
-        ({"topology": nx.MultiGraph()}, "not a MultiGraph"),
+        ({"topology": [(0, 1)]}, "not a list"),
         ({"topology": timed(nx.path_graph(4)), "timeline": "at 1 s cut n0 - n2"}, "no edge from 0 to 2"),
         ({"topology": "rack", "round_trip_ms": 5}, "only one of them"),
         ({"latencies": nx.to_pandas_adjacency(nx.cycle_graph("abcd"))}, "give a networkx graph"),

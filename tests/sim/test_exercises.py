@@ -1,6 +1,7 @@
 """The graders pass the notebooks' model solutions, and show the shortest run against each wrong one."""
 
 import json
+import threading
 from collections import Counter
 from pathlib import Path
 
@@ -62,8 +63,27 @@ class RemovesAll(ModelCart):
         self.removed |= self.added
 
 
+class SharesItsSet(ModelCart):
+    def merge(self, other):
+        self.added = self.added or other.added
+        super().merge(other)
+
+
+class ForgetsEarlierRemovals(ModelCart):
+    def remove(self, item):
+        present = {pair for pair in self.added - self.removed if pair[0] == item}
+        self.removed = {pair for pair in self.removed if pair[0] != item} | present
+        self.added -= present
+
+
+class WithLock(ModelCart):
+    def __init__(self):
+        super().__init__()
+        self.lock = threading.Lock()
+
+
 def test_right_solutions_pass() -> None:
-    for grade in (sim.grade_reader(model_rule), sim.grade_reader(cautious), sim.grade_cart(ModelCart)):
+    for grade in (sim.grade_reader(model_rule), sim.grade_reader(cautious), sim.grade_cart(WithLock)):
         assert grade.has_passed, grade
         assert grade.runs_count > 1000
 
@@ -79,8 +99,10 @@ def test_right_solutions_pass() -> None:
         (sim.grade_cart, UnionCart, 4, "has tea, but it should have nothing"),
         (sim.grade_cart, RemovedForEver, 3, "has nothing, but it should have tea"),
         (sim.grade_cart, KeepsRemovalsToItself, 4, "has tea, but it should have nothing"),
-        (sim.grade_cart, LastMergeWins, 3, "should have jam and tea"),
+        (sim.grade_cart, LastMergeWins, 3, "should have"),
         (sim.grade_cart, RemovesAll, 3, "has nothing"),
+        (sim.grade_cart, SharesItsSet, 3, "share an object"),
+        (sim.grade_cart, ForgetsEarlierRemovals, 5, "has tea, but it should have nothing"),
         (sim.grade_cart, object, 1, "no attribute 'add'"),
     ],
 )

@@ -2,33 +2,33 @@
 
 from __future__ import annotations
 
-import gc
-import logging
+import asyncio
+import itertools
+import math
+import random
+import time
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from dataclasses import replace
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 import pandas as pd
 
+from quorumcache.client import Client
 from quorumcache.driver.runtime.window import Window
+from quorumcache.errors import OutcomeUnknown, Unavailable
 from sim.mutants.base import Patches
-from sim.product.cluster import Cluster
-from sim.product.crowds import CALL_KINDS, Crowd
-from sim.product.environment import replace_machine
-from sim.product.plan import plan_of
-from sim.product.processor import FiniteProcess
-from sim.product.report import Report, Result
-from sim.product.stage import Stage
-from sim.settings import BadSetting
-from sim.world.clock import World
+from sim.product.user.simulation import SimulatedCluster
+from sim.product.user.standard_library import replaced_functions
+from sim.product.user.trial import Trial
+from sim.settings import BadSetting, SimConfig
+from sim.world.costs import Costs
 
-#: Nodes are this many times slower than real ones, so that few calls overload them.
-_SLOWNESS: Final = 100
+#: The machines are slow, so that few calls overload the nodes. Clients pay only for signatures and bytes.
+_SLOWNESS: Final = 25
 _CLIENTS: Final = 8
-_LATENCY_US: Final = 1000
-_ENDING_S_MAX: Final = 60.0
+#: After the last call, nodes get this long to empty their queues.
+_ENDING_S: Final = 60.0
 _CALLS_MAX: Final = 20_000
 _LOAD_S_MAX: Final = 600
 
@@ -44,45 +44,40 @@ def offer_load(phases: Sequence[tuple[float, float]], *, is_controlled: bool = T
     call_count, load_s = sum(rate * seconds for rate, seconds in phases), sum(seconds for _, seconds in phases)
     if call_count > _CALLS_MAX or load_s > _LOAD_S_MAX:
         raise BadSetting(f"the phases may have {_CALLS_MAX:,} calls and {_LOAD_S_MAX} s: lower a rate or a time")
-    with ThreadPoolExecutor(1) as pool:  # A notebook's own thread already has an event loop.
-        rows = pool.submit(_simulate, phases, is_controlled, seed).result()
-    return pd.DataFrame(rows, columns=["began_s", "ended_s", "outcome", "is_stored"])
+    costs = replace(Costs.reference().times(_SLOWNESS), client_frame_us=0, call_us=0, client_write_us=0)
+    trial = Trial(SimConfig(program=partial(_offer, phases), costs=costs, round_trip_ms=2, events_max=math.inf))
+    patches = Patches()
+    if not is_controlled:
+        patches.set(Window, "fit", lambda window, *measurement: None)
+    try:
+        with replaced_functions():
+            ending = trial.run(seed, faults=[])
+    finally:
+        patches.undo()
+    assert not ending.failure, ending.text
+    return pd.DataFrame(ending.value, columns=["began_s", "ended_s", "outcome", "is_stored"])
 
 
-def _simulate(phases: Sequence[tuple[float, float]], is_controlled: bool, seed: int) -> list[tuple[object, ...]]:
-    world, patches, result = World(seed), Patches(), Result(seed, "peak")
-    stage = Stage(world, replace(plan_of(seed), latency_us=_LATENCY_US), Report(world, result, None), patches)
-    with ExitStack() as stack:
-        if gc.isenabled():  # The collector would run finalizers at times that the seed does not decide.
-            gc.disable()
-            stack.callback(gc.enable)
-        stack.callback(patches.undo)
-        stack.callback(stage.end)
-        replace_machine(patches, world, stage.network, world.random("product"))
-        for name, value in (("handlers", [logging.NullHandler()]), ("propagate", False)):
-            patches.set(logging.getLogger("quorumcache"), name, value)
-        if not is_controlled:
-            patches.set(Window, "fit", lambda window, *measurement: None)
-        main = stage.spawn(_offer(stage, phases))
-        while not main.done():
-            world.run_until(world.now_us + 100_000)
-            assert not result.violations, result.violations[0].text
-        return main.result()
+async def _offer(phases: Sequence[tuple[float, float]], cluster: SimulatedCluster) -> list[tuple[Any, ...]]:
+    clients = [await cluster.client() for _ in range(_CLIENTS)]
+    reader = await cluster.client()
+    start_s = time.monotonic()
 
+    async def call(client: Client, key: str, at_s: float) -> tuple[float, float, str]:
+        await asyncio.sleep(at_s)
+        outcome = "done"
+        try:
+            await client.set(key, b"value")
+        except (OutcomeUnknown, Unavailable) as error:
+            outcome = "unknown" if isinstance(error, OutcomeUnknown) else "unavailable"
+        return at_s, time.monotonic() - start_s, outcome
 
-async def _offer(stage: Stage, phases: Sequence[tuple[float, float]]) -> list[tuple[object, ...]]:
-    cluster = Cluster(stage, slowness=_SLOWNESS)
-    crowd = Crowd(cluster, CALL_KINDS["set"])
-    callers = [await crowd.join(f"c{number}") for number in range(_CLIENTS)]
-    start_s = stage.director.time()
+    times_s, phase_s = list[float](), 0.0
     for rate, seconds in phases:
-        await crowd.offer(callers, rate, seconds)
-    await crowd.ended(_ENDING_S_MAX)
-    for node in cluster.nodes:
-        assert isinstance(node.process, FiniteProcess)
-        node.process.slowness = 0
-    stored = await crowd.effects([call.key for call in crowd.calls])
-    return [
-        (c.began_s - start_s, c.ended_s - start_s, c.outcome.replace("refused", "unavailable"), bool(stored[c.key]))
-        for c in crowd.calls
-    ]
+        times_s += sorted(phase_s + random.uniform(0, seconds) for _ in range(round(rate * seconds)))
+        phase_s += seconds
+    keys = [f"key {number}" for number in range(len(times_s))]
+    calls = await asyncio.gather(*map(call, itertools.cycle(clients), keys, times_s))
+    await asyncio.sleep(_ENDING_S)
+    stored = await reader.get_many(keys)
+    return [(*row, key in stored) for row, key in zip(calls, keys, strict=True)]

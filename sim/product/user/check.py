@@ -8,9 +8,11 @@ from itertools import combinations
 from typing import Any, Final, TypeVar, Unpack
 
 import networkx as nx
+from msgspec import UNSET, UnsetType
 
+from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import LockLost, OutcomeUnknown, Unavailable
-from sim.engine.description import Description
+from sim.engine.description import ClusterDescription
 from sim.product.user.faults import PlannedFault, faults_in
 from sim.product.user.standard_library import replaced_functions
 from sim.product.user.trial import Ending, Trial
@@ -27,9 +29,14 @@ def check(
     program: Callable[[Any], Awaitable[T] | T],
     seeds: Iterable[int] = range(30),
     *,
+    timeline: str | UnsetType | None = UNSET,
+    writers: Sequence[str] | UnsetType = UNSET,
+    namespaces: Sequence[NamespaceInfo] | UnsetType | None = UNSET,
+    time_s_max: float | UnsetType = UNSET,
+    events_max: float | UnsetType = UNSET,
     base: SimConfig | None = None,
     trace: bool = False,
-    **settings: Unpack[Description],
+    **settings: Unpack[ClusterDescription],
 ) -> list[T]:
     """Run `program(cluster)` under the faults of each seed, and return its result for each seed.
 
@@ -40,7 +47,10 @@ def check(
     - `faults`: a seed aims at most so many. With 0, nothing happens that the other settings do not ask for.
     - `timeline`: these faults in place of drawn ones, such as "at 2 s cut n0; at 3 s kill client 1; at 5 s heal".
     - `writers`, `namespaces`: as for `LocalCluster`.
-    - `time_s_max`, `events_max`: a run fails after so many virtual seconds, or so many messages and timers.
+    - `memory_mib`: the memory of each node, as for `quorumcache node --memory-mib`. It may be a fraction.
+    - `costs`, `cores`: the time that work takes, and how many cores all nodes and clients share.
+    - `time_s_max`, `events_max`: a run fails after so many virtual seconds, or so many messages and timers. The
+      defaults are a week and a million.
     - `trace`: print each call and fault of the run that fails, or else of each seed's run with faults.
 
     Raises AssertionError if the program or one of its tasks fails, or if the program does not end. Raises BadSetting
@@ -48,12 +58,15 @@ def check(
     """
     __tracebackhide__ = True  # For pytest.
     _check_arguments(program, seeds)
-    trial, values = Trial((base or SimConfig()).but(program=program, **settings)), list[T]()
-    options = {"base": base, **settings} if base else dict(settings)
+    named = {"timeline": timeline, "writers": writers, "namespaces": namespaces}
+    limits = {"time_s_max": time_s_max, "events_max": events_max}
+    given = {name: value for name, value in {**settings, **named, **limits}.items() if value is not UNSET}
+    trial, values = Trial((base or SimConfig()).but(program=program, **given)), list[T]()
+    options = {"base": base, **given} if base else given
     with shown("seeds", len(seeds) if isinstance(seeds, Sized) else None) as tell, replaced_functions():
         for seed in map(int, seeds):
             ending = first = trial.run(seed, faults_in(trial.config, seed))
-            trial.check_names(first)
+            trial.check_timeline(first)
             if trial.aims and not first.failure:
                 ending = trial.run(seed, trial.faults_after(first, seed))
             if ending.failure:

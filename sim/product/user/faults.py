@@ -19,7 +19,7 @@ from sim.settings import SimConfig
 #: Two moments of a call. The others are the arrivals of its requests, and have the names in `plan.REQUEST_STEPS`.
 CALL_BEGINS: Final = "begins"
 CALL_ENDS: Final = "ends"
-#: The end of a fault that the user's function never heals.
+#: The end of a fault that never heals.
 _NEVER_US: Final = 10**15
 #: The share of kills among the faults of a client in a `sim.process`.
 _KILL_SHARE: Final = 0.5
@@ -70,6 +70,11 @@ class PlannedFault(NamedTuple):
     heeds_calm: bool = False
 
     @property
+    def is_endless(self) -> bool:
+        """Whether the fault never heals."""
+        return self.duration_s > _NEVER_US / 2e6
+
+    @property
     def clients(self) -> list[str]:
         """The clients that the fault names."""
         names = [name for side in self.link.sides for name in side] if self.link else [self.target]
@@ -78,7 +83,7 @@ class PlannedFault(NamedTuple):
     def __str__(self) -> str:
         amount_us = self.link.delay_us if self.link else self.shift_us
         detail = f" by {amount_us / 1000:g} ms" if amount_us else self.lie
-        length = "ever" if self.duration_s > _NEVER_US / 2e6 else f"{round(self.duration_s, 3):g} s"
+        length = "ever" if self.is_endless else f"{round(self.duration_s, 3):g} s"
         return f"{self.target} {_FAULT_TEXTS[self.kind]}{detail} for {length}"
 
 
@@ -99,7 +104,8 @@ def _of_timeline(config: SimConfig) -> list[PlannedFault]:
             else:
                 spans.begin(event.at_us, event.verb, node, event.lie, event.shift_us)
     both: list[Span | LinkSpan] = [*spans.all, *parsed.links]
-    return [_planned(span, parsed.end_us, config.nodes) for span in both]
+    end_us = _NEVER_US if parsed.ending == "never" else parsed.end_us
+    return [_planned(span, end_us, config.nodes) for span in both]
 
 
 def _planned(span: Span | LinkSpan, timeline_end_us: int, nodes: int) -> PlannedFault:

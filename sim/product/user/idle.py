@@ -10,7 +10,7 @@ from abc import abstractmethod
 from collections.abc import Callable
 from typing import Any, Final
 
-from sim.product.process import Process
+from sim.product.user.cores import CoreProcess
 from sim.world.clock import World
 
 #: The time after a fault or a new client in which all timers are punctual. Timeouts and recoveries end within it.
@@ -62,7 +62,7 @@ class Idleness:
             schedule()
 
 
-class IdlingProcess(Process):
+class IdlingProcess(CoreProcess):
     """A process whose upkeep follows `idleness`. The other arguments are those of `Process`."""
 
     def __init__(self, idleness: Idleness, *arguments: Any) -> None:

@@ -33,7 +33,7 @@ def calm() -> Calm:
             assert await cache.get("sold") == 2
 
     Blocking code writes `with sim.calm():`. Use it for a program's preparations and last assertions. A timeline goes
-    on. Outside `check`, it does nothing.
+    on, and faults that never heal stay. Outside `check`, it does nothing.
     """
     return Calm()
 
@@ -158,7 +158,8 @@ class Injector:
         simulation.idleness.end()
         self.begun[fault] = f"at {simulation.loop.time():.3f} s: {fault}{occasion}"
         self.starts_us[fault] = simulation.world.now_us - START_US
-        self._healed_s = max(self._healed_s, simulation.loop.time() + fault.duration_s + _RECONNECT_S)
+        if not fault.is_endless:
+            self._healed_s = max(self._healed_s, simulation.loop.time() + fault.duration_s + _RECONNECT_S)
         self._tell(f"FAULT: {fault}")
         if fault.link is not None:
             simulation.network.links.begin(fault.link)

@@ -162,6 +162,17 @@ class ProgramLoop(IdlingProcess):
         self.call_later(self.random.uniform(0, _THREAD_START_S_MAX), worker.step)
         return future
 
+    def owner_of(self, handle: asyncio.Handle) -> str:
+        return str(handle._context.get(RUNNING_CLIENT, ""))  # type: ignore[attr-defined]
+
+    def run_callback(self, handle: asyncio.Handle) -> None:
+        if _is_dead(handle) or self.owner_of(handle) in self.paused:
+            self._enqueue(handle)
+            return
+        self.on_time()
+        self.turns_count += 1
+        super().run_callback(handle)
+
     def end(self) -> None:
         self.is_over = True
         self._ready.extend(self._dead)
@@ -184,7 +195,7 @@ class ProgramLoop(IdlingProcess):
     def _enqueue(self, handle: asyncio.Handle) -> None:
         if _is_dead(handle) and not self.is_over:
             self._dead.append(handle)
-        elif self.paused and (client := handle._context.get(RUNNING_CLIENT)) in self.paused:  # type: ignore[attr-defined]
+        elif self.paused and (client := self.owner_of(handle)) in self.paused:
             self.paused[client].append(handle)
         else:
             super()._enqueue(handle)

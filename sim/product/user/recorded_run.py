@@ -30,7 +30,7 @@ def record_program(config: SimConfig, seed: int, watch: Callable[[Sent], None] |
         began = time.perf_counter()
         faults = trial.faults_after(trial.run(seed, []), seed) if trial.aims else faults_in(trial.config, seed)
         ending = trial.run(seed, faults, listen=recorder.listen)
-    trial.check_names(ending)
+    trial.check_timeline(ending)
     recorder.finish()
     simulation = recorder.simulation
     end_us = simulation.world.now_us
@@ -64,6 +64,8 @@ def record_program(config: SimConfig, seed: int, watch: Callable[[Sent], None] |
         checkers=(),
         spans=spans,
         value=ending.value,
+        error=ending.headline,
+        work={} if simulation.cores is None else dict(simulation.cores.work),
     )
     return Trace(run, recorder.slots, recorder.lies)
 

@@ -6,14 +6,14 @@ import asyncio
 import gc
 import logging
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any, Final
 
 from quorumcache.client import Client, SyncClient
 from quorumcache.core import messages as m
-from quorumcache.core.config import Configuration, NodeInfo, WriterInfo
+from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, WriterInfo
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.driver.runtime.engine import Engine
@@ -25,20 +25,36 @@ from sim.product.cluster import signed_by_admin
 from sim.product.environment import FastKey, replace_machine
 from sim.product.network import Socket
 from sim.product.nodes import Machine, NodeProgram
+from sim.product.user.cores import Cores
 from sim.product.user.idle import Idleness, IdlingProcess
 from sim.product.user.loop import RUNNING_CLIENT, RUNNING_LIFE, Life, ProgramLoop
 from sim.product.user.lying import ProgramLiar, lasting_lies
 from sim.product.user.routes import RoutedNetwork
+from sim.product.user.work import NodeWork, charge_work
 from sim.settings import SimConfig
 from sim.world.clock import World
 
 _LOCAL_SKEW_US: Final = 100_000
+_LOCAL_SHARDS: Final = 64
 
 
 class SimulatedCluster:
     """The cluster that `check` gives a program. It also has `signed`, `configuration` and `writers`."""
 
-    def __init__(self, config: SimConfig) -> None:
+    def __init__(
+        self,
+        config: SimConfig | Sequence[str] = ("default",),
+        namespaces: Sequence[NamespaceInfo] | None = None,
+        *,
+        writers: Sequence[str] | None = None,
+    ) -> None:
+        """Take the settings of a run, or else only the names of the `writers`, and `namespaces`."""
+        if not isinstance(config, SimConfig):
+            config = SimConfig().but(
+                program=type(self), writers=config if writers is None else writers, namespaces=namespaces
+            )
+        elif (writers, namespaces) != (None, None):
+            raise Misuse("a SimConfig has its own writers and namespaces: leave these arguments out")
         op_time_us = 1000 * (config.op_time_ms or 0) or Configuration.op_time_us
         names, namespaces = [f"n{number}" for number in range(config.nodes)], config.namespaces
         self.f = config.f
@@ -46,7 +62,8 @@ class SimulatedCluster:
         self.configuration = Configuration(
             cluster_id="simulated",
             f=self.f,
-            shards=config.shards or 2,
+            # Few shards make a run quick, but only many spread a load over all nodes.
+            shards=config.shards or (2 if config.costs is None else _LOCAL_SHARDS),
             op_time_us=op_time_us,
             grace_us=min(op_time_us, Configuration.grace_us) if config.grace_ms is None else 1000 * config.grace_ms,
             max_skew_us=_LOCAL_SKEW_US,
@@ -89,6 +106,7 @@ async def _connect(client: Client) -> None:
         except Unavailable:
             await asyncio.sleep(1)
         else:
+            await client.__aenter__()  # The cluster ends its clients, so they behave as inside `async with`.
             return
 
 
@@ -111,6 +129,7 @@ class Simulation:
         self._engines: list[Engine] = []
         self.idleness = Idleness(world, lambda: any(engine.callers for engine in self._engines))
         self.loop = ProgramLoop(self.idleness, world, "the program", 1, 0, self._on_error)  # type: ignore[abstract]
+        self.cores = self.loop.cores = None if config.costs is None else Cores(world, config.costs, config.cores)
         self.nodes: dict[str, NodeProgram] = {}
         #: The exceptions that no callback has caught.
         self.errors: list[BaseException] = []
@@ -118,7 +137,8 @@ class Simulation:
         self.on_client: Callable[[str, Engine], None] = lambda name, engine: None
         self.on_request: Callable[[str, m.Request], None] = lambda name, request: None
         self._draw, self._product_draw = world.random("nodes"), world.random("product")
-        self._machines = {name: Machine(cluster.configuration, FastKey(name), NodeLimits()) for name in names}
+        limits = NodeLimits() if config.memory_mib is None else NodeLimits.within(round(config.memory_mib * 2**20))
+        self._machines = {name: Machine(cluster.configuration, FastKey(name), limits) for name in names}
         self._offsets_us = {name: self._draw.randint(-_LOCAL_SKEW_US // 2, _LOCAL_SKEW_US // 2) for name in names}
         self.liars = {name: ProgramLiar(name, FastKey(name), config, world, self.loop.abort) for name in names}
         #: By node: the lie that it tells for the whole run.
@@ -142,6 +162,8 @@ class Simulation:
             stack.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())
             sys.set_asyncgen_hooks(None, self._close_generator)
             stack.callback((patches := Patches()).undo)
+            if self.cores is not None:
+                charge_work(patches, self.cores, self.names)
             stack.callback(replace_machine(patches, self.world, self.network, self._product_draw))
             make, begin = Engine.__init__, Engine.begin
             patches.set(Engine, "__init__", lambda engine, *given, **named: make(self._made(engine), *given, **named))
@@ -157,9 +179,11 @@ class Simulation:
         for name in names or self._machines:
             number, offset_us = len(self._processes) + 1, self._offsets_us[name] + self._shifts_us[name]
             process = _NodeProcess(self.idleness, self.world, name, number, offset_us, self._on_error)  # type: ignore[abstract]
+            process.cores = self.cores
             self._processes.append(process)
             self.nodes[name] = node = _Node(self._machines[name], process, self.network, self._draw, AntiEntropy)
             node.notice = self._notice
+            node.work = None if self.cores is None else NodeWork(self.cores, process)
 
     def let_lie(self, name: str, lie: str) -> None:
         """Let a node tell one of the run's known lies, or be "honest"."""
@@ -238,8 +262,15 @@ class _Node(NodeProgram):
     """A node that shows each request to `notice` before it answers."""
 
     notice: Callable[[NodeProgram, Socket, m.Request], None]
+    work: NodeWork | None
+
+    async def _synced(self) -> None:
+        if self.work is not None:
+            await self.work.synced()
 
     def _answer(self, session: tuple[Socket, Channel], requests: list[m.AnyRequest]) -> list[bytes]:
         for request in requests:
             self.notice(self, session[0], request)
+            if self.work is not None:
+                self.work.charge(request)
         return super()._answer(session, requests)

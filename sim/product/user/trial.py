@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import traceback
+import warnings
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -23,6 +25,7 @@ from sim.settings import BadSetting, SimConfig
 
 #: The limits of a run are checked after this much virtual time.
 _STRIDE_US: Final = 20_000
+_HEADLINE_CHARS_MAX: Final = 300
 
 
 @dataclass
@@ -35,6 +38,7 @@ class Ending:
     missed: list[str]
     #: When each of `faults` began, since the start of the run.
     starts_us: dict[PlannedFault, int]
+    lasted_s: float
     value: Any = None
     error: BaseException | None = None
     waits: str = ""
@@ -50,12 +54,23 @@ class Ending:
         return "\n\n".join(part.rstrip() for part in parts if part)
 
     @property
-    def failure(self) -> object:
-        """Something that is equal for runs that fail in the same way, and false if the run has passed."""
+    def headline(self) -> str:
+        """The failure in one line without paths or addresses, or an empty string."""
+        error = self._first_error
+        text = self.waits if error is None else f"{type(error).__name__}: {error}".removesuffix(": ")
+        return re.sub(r" at 0x\w+", "", text.partition("\n")[0])[:_HEADLINE_CHARS_MAX]
+
+    @property
+    def _first_error(self) -> BaseException | None:
         error = self.error
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        if error is None:
+        return error
+
+    @property
+    def failure(self) -> object:
+        """Something that is equal for runs that fail in the same way, and false if the run has passed."""
+        if (error := self._first_error) is None:
             return bool(self.waits)
         return type(error), [(at.filename, at.lineno) for at in own_lines(traceback.walk_tb(error.__traceback__))][-1:]
 
@@ -75,10 +90,16 @@ class Trial:
         """Return the faults that `seed` aims at the calls of its `first` run. A run that has failed needs none."""
         return [] if first.failure else aimed_at(first.calls, seed, self.config)
 
-    def check_names(self, ending: Ending) -> None:
-        """Raise BadSetting if the run has passed, but a fault of its timeline has hit nobody."""
+    def check_timeline(self, ending: Ending) -> None:
+        """Raise BadSetting if a fault of a passed run's timeline has hit nobody. Warn of unasked healing."""
         if ending.missed and not (ending.failure or self.aims):
             raise BadSetting(ending.missed[0])
+        if (story := self.config.story) and story.heals_unasked and ending.lasted_s > (end_s := story.end_us / 1e6):
+            warnings.warn(
+                f"the timeline has no end, so its faults heal at {end_s:g} s, while the program still runs. Add "
+                f'"never heal" to keep them, or "at {end_s:g} s heal" if you mean that',
+                stacklevel=3,
+            )
 
     def run(
         self,
@@ -124,7 +145,9 @@ class Trial:
                 limit = f"events_max={self.config.events_max:.0f}"
         if loop.refusal:
             raise loop.refusal
-        ending = Ending(list(injector.calls), dict(injector.begun), _missed(injector, simulation), injector.starts_us)
+        ending = Ending(
+            list(injector.calls), dict(injector.begun), _missed(injector, simulation), injector.starts_us, loop.time()
+        )
         if main.done():
             try:
                 ending.value = main.result()

@@ -43,6 +43,12 @@ def test_timelines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.thorough
+def test_sizing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    few, many = run_page("simulator/sizing.md", tmp_path, monkeypatch)["table"]["value"]
+    assert few < many
+
+
+@pytest.mark.thorough
 def test_description(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_page("simulator/description.md", tmp_path, monkeypatch)["run"].value == 3
 
