@@ -40,7 +40,7 @@ from quorumcache.node import RunningNode
 from quorumcache.storage import storage_of
 from quorumcache.testing.behaviours import BEHAVIOURS
 from quorumcache.testing.byzantine import CHANGE_S, LIES, NAMES, LyingNode
-from quorumcache.testing.calls import Workload, calls_of
+from quorumcache.testing.calls import Workload
 from quorumcache.testing.playback import Playback, Played
 from quorumcache.testing.relay import Relays
 from quorumcache.testing.timeline import LOCAL_GRACE_S, OP_TIME_S, Span, node_of, parse_timeline
@@ -256,13 +256,13 @@ class LocalCluster:
             raise Misuse("play needs all nodes running: use it inside `async with LocalCluster(...)`")
         if not 1 <= clients <= PLAYING_CLIENTS_MAX:
             raise Misuse(f"clients = {clients} is not allowed; it must be 1 to {PLAYING_CLIENTS_MAX}")
-        calls = calls_of(workload, seed, clients, self._timeline.end_us / 1e6)
+        calls = self._timeline.calls(workload, seed, clients)
         self._has_played = True
         async with contextlib.AsyncExitStack() as stack:
             connected = [await stack.enter_async_context(await self.client()) for _ in range(clients)]
             namespace, writer = self.configuration.namespaces[0].name, self._key_of("default").public
             playback = Playback(_Faults(self), len(self._keys), connected, namespace, writer)
-            return await playback.play(self._timeline, calls)
+            return await playback.play(self._timeline.around(workload, calls, self.configuration.op_time_us), calls)
 
     # --- control of the nodes ---
 
