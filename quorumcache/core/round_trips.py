@@ -80,6 +80,10 @@ class RoundTrips:
         limit = limits[min(len(limits), len(nodes) - self._f) - 1]
         return int(min(max(limit, LATE_US_MIN), self._late_us_max))
 
+    def usual_us(self, node: int) -> int:
+        """Return the time within which `node` usually answers any request, or 0 if none was measured."""
+        return int(max(map(_limit_us, self._smoothed[node], self._deviations[node])))
+
     def distance_us(self, node: int) -> float:
         """Return the shortest recent round trip to `node`, or 0 if none was measured."""
         return self._least[node]

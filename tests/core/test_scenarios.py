@@ -328,9 +328,9 @@ def grace_in_prepare(t: Transcript) -> None:
     t.give(entry_of(t, "other", S + 1000, writer="w2"), "C", "w2")
     t.lie(lambda request, reply: None)
     token = writer.write("k", b"mine")
-    t.wait(S // 10)
+    t.wait(S // 100)
     assert token not in writer.outcomes
-    t.say("the grace time of 0.2 s ends")
+    t.say("the grace time ends: Z usually answers within 20 ms")
     t.wait(S // 5)
     assert isinstance(writer.outcomes[token], Written)
     t.show()

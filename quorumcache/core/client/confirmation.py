@@ -17,7 +17,6 @@ from quorumcache.core.client.context import Context
 from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import Confirmed, Outcome
-from quorumcache.core.client.ranking import BEHIND_WEIGHT
 from quorumcache.core.config import Group
 from quorumcache.core.round_trips import LATE_US_MIN, RESEND_US_MIN
 
@@ -129,6 +128,9 @@ class Confirmation(Operation):
         if self.finished or node not in self._asked:
             return
         context, (request, asked, asked_us) = self._context, self._asked.pop(node)
+        if self._quorum_us != NEVER_US:
+            trip_us = self._quorum_us - self.began_us
+            context.patience.note_answer(m.Confirm, trip_us, node, max(0, now_us - asked_us - trip_us))
         is_answer = isinstance(reply, m.ConfirmReply | m.ReadReply) and type(reply) is m.TABLE[type(request)]
         if is_answer and len(reply.digests) == 32 * len(asked):  # type: ignore[attr-defined]
             context.trips.heard(node, now_us - asked_us, len(asked))
@@ -183,13 +185,20 @@ class Confirmation(Operation):
             ended = [claim for claim in ended if open_.isdisjoint(claim.wanted)]
         if self._claims:
             self._meet_trouble(now_us)
+            self.deadline_us = min(self.deadline_us, self._wait_end_us(now_us))
         else:
             for node, copy in self._dissent.items():
                 if copy not in lacking:  # The node is behind, or lying (§8).
-                    self._context.ranking.suspect(node, BEHIND_WEIGHT)
+                    self._context.ranking.note_behind(node)
                     self._context.outvoted[node] = copy.slot
             self._finish()
         self._end(ended, lacking | self._expired(now_us), now_us)
+
+    def _wait_end_us(self, now_us: int) -> int:
+        """Return until when the remaining nodes are worth waiting for. There are q answers."""
+        trip_us = self._quorum_us - self.began_us
+        asked_us = max(asked_us for _, _, asked_us in self._asked.values())
+        return asked_us + trip_us + self._context.patience.worth_us(self._asked, m.Confirm, trip_us, now_us)
 
     def _expired(self, now_us: int) -> set[Copy]:
         cluster_us = self._context.clock.time_us(now_us)
@@ -238,11 +247,13 @@ class Confirmation(Operation):
         self.late_us = context.late_us(self._group, len(self._wanted))
         asked_us = max(asked_us for _, _, asked_us in self._asked.values())
         if self._quorum_us != NEVER_US:
-            until_us = asked_us + self.patience_us(self._quorum_us)
+            until_us = min(asked_us + self.patience_us(self._quorum_us), self._wait_end_us(now_us))
         else:
             until_us = self.began_us + max(RESEND_US_MIN, 3 * self.late_us)
         until_us = min(until_us, self.began_us + context.configuration.op_time_us // 3)  # The rest is for the read.
         if now_us >= min(until_us, self.end_us):
+            if self._quorum_us != NEVER_US:
+                context.patience.note_silence(self._asked)
             self._give_up(now_us)
             return
         if now_us >= asked_us + self.late_us and len(self._asked) <= len(self._reserve):

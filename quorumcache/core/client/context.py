@@ -15,6 +15,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.clock import ClusterClock
 from quorumcache.core.client.fields.last_reads import LastReads
 from quorumcache.core.client.operation import NEVER_US, Operation
+from quorumcache.core.client.patience import Patience
 from quorumcache.core.client.ranking import LIE_WEIGHT, WITHHELD_WEIGHT, Ranking
 from quorumcache.core.client.tickets import Tickets
 from quorumcache.core.client.write_queue import WriteQueue
@@ -82,6 +83,7 @@ class Context(WriteQueue):
         self.outvoted: dict[int, bytes] = {}
         self.trips = RoundTrips(len(configuration.nodes), configuration.f, configuration.op_time_us)
         self.ranking = Ranking(len(configuration.nodes), self.trips)
+        self.patience = Patience(self.trips, configuration.grace_us, configuration.op_time_us)
         self._hedges = HedgeBudget(first_id)
         self.counts = {
             "reads_fast": 0,

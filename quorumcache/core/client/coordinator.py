@@ -368,8 +368,12 @@ class Coordinator(Context):
         """Return whether replies to this request still matter."""
         return request_id in self._routes or self.epoch_watcher.is_question(request_id)
 
-    def reachable(self, node: int, reachable: bool) -> None:
-        """Note whether the driver can reach `node`. Unreachable nodes are the last to be asked for values."""
+    def reachable(self, node: int, reachable: bool, since_us: int = NEVER_US) -> None:
+        """Note whether the driver can reach `node`. Unreachable nodes are the last to be asked for values.
+
+        `since_us` is when a session ended, or an attempt to connect failed. Without it, operations wait for the node.
+        """
+        self.patience.note_session(node, reachable, since_us)
         self.ranking.note_reachable(node, reachable)
         self.maybe_silent.add(node)
 

@@ -6,7 +6,7 @@ The client collects certified entries, picks the highest entry of a good set, an
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
@@ -19,9 +19,6 @@ from quorumcache.core.config import Group
 from quorumcache.core.model import Entry, header_slot
 from quorumcache.core.round_trips import VALUE_COST
 
-#: Before an uncertain miss, a read waits for late nodes this many times as long as the grace time.
-UNCERTAIN_PATIENCE: Final = 10
-
 
 def wait_before_miss_us(context: Context, grace_us: int, vouchers: int, silent: Iterable[int]) -> int:
     """Return how long a read waits for the `silent` nodes before it is a miss (§4, read 2e).
@@ -30,10 +27,9 @@ def wait_before_miss_us(context: Context, grace_us: int, vouchers: int, silent: 
     `grace_us`. Otherwise it is longer, because the key probably exists. For example, if one of four nodes is
     recovering, the read finds the key only if all three others answer.
     """
-    configuration = context.configuration
-    if vouchers > configuration.f or not any(map(context.is_reachable, silent)):
+    if vouchers > context.configuration.f:
         return grace_us
-    return max(grace_us, min(UNCERTAIN_PATIENCE * configuration.grace_us, configuration.op_time_us // 2))
+    return max(grace_us, context.patience.before_uncertain_miss_us(silent))
 
 
 def confirms(context: Context, code: int, header: bytes, now_us: int) -> bool:
@@ -229,7 +225,7 @@ class FullRead(Operation):
             if write_back.holders.result() == WON:
                 self._found(position, entry, now_us)
                 return
-        if not good and len(answers) == len(self._group.members):
+        if not good and self._context.patience.are_away(set(tally.members) - answers.keys(), now_us):
             self._finish(position, None, now_us)
 
     def _vouchers(self, position: int) -> int:

@@ -55,7 +55,7 @@ class ScanPart(Operation):
         self._group = group = configuration.shard_groups[start.shard]
         self._shards = frozenset(configuration.shards_of_groups[group.id])
         self._token = token
-        self._tally: Tally[m.ScanReply] = Tally(group.members, configuration.q, configuration.grace_us)
+        self._tally: Tally[m.ScanReply] = Tally(group.members, configuration.q)
         self._lists: dict[int, dict[Place, bytes]] = {}  # node -> its checked list, as place -> digest
         self._id = context.new_id(self)
         self._request = m.Scan(self._id, configuration.digest, group.id, namespace, prefix, start, count)
@@ -77,6 +77,7 @@ class ScanPart(Operation):
         if type(reply) is not m.ScanReply:
             return
         if tally.answer(node, reply, now_us):
+            self._context.patience.plan_needed(tally, self._context.configuration.grace_us)
             self.deadline_us = min(tally.grace_end_us, self.end_us)
         if tally.result() != WON:
             return

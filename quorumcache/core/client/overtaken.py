@@ -61,7 +61,7 @@ class Overtaken(Operation):
         self._generation = generation
         self._finish = finish
         #: Counts the answers to the read, and later the confirmations of the commit.
-        self._tally: Tally[None] = Tally(group.members, context.configuration.q, context.configuration.grace_us)
+        self._tally: Tally[None] = Tally(group.members, context.configuration.q)
         self._commit: m.Commit | None = None
         self._id = context.new_id(self)
         if entry is None:
@@ -76,7 +76,8 @@ class Overtaken(Operation):
         tally = self._tally
         if isinstance(reply, m.ReadFullReply) and self._commit is None and len(reply.answers) == 1:
             if not self._take(node, reply.answers[0]):
-                tally.answer(node, None, now_us)
+                if tally.answer(node, None, now_us):
+                    self._context.patience.plan_needed(tally, self._context.configuration.grace_us)
                 self.deadline_us = min(self.deadline_us, tally.grace_end_us)
                 if not tally.silent_count():
                     self._end(False, now_us)

@@ -18,6 +18,8 @@ BEHIND_WEIGHT: Final = 0.25
 SUSPICION_MAX: Final = 64.0
 LATENESS_MAX: Final = 4.0
 FADING: Final = 0.9
+#: The highest suspicion for differing digests. At a busy key all correct nodes differ, and must outrank a silent one.
+BEHIND_MAX: Final = 2.0
 #: A node is trusted if its suspicion is at most this much above that of the least suspected node.
 TRUSTED: Final = 1.0
 #: A node counts as nearest if its round trip is at most 1.25 * shortest + `NEAR_US` + noise. Here "shortest" is the
@@ -49,12 +51,18 @@ class Ranking:
 
     def suspect(self, node: int, weight: float) -> None:
         """Raise the suspicion of `node` by `weight`."""
-        self._suspicion[node] = min(self._suspicion[node] + weight, SUSPICION_MAX)
-        self._first.clear()
+        self._raise(node, weight, SUSPICION_MAX)
 
     def note_late(self, node: int) -> None:
         """Note that `node` was late. Even a node that was often late regains its rank within seconds."""
-        self._suspicion[node] = max(self._suspicion[node], min(self._suspicion[node] + 1.0, LATENESS_MAX))
+        self._raise(node, 1.0, LATENESS_MAX)
+
+    def note_behind(self, node: int) -> None:
+        """Note that the digest of `node` differed from the quorum's."""
+        self._raise(node, BEHIND_WEIGHT, BEHIND_MAX)
+
+    def _raise(self, node: int, weight: float, most: float) -> None:
+        self._suspicion[node] = max(self._suspicion[node], min(self._suspicion[node] + weight, most))
         self._first.clear()
 
     def fade(self, now_us: int) -> None:

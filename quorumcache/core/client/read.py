@@ -16,7 +16,7 @@ from quorumcache.core.client.context import Context
 from quorumcache.core.client.failures import rejection, too_few
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, is_gone
-from quorumcache.core.client.ranking import BEHIND_WEIGHT, WITHHELD_WEIGHT
+from quorumcache.core.client.ranking import WITHHELD_WEIGHT
 from quorumcache.core.client.tally import LOST, WON, Tally
 from quorumcache.core.config import Group
 from quorumcache.core.model import (
@@ -36,6 +36,8 @@ from quorumcache.core.types.ranges import contents_in
 
 #: From this many slots on, the wanted values are split among the nodes asked.
 SPLIT_MIN: Final = 8
+#: Values of up to this size take hardly longer to send than their digests.
+_PROMPT_BYTES_MAX: Final = 16 << 10
 
 _OPEN, _AGREED, _DONE = 0, 1, 2
 
@@ -115,7 +117,8 @@ class ReadBatch(Operation):
         self._late_us_min = LATE_US_MIN
         if context.has_keyed(slots):
             self._keyed = list(map(context.is_keyed, slots))
-            if any(keyed and is_base_slot(slot) for keyed, slot in zip(self._keyed, slots, strict=True)):
+            whole = (slot for keyed, slot in zip(self._keyed, slots, strict=True) if keyed and is_base_slot(slot))
+            if any(map(context.last_reads.may_be_large, whole)):
                 # Sending a whole key of several megabytes takes a while. Ask another node only after the grace time.
                 self._late_us_min = max(LATE_US_MIN, context.configuration.grace_us)
         self._values_asked_us = now_us
@@ -173,6 +176,7 @@ class ReadBatch(Operation):
                     self._fail(rejection(tally))
                 else:
                     self._meet_trouble([node], now_us)
+                    self._await_digests(now_us)
             return
         if node in tally.answers:
             return
@@ -186,6 +190,8 @@ class ReadBatch(Operation):
             return
         if high:
             self._ranges[node] = reply
+            if self._digests:
+                self._note_awaited_values(node, reply, now_us)
         self._first_us = self._first_us or now_us
         if tally.answer(node, digests, now_us):
             self.deadline_us = now_us if self._is_overdue else min(now_us + self._late_us_min, self.end_us)
@@ -203,6 +209,29 @@ class ReadBatch(Operation):
             self._compare(now_us)
         if self._left:
             self._deliver(now_us)
+            if self._left:
+                self._await_digests(now_us)
+
+    def _await_digests(self, now_us: int) -> None:
+        """Read the open slots in full, once the silent nodes are not worth a longer wait."""
+        tally, patience = self._tally, self._context.patience
+        is_undecided = tally.result() == WON and _OPEN in self._states
+        if not is_undecided or self._reserve:  # The reserve was asked later, so it gets time until it is late.
+            return
+        patience.plan_optional(tally, m.Read, self.began_us, NEVER_US)
+        if patience.runs_out(tally, now_us):
+            self._read_in_full([i for i, state in enumerate(self._states) if state == _OPEN], now_us)
+        else:
+            self.deadline_us = min(self.deadline_us, tally.grace_end_us)
+
+    def _note_awaited_values(self, node: int, reply: m.ReadReply, now_us: int) -> None:
+        """Prefer other nodes for values if `node` keeps sending them long after the quorum, although never late."""
+        context, quorum_us = self._context, self._tally.quorum_us
+        has_excuse = node in self._reserve or sum(map(len, reply.values)) > _PROMPT_BYTES_MAX
+        if has_excuse:
+            return
+        if not context.patience.note_answer(m.ReadReply, quorum_us - self.began_us, node, now_us - quorum_us):
+            context.ranking.note_late(node)
 
     def _meet_trouble(self, failed: list[int], now_us: int) -> None:
         """End the client's series of smooth reads, and ask the reserve if a slot still needs digests (read 1g).
@@ -277,7 +306,7 @@ class ReadBatch(Operation):
                 if not is_value_of(digests[i], header, salted):
                     if self._tally.answers[node][i << 5 : (i + 1) << 5] != digests[i]:
                         # The node is behind, or lying. Prefer others for values (§8).
-                        context.ranking.suspect(node, BEHIND_WEIGHT)
+                        context.ranking.note_behind(node)
                         context.outvoted[node] = self._slots[i]
                     continue
                 states[i] = _DONE
@@ -459,6 +488,7 @@ class ReadBatch(Operation):
         self.late_us = max(self._late_us_min, context.late_us(self._group, len(self._slots) * (1 + VALUE_COST)))
         if self._tally.result() == WON:
             self._hedge(now_us)
+            self._await_digests(now_us)
             return
         look_us = self.began_us + self.late_us
         if not self._has_asked_all and now_us >= look_us:
@@ -490,6 +520,7 @@ class ReadBatch(Operation):
         for node in self._asked:
             if node not in self._ranges:
                 self._context.ranking.note_late(node)
+        self._context.patience.note_silence(self._tally.silent())
         open_ = [i for i, state in enumerate(self._states) if state == _OPEN]
         if open_:
             self._read_in_full(open_, now_us)

@@ -1,11 +1,12 @@
 """Counts the replies of a group to one request (§4, all operations).
 
 An operation judges what an answer says. Its tally knows who has answered, whether a quorum is reached or out of reach,
-who gets the request again, and when the grace time ends.
+who gets the request again, and when the grace time ends. patience.py decides how long that time is.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, Generic, Literal, TypeVar
 
 from quorumcache.core import messages as m
@@ -39,7 +40,7 @@ class Tally(Generic[T]):
     Each node has one vote: it is in at most one of `answers`, `rejects`, `refusers` and `liars`.
     """
 
-    __slots__ = ("answers", "grace_us", "liars", "members", "needed", "quorum_us", "refusers", "rejects")
+    __slots__ = ("answers", "grace_us", "liars", "members", "needed", "on_awaited", "quorum_us", "refusers", "rejects")
 
     def __init__(self, members: tuple[int, ...], needed: int, grace_us: int = 0) -> None:
         self.members = members
@@ -51,6 +52,8 @@ class Tally(Generic[T]):
         self.liars: frozenset[int] = _NOBODY
         #: When the grace time began. `NEVER_US` while there are too few answers.
         self.quorum_us = NEVER_US
+        #: Called with a node and the wait for its answer after the quorum. A rejection counts as an endless wait.
+        self.on_awaited: Callable[[int, int], object] | None = None
 
     def awaits(self, node: int) -> bool:
         """Return whether `node` has neither answered nor been excluded."""
@@ -60,6 +63,8 @@ class Tally(Generic[T]):
         """Count `answer` in place of the node's earlier reply. Return whether it completes the quorum."""
         if node in self.liars:
             return False
+        if self.on_awaited is not None and node not in self.answers:
+            self.on_awaited(node, now_us - self.quorum_us)
         if self.rejects or self.refusers:
             self._forget_objection(node)
         self.answers[node] = answer
@@ -73,6 +78,8 @@ class Tally(Generic[T]):
         if self.awaits(node):
             self.refusers -= {node}
             self.rejects[node] = reject
+            if self.on_awaited is not None:
+                self.on_awaited(node, NEVER_US)
 
     def refuse(self, node: int) -> None:
         """Count `node` against the request, unless it has answered. It is asked again, and may still answer."""
@@ -89,6 +96,7 @@ class Tally(Generic[T]):
         """Forget the reply of `node`. If too few answers remain, the grace time stops."""
         self._forget_objection(node)
         self.answers.pop(node, None)
+        self.on_awaited = None
         if len(self.answers) < self.needed:
             self.quorum_us = NEVER_US
 

@@ -1,7 +1,7 @@
 """The first round of a watch, which asks all nodes of the watched keys for changes (§4, watch).
 
-The round ends when all nodes have replied, or a grace time after each group has q answers. watch_stream.py takes over
-from there.
+The round ends when all nodes have replied, or when each group has q answers and the others are not worth a longer
+wait. watch_stream.py takes over from there.
 """
 
 from __future__ import annotations
@@ -32,9 +32,7 @@ class ChangesRound(Operation):
         configuration = context.configuration
         super().__init__(now_us, now_us + configuration.op_time_us)
         self._context = context
-        self._tallies: list[Tally[None]] = [
-            Tally(g.members, configuration.q, configuration.grace_us) for g in watching.groups
-        ]
+        self._tallies: list[Tally[None]] = [Tally(g.members, configuration.q) for g in watching.groups]
         self._token = token
         self._replies: dict[int, m.ChangesReply] = {}
         self._requests: dict[int, m.Changes] = {}
@@ -59,6 +57,8 @@ class ChangesRound(Operation):
             self._replies[node] = reply
             for tally in tallies:
                 tally.answer(node, None, now_us)
+                if tally.result() == WON:
+                    self._plan_wait(tally)
         self.deadline_us = min(self.deadline_us, self._slowest().grace_end_us)
         if all(tally.result() == WON and not tally.silent_count() for tally in self._tallies):
             self._finish(Heard(self._replies))
@@ -67,9 +67,16 @@ class ChangesRound(Operation):
         """End as if no node had answered."""
         return [([self._token], Heard({}))]
 
+    def _plan_wait(self, tally: Tally[None]) -> None:
+        patience, grace_us = self._context.patience, self._context.configuration.grace_us
+        if any(self._replies[node].lost for node in tally.answers):
+            patience.plan_needed(tally, grace_us)  # One more node that misses changes could mean a gap.
+        else:
+            patience.plan_optional(tally, m.Changes, self.began_us, grace_us)
+
     def _slowest(self) -> Tally[None]:
-        """Return the tally of a group without a quorum, or else of the group that reached its quorum last."""
-        return max(self._tallies, key=lambda tally: tally.quorum_us)
+        """Return the tally of a group without a quorum, or else of the group whose wait ends last."""
+        return max(self._tallies, key=lambda tally: tally.grace_end_us)
 
     def _finish(self, outcome: Heard | Failed) -> None:
         self.finished = True
@@ -83,6 +90,7 @@ class ChangesRound(Operation):
             return
         slowest = self._slowest()
         if slowest.result() == WON and now_us >= min(slowest.grace_end_us, self.end_us):
+            self._context.patience.note_silence(self._requests.keys() - self._replies.keys())
             self._finish(Heard(self._replies))
             return
         if now_us >= self.end_us:

@@ -28,7 +28,7 @@ from quorumcache.core.client.refusal import (
     raise_time,
     should_resend_later,
 )
-from quorumcache.core.client.tally import LOST, WON, Tally
+from quorumcache.core.client.tally import LOST, PENDING, WON, Tally
 from quorumcache.core.client.write_queue import GAVE_WAY
 from quorumcache.core.config import Group
 from quorumcache.core.model import STAMP_BYTES, Certificate, Entry, Grant, stamp_time
@@ -108,7 +108,7 @@ class WriteBatch(Operation):
         self._commits: dict[int, CommitPart] = {}
         self._id = context.new_id(self)
         #: Each answer has the refusals of its node, by position.
-        self._tally: Tally[dict[int, m.Refusal]] = Tally(group.members, configuration.q, configuration.grace_us)
+        self._tally: Tally[dict[int, m.Refusal]] = Tally(group.members, configuration.q)
         self._prepared_us = now_us  # 0 once a quorum has answered.
         self._asked_us = now_us
         self._again_us = 0
@@ -186,7 +186,7 @@ class WriteBatch(Operation):
         """Certify or refuse each of these headers whose answers allow that. Return True to be called again."""
         tally = self._tally
         certified, refused = [], []
-        late = now_us >= tally.grace_end_us
+        late = self._is_wait_over(asked, now_us)
         for i in asked:
             result = tally.result_for(self._granted(i))
             if result == WON:
@@ -201,6 +201,33 @@ class WriteBatch(Operation):
                 self._refused(i, may_wait, now_us)
         return False
 
+    def _is_wait_over(self, asked: list[int], now_us: int) -> bool:
+        """Return whether the headers at the positions `asked` have waited long enough for the remaining nodes."""
+        tally, patience, grace_us = self._tally, self._context.patience, self._context.configuration.grace_us
+        undecided = [i for i in asked if tally.result_for(self._granted(i)) == PENDING]
+        if undecided and all(self._may_outbid(i, now_us) for i in undecided):
+            patience.plan_optional(tally, m.Prepare, self._asked_us, grace_us)
+        else:
+            patience.plan_needed(tally, grace_us)
+        return patience.runs_out(tally, now_us)
+
+    def _may_outbid(self, i: int, now_us: int) -> bool:
+        """Return whether a higher stamp is likely to succeed without the silent nodes.
+
+        A liar can refuse every stamp. So a refusal without proof is believed only once, and only if that costs no wait.
+        """
+        write, refusals = self._writes[i], self._refusals_at(i)
+        judgement = judge(self._context.verifier, write.slot, self._draft.stamps[i], refusals, self._granted(i))
+        if judgement.bound_us(self._tally.needed) is None:
+            return False
+        is_first_plain_attempt = write.attempt == 1 and write.stamp_range is None and not write.begins
+        are_floors_past = max(judgement.floors, default=NEVER_US) <= self._context.clock.time_us(now_us)
+        return bool(judgement.proved) or (is_first_plain_attempt and are_floors_past)
+
+    def _refusals_at(self, i: int) -> dict[int, m.Refusal]:
+        """Return the refusals of the header at position `i`, by node."""
+        return {node: found[i] for node, found in self._tally.answers.items() if i in found}
+
     def _granted(self, i: int) -> int:
         """Return how many nodes granted the header at position `i`."""
         return sum(grant.bitmap[i >> 3] >> (i & 7) & 1 for grant in self._grants.values())
@@ -211,7 +238,7 @@ class WriteBatch(Operation):
         `may_wait` says that more answers may come within the grace time.
         """
         write, stamp, granted = self._writes[i], self._draft.stamps[i], self._granted(i)
-        refusals = {n: found[i] for n, found in self._tally.answers.items() if i in found}
+        refusals = self._refusals_at(i)
         judgement = judge(self._context.verifier, write.slot, stamp, refusals, granted)
         for node in judgement.liars:
             self._context.note_lie(node)

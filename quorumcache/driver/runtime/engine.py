@@ -21,6 +21,7 @@ from typing import Final
 
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import move_to_epoch
+from quorumcache.core.client.operation import NEVER_US
 from quorumcache.core.client.outcome import UNKNOWN, Failed
 from quorumcache.core.client.verifying.coordinator import VerifyingCoordinator
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration
@@ -221,7 +222,7 @@ class Engine(Host):
             del links[info.key]
             link.moved(self.configuration, info)
             self.links[info.index] = link
-            self._core.reachable(info.index, link.up)
+            self._core.reachable(info.index, link.up, now_us() if link.is_away else NEVER_US)
             self._core.protocols[info.index] = link.protocols
             if link.up:
                 self._delay.connected(info.index, link.hello_s, now_us() / 1e6)
@@ -469,7 +470,7 @@ class Engine(Host):
             self._delay.connected(node, self.links[node].hello_s, now_us() / 1e6)
         else:
             self._look_at_s = min(self._look_at_s, self.loop.time() + CLEAN_S)
-        self._core.reachable(node, up)
+        self._core.reachable(node, up, now_us())
         self._check_quorum()
         self.changes_count += 1
         self.changed.set()

@@ -3,7 +3,7 @@
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.outcome import UNAVAILABLE, Written
+from quorumcache.core.client.outcome import UNAVAILABLE, Missed, Written
 from quorumcache.core.config import amend
 from quorumcache.core.model import Entry, header_expires_at
 from quorumcache.core.node.upkeep import adoption
@@ -206,3 +206,28 @@ def test_mutants_that_take_a_revoked_writer_for_a_retired_one_are_caught(monkeyp
     monkeypatch.setattr(adoption.Adoption, "_is_outvoted", lambda *_: False)
     with pytest.raises(AssertionError):
         test_a_revoked_writers_lone_end_is_undone_if_all_other_nodes_have_the_key(0)
+
+
+def test_a_read_ends_if_nodes_adopt_a_deletion_that_they_have_just_refused() -> None:
+    cluster = after_retirement({0})[0].new
+    client = cluster.client()
+    client.core.read(base_slot("set"), "read", full=True)
+    asked = dict(client.take())
+    for node in range(3):
+        client.deliver(node, asked[node])
+    for node, write_back in client.take():
+        assert client.deliver(node, write_back).codes[0] == m.ORPHAN
+    for node in (1, 2, 3):
+        cluster.ask_questions(node)
+    client.deliver(3, asked[3])
+    assert finish(client, "read") == Missed(3)
+
+
+def test_a_read_ends_if_the_holders_of_a_refused_deletion_forget_it() -> None:
+    cluster = after_retirement({0, 1})[0].new
+    client, cluster.down = cluster.client(), {3}
+    client.core.read(base_slot("set"), "read", full=True)
+    client.run()
+    for node in (0, 1):
+        cluster.nodes[node].slots.drop(base_slot("set"))
+    assert finish(client, "read") == Missed(2)

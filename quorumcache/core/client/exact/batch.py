@@ -24,10 +24,11 @@ from quorumcache.core.client.exact.draft import (
     visible,
 )
 from quorumcache.core.client.exact.early import EarlyVote, vote_for
+from quorumcache.core.client.exact.obstacles import RIVAL_CODES
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Decided, Failed, Outcome, Unchanged
-from quorumcache.core.client.ranking import BEHIND_WEIGHT, WITHHELD_WEIGHT
+from quorumcache.core.client.ranking import WITHHELD_WEIGHT
 from quorumcache.core.client.read import is_value_of
 from quorumcache.core.client.tally import LOST, WON, Tally
 from quorumcache.core.config import Group
@@ -45,8 +46,8 @@ from quorumcache.core.round_trips import LATE_US_MIN, VALUE_COST
 
 #: How often a batch starts its vote again without the refused items.
 _DROPS_MAX: Final = 3
-#: Refusals that show that another client is changing the slot, or has changed it.
-_RIVALS: Final = frozenset((m.BUSY, m.LOCKED, m.STALE, m.OUT_OF_TURN))
+#: A larger batch needs its late answers, because breaking it up would cost far more than a round trip.
+_HASTY_ITEMS_MAX: Final = 8
 
 _READ_PHASE, _VOTE_PHASE, _LOCK_PHASE, _COMMIT_PHASE = range(4)
 _STRINGS: Final = {_VOTE_PHASE: vote_string, _LOCK_PHASE: exact_grant_string}
@@ -160,6 +161,8 @@ class ExactBatch(Operation):
                 self._tally.reject(node, reply)
                 if self._tally.result() == LOST:
                     self._hand_over(self._items, now_us, is_contended=False)
+                else:
+                    self._plan_wait()
             return
         if node in self._tally.answers:
             return
@@ -173,9 +176,24 @@ class ExactBatch(Operation):
     def _count(self, node: int, answer: bytes, now_us: int) -> bool:
         """Count the answer of `node`, and measure its round trip. Return whether all nodes have replied."""
         self._context.trips.heard(node, now_us - self.began_us, VALUE_COST * len(self._items))
-        if self._tally.answer(node, answer, now_us):
-            self.deadline_us = min(now_us + LATE_US_MIN, self.end_us)
+        self._tally.answer(node, answer, now_us)
         return not self._tally.silent_count()
+
+    def _plan_wait(self) -> None:
+        """Set the deadline for the remaining answers, if q have come and were not enough."""
+        context, tally = self._context, self._tally
+        if tally.result() != WON:
+            return
+        self.late_us = context.late_us(self._group, VALUE_COST * len(self._items))
+        most_us = max(LATE_US_MIN, self.began_us + self.patience_us(tally.quorum_us) - tally.quorum_us)
+        # Any other refusal than a rival's would meet the items again when they continue alone.
+        has_rivals = self._phase in _STRINGS and not all(map(RIVAL_CODES.isdisjoint, tally.answers.values()))
+        can_go_on = self._phase == _READ_PHASE or has_rivals
+        if can_go_on and len(self._items) <= _HASTY_ITEMS_MAX:
+            context.patience.plan_optional(tally, type(self._request), self.began_us, most_us)
+        else:
+            context.patience.plan_needed(tally, most_us)
+        self.deadline_us = min(tally.grace_end_us, self.end_us)
 
     def _hand_over(self, items: list[Item], now_us: int, *, is_contended: bool) -> None:
         """Let `items` continue alone, or fail them if their time is over. The batch ends with its last item."""
@@ -220,6 +238,8 @@ class ExactBatch(Operation):
         is_settled = self._value_node in tally.answers and has_equal_quorum
         if everybody or is_settled:
             self._propose(now_us)
+        else:
+            self._plan_wait()
 
     def _settled(self) -> tuple[list[Item], list[Item], list[bytes]]:
         """Return the settled items, the other items, and the salted values of the settled items.
@@ -251,7 +271,7 @@ class ExactBatch(Operation):
         """
         digests = self._tally.answers.get(self._value_node, b"")
         if digests[32 * place : 32 * place + 32] != digest:
-            self._context.ranking.suspect(self._value_node, BEHIND_WEIGHT)
+            self._context.ranking.note_behind(self._value_node)
         elif sum(map(len, self._values)) <= m.REPLY_VALUES_BYTES_MAX:
             self._context.note_lie(self._value_node, WITHHELD_WEIGHT)
 
@@ -395,6 +415,8 @@ class ExactBatch(Operation):
         is_refused = tally.result() == WON and tally.result_for(len(self._signatures)) == LOST
         if everybody or is_refused:
             self._restart_without_refused(now_us)
+        else:
+            self._plan_wait()
 
     def _restart_without_refused(self, now_us: int) -> None:
         """Hand over the items that prevent a quorum, and start the vote again for the others."""
@@ -407,7 +429,7 @@ class ExactBatch(Operation):
             is_plain = len(best) == q and all(codes[place] == 0 for codes in best)
             (stay if is_plain and self._drops < _DROPS_MAX else leave).append(item)
         self._drops += 1
-        is_contended = any(code in _RIVALS for codes in best for code in codes)
+        is_contended = any(code in RIVAL_CODES for codes in best for code in codes)
         self._lacking.clear()
         if stay:
             self._context.forget(self._request.id)
@@ -420,7 +442,7 @@ class ExactBatch(Operation):
         f, codes = self._context.configuration.f, [each[place] for each in self._tally.answers.values()]
         if codes.count(m.OUT_OF_TURN) > f:
             return m.OUT_OF_TURN
-        return m.BUSY if sum(code in _RIVALS for code in codes) > f else 0
+        return m.BUSY if sum(code in RIVAL_CODES for code in codes) > f else 0
 
     def _lock(self, now_us: int) -> None:
         context, voted = self._context, self._request
@@ -492,6 +514,8 @@ class ExactBatch(Operation):
             self._after(now_us)
         elif self._count(node, reply.codes, now_us):
             self._give_up(now_us)
+        else:
+            self._plan_wait()
 
     def _give_up(self, now_us: int) -> None:
         """Stop waiting for the commit. Items with q confirmations are decided, and the others continue alone."""
@@ -516,10 +540,8 @@ class ExactBatch(Operation):
             return
         self.late_us = self._context.late_us(self._group, VALUE_COST * len(self._items))
         if self._tally.result() == WON:
-            late_at_us = self.began_us + self.patience_us(self._tally.quorum_us)
-            if now_us < late_at_us:
-                self.deadline_us = min(late_at_us, self.end_us)
-            else:
+            self._plan_wait()
+            if self._context.patience.runs_out(self._tally, now_us):
                 (self._propose, self._restart_without_refused, self._restart_without_refused, self._give_up)[
                     self._phase
                 ](now_us)

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.messages.verification import is_orphan_lock, verify_lock
 from quorumcache.core.model import Entry, Malformed, header_stamp, stamp_of, stamp_time
 from quorumcache.core.proofs.lineage import is_ballot
 from quorumcache.core.types.base import metadata_of
+
+#: Refusals that show that another client is changing the slot, or has changed it.
+RIVAL_CODES: Final = frozenset((m.BUSY, m.LOCKED, m.STALE, m.OUT_OF_TURN))
 
 
 class Obstacles:

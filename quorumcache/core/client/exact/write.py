@@ -24,7 +24,7 @@ from quorumcache.core.client.exact.draft import (
     signed_alone,
     visible,
 )
-from quorumcache.core.client.exact.obstacles import Obstacles
+from quorumcache.core.client.exact.obstacles import RIVAL_CODES, Obstacles
 from quorumcache.core.client.exact.result import EntryRead, verdict_of
 from quorumcache.core.client.failures import (
     commit_refusal_text,
@@ -62,6 +62,8 @@ _ROUNDS_NEEDED: Final = 3
 _REJECTED: Final = -1
 #: How often a node is given an entry that it claims to lack. A liar would claim that for ever.
 _GIVEN_MAX: Final = 3
+#: So many ballots of one proposal may end without the full wait for a late node.
+_HASTY_BALLOTS_MAX: Final = 3
 
 _READ_PHASE, _VOTE_PHASE, _LOCK_PHASE, _COMMIT_PHASE, _PAUSE_PHASE = range(5)
 
@@ -295,8 +297,7 @@ class ExactWrite(Operation):
         self.sleep()
 
     def _new_tally(self) -> Tally[int]:
-        configuration = self._context.configuration
-        return Tally(self._group.members, configuration.q, max(1, configuration.grace_us))
+        return Tally(self._group.members, self._context.configuration.q)
 
     def _forget_request(self) -> None:
         if self._request is not None:
@@ -429,9 +430,23 @@ class ExactWrite(Operation):
         tally = self._tally
         if tally.answer(node, code, now_us) and tally.result_for(len(self._signed)) != WON:
             self._context.note_round(now_us - self.began_us)
-            # A late answer may still complete the signatures, or show a lock.
-            self.deadline_us = min(self.deadline_us, tally.grace_end_us)
+            self._plan_wait(now_us)
         self._assess(now_us)
+
+    def _plan_wait(self, now_us: int) -> None:
+        """Plan the wait for a late answer, which may still complete the signatures, or show a lock.
+
+        A liar can claim a rival in every ballot. So after some ballots or some time, the late answer counts as needed.
+        """
+        context, tally = self._context, self._tally
+        grace_us = max(1, context.configuration.grace_us)
+        has_time = 2 * (self.end_us - now_us) > context.configuration.op_time_us and not context.is_distant
+        can_afford_ballot = has_time and self._pauses < _HASTY_BALLOTS_MAX
+        if can_afford_ballot and self._answers_with(*RIVAL_CODES):
+            context.patience.plan_optional(tally, m.Vote, self.began_us, grace_us)
+        else:
+            context.patience.plan_needed(tally, grace_us)
+        self.deadline_us = min(self.deadline_us, tally.grace_end_us)
 
     def _answers_with(self, *codes: int) -> int:
         """Return how many nodes answered with one of `codes`."""
@@ -601,7 +616,7 @@ class ExactWrite(Operation):
         if self._phase == _READ_PHASE or self._request is None:
             self.deadline_us = self.end_us
             return
-        if now_us >= self._tally.grace_end_us:
+        if self._context.patience.runs_out(self._tally, now_us):
             if self._answers_with(m.OK, m.SILENT) < len(self._tally.answers) or not self._may_get_signatures():
                 self._next(now_us)
                 return

@@ -70,7 +70,7 @@ class FieldBatch(WriteBatch):
     def _follow_races(self, bases: list[int], now_us: int) -> None:
         """Plan to ask again soon if rivals hold back some of the new `bases`. A race ends within round trips."""
         configuration, tally = self._context.configuration, self._tally
-        races = {i: times_us for i in bases if (times_us := rival_times(self._refusals_of(i)))}
+        races = {i: times_us for i in bases if (times_us := rival_times(self._refusals_at(i).values()))}
         self._leads = bool(races) and all(
             leads_race(stamp_time(self._draft.stamps[i]), self._granted(i), times_us, configuration.q)
             for i, times_us in races.items()
@@ -82,9 +82,6 @@ class FieldBatch(WriteBatch):
                 trips * max(now_us - self._asked_us, _TRIP_US_MIN), backoff_us(self._polls_count + 1, configuration)
             )
             self._again_us = min(self._again_us or NEVER_US, now_us + wait_us)
-
-    def _refusals_of(self, i: int) -> list[m.Refusal]:
-        return [found[i] for found in self._tally.answers.values() if i in found]
 
     def _claim_lead(self) -> None:
         """Give the prepare an id that lets its new bases pass lower ones. Answers to the old id no longer count."""

@@ -236,6 +236,8 @@ class FullKeyRead(Operation):
             return True
         if request_id == self._id and node not in self._answered:
             self._answered.add(node)
+            if (since_us := self._waits_since_us) != NEVER_US:
+                self._context.patience.note_answer(m.Difference, since_us - self.began_us, node, now_us - since_us)
             if self.replaces_fast_round:
                 self._context.trips.heard(node, now_us - self.began_us, VALUE_COST)
         elif self._asked.get(request_id) == node:
@@ -297,6 +299,24 @@ class FullKeyRead(Operation):
             view = self._tally.answers.get(node)
             if view is not None and any(digest_of(entry.header) in self._banned for entry in view.entries()):
                 self._leave(node)
+
+    def _reconsider_orphans(self) -> None:
+        """Ask for fresh views if an orphan holds the read up. Nodes may have adopted or dropped it since."""
+        tally, target = self._tally, self._target
+        is_orphan_banned = not self._banned.isdisjoint(self._doubters)
+        if is_orphan_banned and tally.result() != WON:
+            self._banned -= self._doubters.keys()
+            self._doubters.clear()
+            self._target, self._base_id = None, 0
+            outdated = sorted(self._answered)
+        elif target is not None and digest_of(target.header) in self._doubters:
+            outdated = [node for node, view in tally.answers.items() if view.rank == rank_of(target.header)]
+            if len(self._base_holders.union(outdated)) >= tally.needed:
+                return
+        else:
+            return
+        for node in outdated:
+            self._ask_again(node)
 
     def _leave(self, node: int) -> None:
         """Drop the view of `node`, and its unfinished listings."""
@@ -393,7 +413,8 @@ class FullKeyRead(Operation):
             return
         target = self._highest_good(q)
         if target is None:
-            if len(views) == len(self._group.members) and not self._asked:
+            has_all_views = self._context.patience.are_away(set(self._group.members) - views.keys(), now_us)
+            if has_all_views and not self._asked:
                 self._end(Missed(absent), now_us)
             return
         if self._target is None or self._target.header != target.header:
@@ -566,6 +587,7 @@ class FullKeyRead(Operation):
     def _stop_waiting(self, now_us: int) -> None:
         """Fetch certificates of hints and verify long views, unless another view may still make that needless."""
         while not self.finished and now_us >= (end_us := self._wait_end_us(now_us)):
+            self._context.patience.note_silence(set(self._tally.silent()) - self._answered)
             if unproven := self._unproven():
                 nodes = sorted(set[int]().union(*unproven.values()))
                 self._hints.withhold(unproven, nodes)
@@ -591,7 +613,11 @@ class FullKeyRead(Operation):
             return now_us
         self._waits_since_us = min(self._waits_since_us, now_us)
         wait_us = context.late_us(self._group, VALUE_COST)
-        if not (unproven and self._hints.are_cheap(unproven)):
+        if unproven and self._hints.are_cheap(unproven):
+            if not self._asked:
+                trip_us = self._waits_since_us - self.began_us
+                wait_us = min(wait_us, context.patience.worth_us(owing, m.Difference, trip_us, now_us))
+        else:
             wait_us = max(wait_us, context.configuration.grace_us)
         # Keep half of the remaining time for the work that follows.
         wait_us = min(wait_us, (self.end_us - self._waits_since_us) // 2)
@@ -724,6 +750,7 @@ class FullKeyRead(Operation):
                 return
         if self.take_resend(now_us):
             self._resend()
+            self._reconsider_orphans()
         self.sleep(min(self._tally.grace_end_us, self._comparison.hedge_us or NEVER_US))
         if self._hints:
             self._stop_waiting(now_us)

@@ -57,8 +57,13 @@ class LastReads:
     def __init__(self) -> None:
         self._reads: dict[bytes, _LastRead] = {}
         self._size_bytes = 0
+        self._was_large = True
         #: A key -> how many more of its reads skip the fast round.
         self.credits: dict[bytes, int] = {}
+
+    def may_be_large(self, slot: bytes) -> bool:
+        """Return whether to expect a large key. An unknown key is expected to be like the last one that was read."""
+        return self._was_large or slot in self._reads
 
     def hints_of(self, slot: bytes) -> list[Hint]:
         """Return the remembered fields of a key."""
@@ -72,6 +77,7 @@ class LastReads:
         """Remember all `fields` of a key, if it is large enough. `have_differed`: no q nodes had the same fields."""
         factor = _BUSY_FACTOR if have_differed else 1
         size_bytes = sum([len(raw) + len(salted) for raw, salted in fields])
+        self._was_large = size_bytes >= KEPT_BYTES_MIN
         last, credit = self._reads.get(slot), self.credits.get(slot, 0) - 1
         if last is None and size_bytes * factor < KEPT_BYTES_MIN:
             return
