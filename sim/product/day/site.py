@@ -1,4 +1,4 @@
-"""A healthy cluster with real time limits, its clients, and the record of the writes that reach its nodes."""
+"""A cluster with real time limits, its clients, and the record of the writes that reach its nodes."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import header_expires_at, header_is_delete, header_is_mark, header_slot
 from quorumcache.errors import Unavailable
+from quorumcache.testing.behaviours import LIES, Silent
 from sim.product.agents import SimulatedAgent
 from sim.product.cluster import Cluster
 from sim.product.day.loops import ProgramProcess
@@ -29,6 +30,8 @@ _KEY: Final = re.compile(rb"<[a-z0-9 ]+>")
 #: The share of a round trip that varies, and the time for which a client may gather a batch.
 _JITTER: Final = 0.1
 _BATCH_S: Final = 0.005
+#: This is longer than any run.
+_HUNG_US: Final = 3600 * 10**6
 
 
 @dataclass(frozen=True)
@@ -58,6 +61,28 @@ class Site:
         self._draw_agent = draw = stage.world.random("agents")
         names = [f"agent {number}" for number in range(draw.choice((1, 1, 2, 4)) * has_agents)]
         self._agents = [SimulatedAgent(self._cluster, partial(self._process, name)) for name in names]
+
+    def break_node(self) -> Callable[[], None]:
+        """Let one node be dead, hang or lie from now on. Return the function that ends this fault."""
+        draw, cluster = self.stage.world.random("faulty day"), self._cluster
+        number = draw.randrange(len(cluster.nodes))
+        node, fault = cluster.nodes[number], draw.choice(("dead", "hung", "silent", *["lying"] * 3))
+        if fault == "dead":
+            self.stage.kill(node.process)
+        elif fault == "hung":
+            self.stage.pause(node.process, _HUNG_US)
+        else:
+            lie = Silent if fault == "silent" else draw.choice(LIES)
+            node.machine.behaviour = lie(node.machine.key.sign)
+            self.stage.report.event(f"node {number} lies: {lie.name}", "lies")
+
+        def repair() -> None:
+            node.machine.behaviour = None
+            if node.process.is_stopped:
+                node.process.kill()
+                cluster.nodes[number] = cluster._start(number)
+
+        return repair
 
     async def connect(self, count: int, name: str = "client") -> list[Server]:
         """Start `count` servers. Return none after a violation."""

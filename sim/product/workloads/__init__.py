@@ -78,6 +78,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "windows": windows.run,
     "outbox": outbox.run,
     "day": day.run,
+    "faulty-day": partial(day.run, has_faulty_node=True),
     "workers-day": partial(day.run, has_agents=True),
     "recipes": recipes.run,
     "agents": agents.run,
@@ -88,9 +89,9 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
 #: These workloads have no faults, and run only if they are named.
 WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes")
 #: No seed chooses these workloads.
-ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "agents", "workers", "outbox")
+ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "faulty-day", "agents", "workers", "outbox")
 #: These workloads keep the product's real limits.
-WITH_REAL_LIMITS: Final = ("peaks", *WITHOUT_FAULTS)
+WITH_REAL_LIMITS: Final = ("peaks", "faulty-day", *WITHOUT_FAULTS)
 #: One seed in so many runs another workload than `whole`. They take turns, and the costly ones get fewer turns.
 _OTHER_EVERY: Final = 5
 _COSTLY: Final = ("full", "peaks")

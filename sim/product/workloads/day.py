@@ -1,4 +1,4 @@
-"""Tasks of many clients make the calls of one activity, and nothing fails. day/promises.py has the checkers.
+"""Tasks of many clients make the calls of one activity, beside at most one faulty node. See day/promises.py.
 
 Meanwhile a *bystander* in the first client writes other keys. At the end, an *inspector* looks for leftovers.
 """
@@ -35,12 +35,15 @@ _SPENT_TRIPS: Final = 5
 _EXPIRING: Final = ("page", "quota", "lock", "lease")
 
 
-async def run(stage: Stage, *, has_agents: bool = False) -> None:
+async def run(stage: Stage, *, has_agents: bool = False, has_faulty_node: bool = False) -> None:
     site = Site(stage, has_agents=has_agents)
     if servers := await site.connect(stage.plan.client_count):
+        repair = site.break_node() if has_faulty_node else None
         day = _Day(site)
         await day.work(servers)
         await day.judge()
+        if repair is not None:
+            repair()  # The final phase stops a node of its own choice.
 
 
 class _Day:

@@ -48,6 +48,7 @@ CHECKERS = {
     "disks": {"old-disks"},
     "peaks": {"below-capacity", "successes", "known-outcomes", "recovery", "refusals"},
     "day": {"no-failure", "time-to-live", "round-trips", "true-outcomes", "nothing-held"},
+    "faulty-day": {"no-failure", "time-to-live", "round-trips", "true-outcomes", "nothing-held"},
     "workers-day": {"no-failure", "time-to-live", "round-trips", "true-outcomes", "nothing-held"},
     "agents": {"agent"},
     "recipes": {"purpose"},
