@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Any, Final
 
+from quorumcache.core import messages as m
 from quorumcache.core.client.operation import NEVER_US
 from quorumcache.core.client.tally import Tally
 from quorumcache.core.round_trips import LATE_US_MIN, RoundTrips
@@ -108,4 +109,6 @@ class Patience:
             return credit_us
         if node in self._failed:
             return 0
-        return max(self._trips.usual_us(node) or self._grace_us, LATE_US_MIN)
+        # A watch lasts long, and each node that joins its start makes a gap less likely.
+        unmeasured_us = self._grace_us if step is m.Changes else 0
+        return max(self._trips.usual_us(node) or unmeasured_us, LATE_US_MIN)

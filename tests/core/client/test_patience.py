@@ -34,7 +34,8 @@ def credit_us(patience: Patience, node: int = 0, step: type = m.Read) -> int:
 
 
 def test_the_first_wait_follows_the_measured_round_trips(patience: Patience) -> None:
-    assert [credit_us(patience, node) for node in range(3)] == [GRACE_US, 20_000, 90_000]
+    assert [credit_us(patience, node) for node in range(3)] == [20_000, 20_000, 90_000]
+    assert credit_us(patience, step=m.Changes) == GRACE_US
 
 
 def test_only_an_awaited_answer_of_the_same_kind_wins_back_credit(patience: Patience) -> None:
@@ -56,7 +57,7 @@ def test_no_timing_of_answers_wastes_more_than_they_have_saved(patience: Patienc
 
 def test_a_node_is_away_only_after_a_grace_time_without_a_session(patience: Patience) -> None:
     patience.note_session(0, False, NEVER_US)
-    assert credit_us(patience) == GRACE_US, "the client is still connecting"
+    assert credit_us(patience) == 20_000, "the client is still connecting"
     patience.note_session(0, False, S)
     assert patience.worth_us([0], m.Read, TRIP_US, S) == 0
     assert [patience.are_away([0], S + after_us) for after_us in (GRACE_US - 1, GRACE_US)] == [False, True]

@@ -593,6 +593,12 @@ class ExactWrite(Operation):
             return
         if self._answers_with(m.AHEAD) > self._context.configuration.f:
             self._waits_for_clock = True
+        leads_split_vote = self._phase == _VOTE_PHASE and self._may_get_signatures() and self._answers_with(m.BUSY)
+        if leads_split_vote and not self._pauses:
+            # Only silent nodes' votes were missing, so no rival has a quorum. Go first, while the rivals pause.
+            self._pauses = 1
+            self._new_ballot(now_us)
+            return
         self._reads_first = self._answers_with(m.BUSY, m.LOCKED) > 0
         if not self._reads_first:
             # Go above the claimed floor only if no rival explains the failure. A node that has just joined has a floor
