@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import importlib.util
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -77,6 +78,9 @@ def running(*commands: list[str]) -> Iterator[list[int]]:
 
 
 def _end(process: subprocess.Popen[bytes], log: Any) -> None:
+    if process.poll() == -signal.SIGKILL:
+        print(f"process {process.pid} was killed", file=sys.stderr)
+        return
     if process.poll() is not None:
         log.seek(0)
         print(f"{process.args!r} ended by itself: {log.read()[-2000:].decode(errors='replace')}", file=sys.stderr)
@@ -205,11 +209,12 @@ async def redis_side(place: str, replicas: int, distance_ms: int = 0) -> AsyncIt
 
 
 class Etcd(NamedTuple):
-    """The address of etcd's leader, its certificate, and the process ids of all members."""
+    """The address of etcd's leader, its certificate, and the process ids and addresses of all members."""
 
     address: str
     certificate: bytes
     pids: list[int]
+    members: tuple[str, ...] = ()
 
 
 @contextlib.contextmanager
@@ -240,7 +245,7 @@ def running_etcd(place: str) -> Iterator[Etcd]:
 
     with running(*members) as pids:
         (leader,) = filter(is_leader, addresses[:3])
-        yield Etcd(leader, trusted, pids)
+        yield Etcd(leader, trusted, pids, tuple(addresses[:3]))
 
 
 def _etcd_calls(channel: Any, timeout_s: float | None = None) -> tuple[Any, Any]:
