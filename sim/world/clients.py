@@ -163,7 +163,7 @@ class ClientProcess:
     def note_session(self, key: bytes, *, is_open: bool) -> None:
         """Tell the core that the session with the node of this key has begun or ended."""
         if (info := self.configuration.node_by_key(key)) is not None:
-            self.core.reachable(info.index, is_open)
+            self.core.reachable(info.index, is_open, self.stopwatch.read_us())
 
     def _lacks_quorum(self) -> bool:
         return sum(not self.core.is_reachable(info.index) for info in self.configuration.nodes) > self.configuration.f

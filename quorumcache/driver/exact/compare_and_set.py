@@ -27,7 +27,7 @@ from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key, integer_of
-from quorumcache.driver.values.envelope import ROOT_MARK, escape, parse
+from quorumcache.driver.values.envelope import ROOT_MARK, escape, parse, touched
 from quorumcache.errors import InvalidValue, Unavailable
 
 #: The `expected` value of `cas` for a key that must not exist.
@@ -97,6 +97,22 @@ async def append(operations: Operations, key: Key, data: bytes) -> int:
     if isinstance(outcome, Unchanged):
         raise InvalidValue(wrong[-1])
     raise error_of(outcome)
+
+
+async def touch(operations: Operations, key: Key, ttl: Duration | None) -> bool:
+    """Change the time to live in one compare-and-set, which takes its turn at a busy key."""
+    slot, expiry = operations.exact_slot(key), operations.expiry(ttl)
+
+    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        data, expires_at_us = salted[SALT_BYTES:], expiry_at(expiry, cluster_us)
+        if not header or 0 < parse(data).fresh_until_us <= cluster_us:
+            return None
+        return Change(PUT, touched(data, expires_at_us), expires_at_us)
+
+    outcome = await change_value(operations, slot, change, Joining)
+    if not isinstance(outcome, Decided | Unchanged):
+        raise error_of(outcome)
+    return isinstance(outcome, Decided)
 
 
 async def change_value(

@@ -27,8 +27,9 @@ from quorumcache.errors import QuorumCacheError, Unavailable
 
 #: The shortest pause between two reads of the keys.
 RENEW_S_MIN: Final = 0.01
-#: How often `touch` begins again because others wrote the key.
+#: The most attempts of a `touch` of a plain key, and the most values that it tries to write again.
 TOUCH_TRIES: Final = 16
+_OVERTAKEN_MAX: Final = 2
 
 
 def header_of(outcome: Outcome) -> bytes:
@@ -164,9 +165,10 @@ class Lease:
 
 
 async def touch(operations: Operations, key: Key, ttl: Duration | None) -> bool:
-    """Do the work of `Client.touch`."""
+    """Do the work of `Client.touch` outside exact namespaces."""
     slot = operations.slot(key)
     await operations.open()
+    seen: set[bytes] = set()
     for _ in range(TOUCH_TRIES):
         since_us = operations.cluster_us()
         outcome = await operations.read(slot)
@@ -175,6 +177,9 @@ async def touch(operations: Operations, key: Key, ttl: Duration | None) -> bool:
         if type(outcome) is not Found:
             operations.check_miss(outcome)
             return False
+        seen.add(outcome.header)
+        if len(seen) > _OVERTAKEN_MAX:
+            return True  # The touch counts as done just before the last write, which brought its own time to live.
         data, expires_at_us = operations.bytes_of(slot, outcome), operations.expires_at(ttl)
         if operations.left_s(parse(data).fresh_until_us) is None:
             return False  # The value has expired, and is kept only in case its loader fails.

@@ -131,6 +131,12 @@ async def _touch(use: Use) -> None:
     _expect(await use.cache.touch(use.key, use.ttl_s), True)
 
 
+@_action("plain", "session", 3 * WRITE + 5 * READ)
+async def _busy_touch(use: Use) -> None:
+    await use.cache.set(use.key, 1)
+    _expect(await use.cache.touch(use.key, "1h"), True)
+
+
 @_action("bulk", "own", READ, places=_BULK_KEYS)
 async def _get_many(use: Use) -> None:
     _expect(await use.cache.get_many([f"{use.key}{number}" for number in range(_BULK_KEYS)]), {})
@@ -266,6 +272,11 @@ async def _brief_add(use: Use) -> None:
 @_exact("expiries", "quota", CHANGE)
 async def _brief_cas(use: Use) -> None:
     await use.cache.cas(use.key, 1, 2, ttl=use.ttl_s)
+
+
+@_exact("expiries", "quota", CHANGE)
+async def _brief_touch(use: Use) -> None:
+    await use.cache.touch(use.key, use.ttl_s)
 
 
 # The function runs again if the value has expired meanwhile.

@@ -211,7 +211,7 @@ async def test_the_race_catches_a_lease_that_stores_anyway(
     assert any([await _stale_keys(cluster, "default", seed) for seed in range(5)])
 
 
-@pytest.mark.parametrize("space", SPACES)
+@pytest.mark.parametrize("space", [each for each in SPACES if each != "exact"])  # An exact key needs no lease.
 async def test_touch_keeps_a_concurrent_write(
     cluster: LocalCluster, space: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
