@@ -19,7 +19,7 @@ from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key, integer_of
-from quorumcache.driver.values.envelope import Kind, Present, escape, present
+from quorumcache.driver.values.envelope import Kind, Present, escape, present, with_end
 from quorumcache.driver.values.typed import reads_as
 from quorumcache.errors import InvalidValue, Unavailable
 
@@ -96,6 +96,21 @@ async def append(operations: Operations, key: Key, data: bytes) -> int:
     if isinstance(outcome, Unchanged):
         raise wrong[-1]
     raise error_of(outcome)
+
+
+async def touch(operations: Operations, key: Key, ttl: Duration | None) -> bool:
+    """Change the time to live in one compare-and-set, which takes its turn at a busy key."""
+    slot, expiry = operations.exact_slot(key), operations.expiry(ttl)
+
+    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        if existing(header, salted, cluster_us) is None:
+            return None
+        return Change(PUT, *with_end(salted[SALT_BYTES:], expiry_at(expiry, cluster_us)))
+
+    outcome = await change_value(operations, slot, change, Joining)
+    if not isinstance(outcome, Decided | Unchanged):
+        raise error_of(outcome)
+    return isinstance(outcome, Decided)
 
 
 async def change_value(
