@@ -54,6 +54,8 @@ from quorumcache.core.types.ranges import WHOLE, range_of
 
 #: The tokens of operations that the core has started for itself. Their outcomes do not go to the driver.
 _OWN_TOKENS: Final = (Callback, RangeToken)
+#: More plain values get their own batches. A field keeps its whole batch in the nodes' share for merged data.
+_BESIDE_FIELDS_MAX: Final = 16
 
 
 class Coordinator(Context):
@@ -579,9 +581,12 @@ class Coordinator(Context):
     def _route(self, writes: dict[bytes, PendingWrite], now_us: int) -> list[Operation]:
         if self._primary.takes_any(writes):
             writes = self._primary.writes(writes, now_us)
-        if self.has_keyed(writes):
-            return self._propose_units(self.generations.route(list(writes.values()), now_us), now_us)
         batches: list[Operation] = []
+        if self.has_keyed(writes):
+            plain = {slot: write for slot, write in writes.items() if not self.is_keyed(slot)}
+            apart = plain if len(plain) > _BESIDE_FIELDS_MAX else {}
+            together, writes = [write for slot, write in writes.items() if slot not in apart], apart
+            batches = self._propose_units(self.generations.route(together, now_us), now_us)
         for group, slots in self._by_group(writes):
             batches += self._propose(group, [[writes[slot]] for slot in slots], now_us)
         return batches

@@ -47,8 +47,8 @@ def shard_sums(node: NodeState, request: m.ShardSums, now_us: int) -> m.Reply:
 def sum_of(slots: Slots, shard: Shard) -> bytes:
     """Return a shard's checksum (16 bytes). It covers the slots of its keys, in order, and their digests."""
     if not shard.sum:
-        digest_at = slots.digest_at
-        digests = b"".join([slot + digest_at(slot) for slot in sorted(shard.slots)])
+        keys, current = slots.keys, slots.current
+        digests = b"".join([x + (keys[x].digest() if x in keys else current[x].digest) for x in sorted(shard.slots)])
         shard.sum = blake2b(digests, digest_size=SUM_BYTES).digest()
     return shard.sum
 

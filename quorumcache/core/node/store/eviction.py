@@ -6,7 +6,8 @@ once. There, the key at the head goes back to the tail once for each use, at mos
 once therefore leaves the main queue alone.
 
 A node does not know how popular a key is that it has fetched from a peer. It *guesses* that the key belongs into the
-main queue. The first use confirms the guess. Until then, peers that lack the key can refute it.
+main queue. The first use confirms the guess. Until then, peers that lack the key can refute it. So does time: an
+unused guess goes when new keys have replaced between half and all of the pool.
 
 A hostile reader can only keep a key in memory while it goes on reading it, because uses count up to three. A hostile
 writer can fill the small queue and the ghosts, and both are bounded. A ghost is 64 bits of a hash, and a collision only
@@ -31,6 +32,8 @@ GHOSTS_MIN: Final = 64
 #: A search for a victim skips at most this many used keys. The next key is the victim even if it was used.
 SKIPPED_KEYS_MAX: Final = 1 << 17
 _NEVER_USED: Final = -1
+#: After this many refused victims in a row, a search takes every second one from the other queue.
+_VETOES_MAX: Final = 32
 _STALE_SLACK: Final = 256
 
 
@@ -130,7 +133,18 @@ class Policy:
     `places` maps keys to their places; it may be shared by several policies whose keys are distinct.
     """
 
-    __slots__ = ("_main", "_main_bytes", "_small", "_small_bytes", "_stale", "count", "ghosts", "places")
+    __slots__ = (
+        "_aging_count",
+        "_guesses",
+        "_main",
+        "_main_bytes",
+        "_small",
+        "_small_bytes",
+        "_stale",
+        "count",
+        "ghosts",
+        "places",
+    )
 
     def __init__(self, places: dict[bytes, Place] | None = None) -> None:
         self.places: dict[bytes, Place] = {} if places is None else places
@@ -141,6 +155,10 @@ class Policy:
         self._main_bytes = 0
         self._stale = 0
         self.ghosts = Ghosts()
+        #: The overdue guesses, the aging ones and the fresh ones. Some have been confirmed or removed since.
+        self._guesses: list[deque[Place]] = [deque(), deque(), deque()]
+        #: The evictions since the guesses last aged, without those that made room for a guess.
+        self._aging_count = 0
 
     def __len__(self) -> int:
         return self.count
@@ -172,6 +190,9 @@ class Policy:
         if place.in_main:
             self._main.append(place)
             self._main_bytes += place.cost
+            if place.is_guess:
+                self._guesses[-1].append(place)
+                self._aging_count = max(0, self._aging_count - 1)
         else:
             self._small.append(place)
             self._small_bytes += place.cost
@@ -229,6 +250,7 @@ class Policy:
         if self._stale > self.count + _STALE_SLACK:
             self._small = deque(place for place in self._small if place.is_here)
             self._main = deque(place for place in self._main if place.is_here)
+            self._guesses = [deque(place for place in each if place.is_here) for each in self._guesses]
             self._stale = 0
 
     def evicted(self, key: bytes) -> None:
@@ -236,30 +258,43 @@ class Policy:
         self.removed(key)
         self.ghosts.fit(self.count)
         self.ghosts.add(key)
+        if any(self._guesses):
+            self._age_guesses()
+
+    def _age_guesses(self) -> None:
+        """Count an eviction, and let one overdue guess be the next victim."""
+        overdue, aging, fresh = self._guesses
+        self._aging_count += 1
+        if 2 * self._aging_count >= self.count:
+            overdue += aging
+            self._guesses, self._aging_count = [overdue, fresh, deque()], 0
+        while overdue:
+            if (place := overdue.popleft()).is_here and place.is_guess:
+                self.refuted(place.key)
+                return
 
     def victims(self) -> Iterator[bytes]:
         """Yield keys in the order in which they should be evicted, for as long as there are any.
 
         To accept a key, call `evicted` before you ask for the next. A refused key goes to the tail of its queue.
-        It was probably too young to evict, and so are the keys behind it. The next key therefore comes from the other
-        queue.
+        If many are refused, the whole queue is probably too young to evict, so the other queue takes turns with it.
         """
-        vetoed_in_main: bool | None = None
+        vetoes = 0
         while self.count:
             main = self._main_bytes * SMALL_PART >= self.keys_bytes * (SMALL_PART - 1)
-            if vetoed_in_main is not None:
-                main = not vetoed_in_main
+            if vetoes % 2 and vetoes >= min(_VETOES_MAX, len(self._main if main else self._small)):
+                main = not main
             place = (self._main_head() or self._small_head()) if main else (self._small_head() or self._main_head())
             if place is None:
                 return
             yield place.key
             if place.is_here:
-                vetoed_in_main = place.in_main
+                vetoes += 1
                 queue = self._main if place.in_main else self._small
                 if queue and queue[0] is place:
                     queue.rotate(-1)
             else:
-                vetoed_in_main = None
+                vetoes = 0
 
     def _small_head(self) -> Place | None:
         """Return the small queue's next victim. Used keys before it move to the main queue."""

@@ -401,6 +401,8 @@ class Memory:
         pool = self.pool_of(key)
         if pool.bytes_max and pool.bytes_used + cost > pool.bytes_max:
             return f"namespace {pool.namespace} is at its quota, and nothing in it is old enough to evict"
+        if self.merged_bytes and sum(each.exact_bytes for each in self.pools) + cost > self.unmerged_bytes_max:
+            return "the node is full of exact keys, counters, sets, maps or siblings: delete some, or add memory"
         return "the node is full, and nothing in it is old enough to evict"
 
     def pools_to_evict(self, key: bytes, cost: int, *, merged_excess: int | None = None) -> list[Pool]:

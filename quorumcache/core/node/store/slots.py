@@ -126,7 +126,8 @@ class Slots(Promises):
     def digest_at(self, slot: bytes) -> bytes:
         """Return the digest that a read of this slot reports: of its entry, of a whole key, or of one field and its
         base. It is all zeros if the slot is empty."""
-        if self.keys and (key := self.keys.get(base_slot_of(slot))) is not None:
+        has_fields = self.keys and slot[: 1 + slot[0]] in self.types
+        if has_fields and (key := self.keys.get(base_slot_of(slot))) is not None:
             if is_base_slot(slot):
                 return key.digest()
             here = range_of(slot) if key.shown_checkpoint is None else None
@@ -792,6 +793,9 @@ class Slots(Promises):
                 continue
             if values is not None and any(map(values.cool_one, memory.pools_to_cool(slot, cost))):
                 continue  # The value moved from memory to disk.
+            is_too_large = 2 * cost > memory.bytes_max and cost > memory.unmerged_bytes_max
+            if is_too_large and self.type_of(slot) is None:
+                return False  # It would evict all plain values in vain.
             if not self._evict_from(memory.pools_to_evict(slot, cost), now_us, slot):
                 return False
         return True
@@ -806,6 +810,8 @@ class Slots(Promises):
                 continue
             merged_bytes = values.merged_bytes + (0 if self.type_of(slot) is None else size)
             excess = merged_bytes - int(values.stored_bytes_max * self.memory.merged_share)
+            if excess <= 0 and values.merged_bytes + size > values.stored_bytes_max:
+                return False
             if not self._evict_from(self.memory.pools_to_evict(slot, 0, merged_excess=excess), now_us, slot):
                 return False
         return True

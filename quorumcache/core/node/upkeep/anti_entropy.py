@@ -26,6 +26,9 @@ from quorumcache.core.node.upkeep.used_keys import UsedKeys
 from quorumcache.core.types.base import checkpoint_slot, generation_of, is_base_slot
 
 IN_FLIGHT_MAX: Final = 8
+#: After an answer whose entries have cost less than `_LIGHT_BYTES`, so many times as many reads may be under way.
+_LIGHT_FACTOR: Final = 6
+_LIGHT_BYTES: Final = 32 << 10
 #: A round ends if the peer is silent for this time.
 PATIENCE_US: Final = 10_000_000
 #: The peer is skipped after a round that had an invalid answer and brought no entry. The pause doubles each time, up to
@@ -95,7 +98,8 @@ class AntiEntropy:
         self._left_out: dict[tuple[int, int], int] = {}
         #: Peer -> the shards that the last round with it has not reached in its time.
         self._unreached: dict[int, list[int]] = {}
-        self._round_shards_count = 0
+        self._round_shards_count = self._lagging_count = 0
+        self._are_entries_light = False
         self._peers = deque(sorted(self._shards))
         self._peer = -1
         self._heard_us = self._began_us = self._end_us = 0
@@ -181,8 +185,7 @@ class AntiEntropy:
             # Without a limit, a liar that answers slowly could keep the node from its other peers for ever.
             self._end_us = now_us + self._patience_us * (2 + len(self._shards[peer]) // _SHARDS_PER_PATIENCE)
             self._end_us += 2 * _WASTED_BYTES_EACH * len(self.node.slots.current) * 1_000_000 // self.budget.bytes_per_s
-            numbers = self._unreached.pop(peer, self._shards[peer])
-            self._to_sum = deque([number for number in numbers if not shards[number].recovering])
+            self._to_sum = deque([number for number in self._shards_for(peer) if not shards[number].recovering])
             self._round_shards_count = len(self._to_sum)
             self._taken = self._late_count = self._useless = self._wasted_bytes = 0
             self._leaves_out = False
@@ -191,6 +194,14 @@ class AntiEntropy:
             if self.exact is not None:
                 self.exact.begin_round(peer, now_us)
             return
+
+    def _shards_for(self, peer: int) -> list[int]:
+        """Return the shards of a round. While a node that was away makes progress, it takes only those that lag."""
+        slots, numbers = self.node.slots, self._unreached.pop(peer, self._shards[peer])
+        before, self._lagging_count = self._lagging_count, self.lagging_count if slots.away_us else 0
+        if 0 < self._lagging_count < before:
+            return [number for number in numbers if slots.lags_in(slots.shards[number])] or numbers
+        return numbers
 
     def _note_unreached(self) -> None:
         """Let the next round go on where this one ends. A busy node would otherwise never reach its last shards."""
@@ -233,7 +244,7 @@ class AntiEntropy:
             for number in self._fetching:
                 self._compared(number)
             self._fetching.clear()
-        while self._peer >= 0 and self.budget.left_bytes > 0 and len(self._requests) < IN_FLIGHT_MAX:
+        while self._peer >= 0 and self.budget.left_bytes > 0 and len(self._requests) < self._in_flight_max():
             request: m.Request
             if self._to_read:
                 if self.node.slots.type_of(self._to_read[0]) is not None:
@@ -258,6 +269,10 @@ class AntiEntropy:
                 return
             self._requests[request.id] = request
             self._send(self._peer, request)
+
+    def _in_flight_max(self) -> int:
+        is_light = self._are_entries_light and self._to_read and self.node.slots.type_of(self._to_read[0]) is None
+        return IN_FLIGHT_MAX * (_LIGHT_FACTOR if is_light else 1)
 
     def _compared(self, number: int) -> None:
         slots = self.node.slots
@@ -310,6 +325,7 @@ class AntiEntropy:
         elif isinstance(request, m.ShardList) and isinstance(reply, m.ShardListReply):
             self._take_names(request, reply, now_us)
         elif isinstance(request, m.ReadFull) and isinstance(reply, m.ReadFullReply):
+            self._are_entries_light = sum(work_of(x.entry) for x in reply.answers if x.entry) < _LIGHT_BYTES
             for slot, answer in zip(request.slots, reply.answers, strict=False):
                 if answer.entry is not None:
                     self._store(answer.entry, slot, now_us)

@@ -30,8 +30,6 @@ LEARNING_TIMES: Final = 4
 LEARNING_TIMES_MAX: Final = 48
 #: A key that the peers lack too is not asked about again for up to this multiple of op_time.
 RESTING_TIMES: Final = 12
-#: A question ends after this many grace times. The key's next use causes another one.
-_GRACE_TIMES: Final = 10
 _LOOKS_PER_OP_TIME: Final = 5
 
 
@@ -108,6 +106,8 @@ class Refetch(Question):
     """Asks the group for absent keys in use. Each answer counts as a report on one slot."""
 
     topic = "used"
+    #: The budget counts answers only when they arrive, and values may be large.
+    open_max = 4
 
     def __init__(self, missed: MissedKeys, slots: list[bytes]) -> None:
         super().__init__(missed.node, slots)
@@ -116,7 +116,7 @@ class Refetch(Question):
 
     @property
     def patience_us(self) -> int:
-        return min(super().patience_us, _GRACE_TIMES * self.node.configuration.grace_us)
+        return super().patience_us // 2  # The key's next use causes another question.
 
     def take(self, peer: int, reply: m.Reply, now_us: int) -> None:
         for slot, answer in self.full_answers(reply).items():

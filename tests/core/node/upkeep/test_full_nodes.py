@@ -142,7 +142,7 @@ def test_a_set_is_stranded_if_pages_fill_the_node_that_recovers_it() -> None:
 
 @pytest.mark.parametrize("key", [KEY, base_slot("set")], ids=["value", "set"])
 def test_a_full_node_fetches_a_key_only_after_its_use_and_the_wait(key: bytes) -> None:
-    group = Full()
+    group = Full(grace_us=0)
     group.writer.set("k", b"v")
     finish(group.writer, put(group.writer, "set", b"a"))
     group.evict(key)
@@ -221,10 +221,12 @@ def _with_fetched_key() -> Full:
     return group
 
 
-def test_new_pages_do_not_push_out_a_fetched_key_before_its_next_use() -> None:
+def test_an_unused_fetched_key_lasts_until_the_pool_is_replaced() -> None:
     group = _with_fetched_key()
-    group.add_pages(50)
+    group.add_pages(45)
     assert KEY in group.slots.current
+    group.add_pages(30)
+    assert KEY not in group.slots.current
 
 
 @pytest.mark.parametrize(("lacking", "is_used"), [([Z], False), ([A, Z], False), ([A, Z], True)])
@@ -285,3 +287,32 @@ def test_a_busy_node_reaches_its_last_shards_although_no_round_ends_in_time() ->
             request.count = 1
             machine.receive(peer, cluster.answer(peer, request), cluster.now_us)
     assert all(shard.caught_up_us for shard in cluster.nodes[C].slots.shards)
+
+
+def test_one_young_victim_does_not_turn_eviction_on_the_hottest_key() -> None:
+    group = Full()
+    group.writer.set("k", b"v")
+    group.use(KEY, KEY)
+    group.add_pages(50)
+    group.writer.set(next(name for n in range(50) if slot(name := f"page{n}") in group.slots.current), bytes(1000))
+    group.add_pages(1)
+    assert KEY in group.slots.current
+
+
+def test_a_value_that_cannot_fit_beside_merged_data_evicts_nothing() -> None:
+    group = Full()
+    for number in range(10):
+        finish(group.writer, put(group.writer, "set", b"a", key=f"k{number}"))
+    group.add_pages(12)
+    assert not isinstance(group.writer.set("large", bytes(65_000)), Written)
+    assert not group.slots.evicted_count
+
+
+def test_merged_data_does_not_pay_for_the_pages_that_are_written_with_it() -> None:
+    group = Group()
+    finish(group.writer, put(group.writer, "set", b"a"))
+    before = group.nodes[C].slots.memory.merged_bytes
+    for number in range(200):
+        group.writer.write(f"page{number}", b"v")
+    finish(group.writer, put(group.writer, "set", b"b"))
+    assert group.nodes[C].slots.memory.merged_bytes < 2 * before
