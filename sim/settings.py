@@ -93,6 +93,8 @@ _MAJORITY_FEATURES: Final = (
     *("loss", "lateness", "duplication", "partition", "one_way", "crash", "wipe", "slow", "client_crash"),
     *("expire", "delete", "burst", "contention", "far"),
 )
+#: A much smaller node has no room for a promise, so it would refuse all writes.
+_MEMORY_MIB_MIN: Final = 0.5
 #: The settings that need a program, and those that a program's run cannot follow.
 _ONLY_WITH_PROGRAM: Final = ("writers", "namespaces", "time_s_max", "events_max", "memory_mib", "costs", "cores")
 _NOT_WITH_PROGRAM: Final = (
@@ -213,7 +215,8 @@ class SimConfig:
         # The constructor takes functions and tables in the same forms as `but` does.
         given = {name: getattr(self, name) for name in ("lies", "schemes", "faults", *_CONVERTERS)}
         given = {name: value for name, value in given.items() if value is not None and not isinstance(value, Number)}
-        for name, value in self._converted(given | {"round_trip_ms": self.round_trip_ms}).items():
+        given |= {name: getattr(self, name) for name in ("round_trip_ms", "memory_mib", "costs", "cores")}
+        for name, value in self._converted(given).items():
             object.__setattr__(self, name, value)
         self._check_program()
         if self.majority:
@@ -312,10 +315,11 @@ class SimConfig:
     def _check_program(self) -> None:
         for name in _ONLY_WITH_PROGRAM if self.program is None else _NOT_WITH_PROGRAM:
             if getattr(self, name) != getattr(SimConfig, name):
-                need = "needs a program" if self.program is None else "works only in sim.run without a program"
-                raise BadSetting(f"{name} {need}: leave it out")
+                if self.program is None:
+                    raise BadSetting(f"{name} needs a program: give both in the same call, or leave it out")
+                raise BadSetting(f"{name} works only in sim.run without a program: leave it out")
         if self.memory_mib is not None:
-            _within("memory_mib", self.memory_mib, 0.01, 1 << 20)
+            _within("memory_mib", self.memory_mib, _MEMORY_MIB_MIN, 1 << 20)
         if self.cores is not None:
             _within("cores", self.cores, 1, 10_000)
             if self.costs is None:

@@ -92,6 +92,12 @@ def test_a_setting_without_meaning_is_refused(settings) -> None:
         sim.run(program=writes, **settings)
 
 
+@pytest.mark.parametrize("settings", [{"costs": 5}, {"cores": 1.5}, {"memory_mib": "1"}, {"memory_mib": 0.25}])
+def test_the_constructor_refuses_sizes_that_cannot_run(settings) -> None:
+    with pytest.raises(sim.BadSetting, match=next(iter(settings))):
+        sim.SimConfig(program=writes, **{"costs": "reference", **settings})
+
+
 def test_the_loads_of_the_measurement_tell_all_costs_apart() -> None:
     costs = vars(sim.Costs.reference())
     works = [work for load in calibration._LOADS for work in calibration._work_of(load)]
