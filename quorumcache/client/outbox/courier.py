@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import os
 import time
 from collections import OrderedDict
@@ -21,7 +22,7 @@ from quorumcache.client.outbox.receipts import Receipts
 from quorumcache.client.outbox.tables import ROUND_ROWS_MAX, Tables
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
-from quorumcache.errors import DeadlineExceeded, Misuse, QuorumCacheError
+from quorumcache.errors import DeadlineExceeded, Misuse, QuorumCacheError, Unavailable
 
 #: After a pass, changes gather for this many times its length, within these bounds. That keeps its cost low.
 _GATHER_FACTOR: Final = 8
@@ -179,6 +180,7 @@ class Courier:
         if not await self._end_flushes():
             self._delivery.problem = ""
             if is_closing:
+                await self._check_receipts()
                 return None
             if not await self.file.call(lambda tables: Receipts(tables).due(now_us, 1)):
                 return self._longer_pause_s(ORPHANS_S_MAX)
@@ -195,6 +197,14 @@ class Courier:
             return 0
         spent_s, self._spent_s = self._spent_s, 0.0
         return 0 if self._is_awaited else min(max(_GATHER_FACTOR * spent_s, GATHER_S_MIN), GATHER_S_MAX)
+
+    async def _check_receipts(self) -> None:
+        """Look for replaced adds a last time. The receipts stay, so `close` need not wait through an outage."""
+        if await self.file.call(lambda tables: Receipts(tables).due(math.inf, 1)):
+            self._delivery.is_last = True
+            with contextlib.suppress(TimeoutError, Unavailable):
+                async with asyncio.timeout(_LAST_ROUND_S_MAX):
+                    await self._delivery.run_round()
 
     @property
     def _is_awaited(self) -> bool:

@@ -47,6 +47,8 @@ class Delivery:
         self.problem = ""
         #: Whether the next pass also tries the keys that pause after an outage.
         self.is_impatient = False
+        #: Whether the next round also reads the receipts that are not yet due. The directory may have no later user.
+        self.is_last = False
         self._after = self._pass_last = 0
         self._pass_s = float("-inf")
         #: By the key's slot. It has only keys that waited in the last pass.
@@ -109,7 +111,7 @@ class Delivery:
 
     def _read(self, tables: Tables, cluster_us: int) -> Round:
         tables.bind(self._operations.configuration.cluster_id)
-        return Round(self._file, tables, self._after, cluster_us)
+        return Round(self._file, tables, self._after, cluster_us, self.is_last)
 
     def _begin_pass(self, round_: Round) -> None:
         pauses = {base: pause for base, pause in self._pauses.items() if pause.until_s > self._pass_s}

@@ -47,7 +47,7 @@ class Receipts:
     def __init__(self, tables: Tables) -> None:
         self._tables, self._execute = tables, tables.execute
 
-    def due(self, now_us: int, limit: int = ROUND_ROWS_MAX) -> list[Receipt]:
+    def due(self, now_us: float, limit: int = ROUND_ROWS_MAX) -> list[Receipt]:
         """Return the receipts whose fields have to be read."""
         rows = self._execute("SELECT place, due FROM receipts ORDER BY due LIMIT ?", (limit,)).fetchall()
         excess = self._excess()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable
 from typing import Final, NamedTuple, TypeVar
@@ -37,12 +38,12 @@ class Parcel(NamedTuple):
 class Round:
     """Make it in a transaction, while this process has the turn. It reads the page that follows `after`."""
 
-    def __init__(self, file: OutboxFile, tables: Tables, after: int, cluster_us: int) -> None:
+    def __init__(self, file: OutboxFile, tables: Tables, after: int, cluster_us: int, is_last: bool = False) -> None:
         self._file = file
         tables.increase("turn")
         changes, self.following = tables.page(after)
         self.changes = list(filter(tables.seal, changes))
-        self.receipts, self.began_us = Receipts(tables).due(cluster_us), cluster_us
+        self.receipts, self.began_us = Receipts(tables).due(math.inf if is_last else cluster_us), cluster_us
         #: The cluster time since which a round has known that an earlier write of a name may still arrive, or 0.
         self._doubted_us: int = cluster_us if (doubt := tables.fact("doubt")) == _FRESH_DOUBT else doubt
         self._has_members = any(change.target.type != "counter" for change in self.changes)

@@ -8,6 +8,7 @@ would go on in the child and read from the parent's sockets.
 from __future__ import annotations
 
 import asyncio
+import importlib
 import selectors
 import sys
 import threading
@@ -22,6 +23,12 @@ def are_threads_green() -> bool:
     """Return whether gevent has replaced threads by greenlets."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def call_after_patch(function: Callable[[], None]) -> None:
+    """Call `function` when gevent has patched this process, as in a worker of gunicorn. gevent must be imported."""
+    events = importlib.import_module("gevent.events")
+    events.subscribers.append(lambda event: function() if isinstance(event, events.GeventDidPatchAllEvent) else None)
 
 
 def new_green_loop() -> asyncio.AbstractEventLoop:

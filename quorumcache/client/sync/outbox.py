@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import threading
 from collections.abc import Coroutine, Sequence
 from functools import cache
@@ -14,7 +15,7 @@ from quorumcache.client.outbox.changes import Pending
 from quorumcache.client.outbox.couriers import Couriers
 from quorumcache.client.outbox.outbox import Outbox, OutboxKeys
 from quorumcache.client.outbox.tables import Combine
-from quorumcache.client.sync.greenlets import are_threads_green
+from quorumcache.client.sync.greenlets import are_threads_green, call_after_patch
 from quorumcache.client.sync.uwsgi import call_in_workers, is_uwsgi_master
 from quorumcache.client.sync.wrappers import Run, blocking, documented_as
 from quorumcache.errors import Misuse
@@ -79,7 +80,13 @@ def _follow_forks() -> None:
     if is_uwsgi_master():
         call_in_workers(_resume_soon)
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=_resume_soon)
+        os.register_at_fork(after_in_child=_after_fork)
+
+
+def _after_fork() -> None:
+    if "gevent" in sys.modules:
+        call_after_patch(_resume_soon)
+    _resume_soon()
 
 
 def _resume_soon() -> None:

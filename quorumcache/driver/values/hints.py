@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import dataclasses
 import importlib
+import sys
 import typing
 from collections.abc import Callable, Iterator
 from functools import partial
+from types import GenericAlias, UnionType
 from typing import Annotated, Any
 
 import msgspec
 
-from quorumcache.driver.values.sameness import field_names, objects_in
+from quorumcache.driver.values.sameness import field_names, has_full_equality, objects_in
 
 
 class Hints:
@@ -19,13 +21,17 @@ class Hints:
 
     def __init__(self, kind: Any) -> None:
         classes = [each for each in _hints_in(kind, set(), lambda _: True) if isinstance(each, type)]
-        self.needs_pydantic = any(hasattr(each, "__pydantic_validator__") for each in classes)
+        has_model = any(hasattr(each, "__pydantic_fields_set__") for each in classes)
+        self.needs_pydantic = has_model or _leads_to_pydantic(kind, set())
         self._check_whole = self._check_for(kind)
         self._checks: dict[type, dict[str, Callable[[Any], object]]] = {}
         for owner in classes:
             for name, hint in _fields_of(owner).items():
                 if (check := self._check_for(hint)) is not None:
                     self._checks.setdefault(owner, {})[name] = check
+        self.has_checks = bool(self._check_whole or self._checks)
+        #: Whether equal values are the same in all parts.
+        self.has_full_equality = all(map(has_full_equality, classes))
 
     def check(self, value: Any) -> None:
         """Let the other library check its constraints, and raise its error."""
@@ -43,8 +49,34 @@ class Hints:
             return partial(msgspec.convert, type=hint) if "msgspec" in libraries else None
         if libraries.isdisjoint(("pydantic", "annotated_types")):
             return None
-        adapter = importlib.import_module("pydantic").TypeAdapter(list[hint], config={"arbitrary_types_allowed": True})
+        items = GenericAlias(list, _for_pydantic(hint))
+        adapter = importlib.import_module("pydantic").TypeAdapter(items, config={"arbitrary_types_allowed": True})
         return lambda value: adapter.validate_python([value])
+
+
+def _leads_to_pydantic(hint: Any, seen: set[type]) -> bool:
+    """Both libraries can store a dataclass of Pydantic, but their JSON differs. Stored values depend on this choice."""
+    parts = typing.get_args(hint)
+    if isinstance(hint, type) and hint not in seen:
+        seen.add(hint)
+        if hasattr(hint, "__pydantic_validator__"):
+            return True
+        if dataclasses.is_dataclass(hint):
+            parts = tuple(_fields_of(hint).values())
+    return any(_leads_to_pydantic(part, seen) for part in parts)
+
+
+def _for_pydantic(hint: Any, outer: tuple[Any, ...] = ()) -> Any:
+    """Replace each `typing.TypedDict`, which Pydantic refuses on Python 3.11. One within itself stays unchecked."""
+    if sys.version_info < (3, 12) and typing.is_typeddict(hint):
+        if hint in outer:
+            return Any
+        fields = {name: _for_pydantic(part, (*outer, hint)) for name, part in _fields_of(hint).items()}
+        return importlib.import_module("typing_extensions").TypedDict(hint.__name__, fields, total=False)
+    if (parts := tuple(_for_pydantic(part, outer) for part in typing.get_args(hint))) == typing.get_args(hint):
+        return hint
+    origin: Any = typing.Union if isinstance(hint, UnionType) else typing.get_origin(hint)
+    return origin[parts if len(parts) > 1 else parts[0]]
 
 
 def _is_dict(kind: type) -> bool:
@@ -62,6 +94,8 @@ def _hints_in(hint: Any, seen: set[int], enters: Callable[[type], bool]) -> Iter
             parts.append(getattr(hint, "__supertype__" if isinstance(hint, typing.NewType) else "__value__"))
         elif enters(hint):
             parts += _fields_of(hint).values()
+    elif isinstance(hint, typing.TypeVar):
+        parts.append(hint.__bound__)
     for part in parts:
         yield from _hints_in(part, seen, enters)
 

@@ -1,4 +1,4 @@
-"""Compares values part by part. `==` would skip some fields, mistake 1 for True, and fail in a repeated hour."""
+"""Compares values part by part. `==` would skip some fields, and fail in a repeated hour."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import dataclasses
 from collections import deque
 from collections.abc import Iterator, Mapping
 from datetime import datetime, time
-from decimal import Decimal
 from functools import lru_cache
+from types import WrapperDescriptorType
 from typing import Any, Final
 
 _SCALARS: Final = frozenset((str, int, float, bool, bytes, type(None)))
@@ -27,6 +27,17 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
     if hasattr(kind, "__attrs_attrs__"):
         return tuple(field.name for field in kind.__attrs_attrs__)
     return getattr(kind, "_fields" if issubclass(kind, tuple) else "__struct_fields__", None)
+
+
+def has_full_equality(kind: Any) -> bool:
+    """Return whether `==` of a class is known to compare all its fields."""
+    if dataclasses.is_dataclass(kind):
+        code = getattr(vars(kind).get("__eq__"), "__code__", None)
+        is_generated = code is not None and code.co_filename == "<string>" and code.co_qualname.startswith("__create")
+        return is_generated and all(field.compare for field in dataclasses.fields(kind))
+    if hasattr(kind, "__pydantic_fields_set__"):
+        return bool(kind.__eq__.__module__.startswith("pydantic."))
+    return field_names(kind) is None or isinstance(kind.__eq__, WrapperDescriptorType)
 
 
 def parts_of(value: Any) -> Mapping[Any, Any] | None:
@@ -52,9 +63,11 @@ def objects_in(value: Any) -> Iterator[Any]:
             yield from objects_in(part)
 
 
-def differences(value: Any, back: Any, path: tuple[int, ...] = ()) -> Iterator[tuple[int, ...]]:
+def differences(
+    value: Any, back: Any, path: tuple[int, ...] = (), *, is_strict: bool = False
+) -> Iterator[tuple[int, ...]]:
     """Yield the places at which `back` is not `value`. A place is a path of positions in `back`."""
-    if type(value) is not type(back) and not _may_become(value, back):
+    if type(value) is not type(back) and (is_strict or not _may_become(value, back)):
         yield path
     elif (parts := parts_of(value)) is None or (back_parts := parts_of(back)) is None:
         if _plain(value) != _plain(back):
@@ -67,7 +80,7 @@ def differences(value: Any, back: Any, path: tuple[int, ...] = ()) -> Iterator[t
         for index, (name, back_part) in enumerate(back_parts.items()):
             kind = type(part := parts.get(name, _UNSET))
             if not (kind is type(back_part) and kind in _SCALARS and part == back_part):
-                yield from differences(part, back_part, (*path, index))
+                yield from differences(part, back_part, (*path, index), is_strict=is_strict)
 
 
 def is_same(value: Any, back: Any) -> bool:
@@ -80,9 +93,9 @@ def _has_text_keys(*mappings: Mapping[Any, Any]) -> bool:
 
 
 def _may_become(value: object, back: Any) -> bool:
-    """A field gives a number its declared type. A `defaultdict` is a dict, and the clock of a test has own classes."""
-    if type(value) in (int, float):
-        return type(back) in (float, Decimal)
+    """A part may become an equal one of the declared type, as a `StrEnum` does in a field of type `str`."""
+    if back == value:
+        return True
     if is_model(back):  # `Page(...)` is a `Page[Product]`.
         return type(value) is back.__pydantic_generic_metadata__["origin"]
     return type(back) in (dict, datetime) and isinstance(value, type(back))

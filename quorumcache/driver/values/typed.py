@@ -6,7 +6,7 @@ import copy
 import json
 import sys
 import typing
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from datetime import date
 from functools import cached_property, partial
 from types import SimpleNamespace, UnionType
@@ -19,6 +19,7 @@ from quorumcache.driver.values.hints import Hints
 from quorumcache.driver.values.interrupts import is_interrupt
 from quorumcache.driver.values.sameness import differences, is_model, is_same, objects_in
 from quorumcache.driver.values.unknown_fields import Unknown, unknown_fields, would_erase
+from quorumcache.driver.values.unset_fields import MARK, marked, without_marked
 from quorumcache.errors import InvalidValue, Misuse
 
 
@@ -47,9 +48,9 @@ class TypedSerializer:
 
     def dumps(self, value: Any) -> bytes:
         try:
-            for data in self._forms_of(value):
-                if is_same(value, self._read(data)):
-                    return data
+            data = self._encode(value)
+            if self._is_same(value, self._read(data)):
+                return self._with_marks(value, data) if self._hints.needs_pydantic else data
         except Exception as fault:  # A validator may raise anything.
             if is_interrupt(fault):
                 raise
@@ -61,7 +62,7 @@ class TypedSerializer:
 
     def loads(self, data: bytes) -> Any:
         try:
-            return self._read(data)
+            return self._read_marked(data) if self._hints.needs_pydantic and MARK in data else self._read(data)
         except Exception as fault:  # A validator may raise anything.
             if is_interrupt(fault):
                 raise
@@ -73,8 +74,8 @@ class TypedSerializer:
         """Return `data` with the unknown fields of the values that it was computed from. Raises InvalidValue."""
         new: dict[str, Any] = {}
         by_name: dict[str, dict[int, Unknown]] = {}
-        for source in sources:
-            if (old := _read_or_none(self, source)) is None or (known := next(self._forms_of(old))) == source:
+        for source in (each.replace(MARK, b"") for each in sources):
+            if (old := _read_or_none(self, source)) is None or (known := self._encode(old)) == source:
                 continue
             new = new or {"": json.loads(data)}
             for each in unknown_fields({"": json.loads(source)}, {"": json.loads(known)}, new):
@@ -93,21 +94,28 @@ class TypedSerializer:
                     holder.update(items)
         return data
 
+    def _is_same(self, value: Any, back: Any) -> bool:
+        return (self._hints.has_full_equality and back == value) or is_same(value, back)
+
     def _read(self, data: bytes) -> Any:
-        self._hints.check(value := self._decode(data))
+        value = self._decode(data)
+        if self._hints.has_checks:
+            self._hints.check(value)
         return value
 
-    def _forms_of(self, value: Any) -> Iterator[bytes]:
-        """Yield JSON without unset fields, and then with them. A validator or a union may need them."""
-        whole = self._encode(value)
-        if self._hints.needs_pydantic and (short := self._encode(value, exclude_unset=True)) != whole:
-            if any(map(_needed_defaults, objects_in(value))):
-                for model in filter(is_model, objects_in(value := copy.deepcopy(value))):
-                    model.model_fields_set.update(_needed_defaults(model))
-                short = self._encode(value, exclude_unset=True)
-            if _read_or_none(self, short) is not None:
-                yield short
-        yield whole
+    def _read_marked(self, data: bytes) -> Any:
+        """Leave the marked fields unset, unless that gives another value, as after a change of a default."""
+        whole, short = self._read(data), _read_or_none(self, without_marked(data))
+        return short if self._is_same(whole, short) else whole
+
+    def _with_marks(self, value: Any, whole: bytes) -> bytes:
+        if (short := self._encode(value, exclude_unset=True)) == whole:
+            return whole
+        if any(map(_needed_defaults, objects_in(value))):
+            for model in filter(is_model, objects_in(value := copy.deepcopy(value))):
+                model.model_fields_set.update(_needed_defaults(model))
+            short = self._encode(value, exclude_unset=True)
+        return marked(whole, short)
 
 
 class ResultSerializer:
@@ -146,7 +154,8 @@ def reads_as(serializer: Any, stored: bytes, expected: Any) -> bool:
         except InvalidValue:  # JSON reads NaN, and does not write it.
             return False
     # A field that the bytes lack may get another default at each read, such as the time.
-    return set(differences(expected, found)) <= set(differences(serializer.loads(stored), found))
+    unsteady = set(differences(serializer.loads(stored), found))
+    return unsteady.issuperset(differences(serializer.loads(serializer.dumps(expected)), found, is_strict=True))
 
 
 def _read_or_none(serializer: Any, data: bytes) -> Any:
@@ -159,7 +168,7 @@ def _read_or_none(serializer: Any, data: bytes) -> Any:
 
 
 def _needed_defaults(value: Any) -> list[str]:
-    """Return the unset fields of a model that have to be stored, because a reader could not fill them in."""
+    """Return the unset fields of a model that count as set, because a reader could not fill them in."""
     fields = type(value).model_fields if is_model(value) else {}
     return [
         name for name in fields if name not in value.model_fields_set and not _is_fixed(fields[name], vars(value)[name])
@@ -172,7 +181,7 @@ def _is_fixed(field: Any, content: Any) -> bool:
     if field.default_factory is not None:
         return field.default_factory in (list, dict, set, tuple, frozenset) and not content
     # A time or an id is mostly computed at the import, so each process has its own.
-    return not isinstance(content, date | UUID) and is_same(content, field.default)
+    return not isinstance(content, date | UUID) and (content is field.default or is_same(content, field.default))
 
 
 def _reason(fault: Exception) -> str:

@@ -709,6 +709,8 @@ async def test_the_adds_of_forked_and_killed_workers_count_once(tmp_path: Path, 
 
 IDLE_WORKER = """
 import os, pickle, sys, time
+if sys.argv[2] == "gevent":
+    import gevent.monkey
 from quorumcache import SyncClient
 from quorumcache.client.outbox.file import OutboxFile
 from quorumcache.wire.keys import SigningKey
@@ -719,14 +721,19 @@ with file.turn():
     cache.outbox(sys.argv[1]).counter("n").add()
     if os.fork():
         os._exit(0)
+if sys.argv[2] == "gevent":
+    gevent.monkey.patch_all()
 while OutboxFile(sys.argv[1]).run(lambda tables: tables.has_waiting()) and time.time() < end_s:
     time.sleep(0.1)
 """
 
 
-async def test_a_forked_worker_delivers_without_a_call(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", ["threads", "gevent"])
+async def test_a_forked_worker_delivers_without_a_call(
+    cluster: LocalCluster, client: Client, tmp_path: Path, kind: str
+) -> None:
     given = pickle.dumps((cluster.signed, cluster.writers["default"].seed))
-    command = [sys.executable, "-c", IDLE_WORKER, tmp_path]
+    command = [sys.executable, "-c", IDLE_WORKER, tmp_path, kind]
     ended = await asyncio.to_thread(subprocess.run, command, input=given, capture_output=True)
     assert await client.counter("n").value() == 1, ended.stderr
 

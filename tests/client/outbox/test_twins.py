@@ -77,6 +77,21 @@ async def test_an_add_of_a_twin_counts_or_is_a_dead_letter(
             assert await one.counter(key).value() == value + 2**42 + 2**43, order
 
 
+async def test_a_twin_that_closes_early_reports_its_replaced_add(
+    cluster: LocalCluster, client: Client, tmp_path: Path, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr("quorumcache.client.outbox.handles.salted", lambda amount: (amount, 0))
+    race, disks = Race(monkeypatch), [tmp_path / name for name in "ab"]
+    async with await cluster.client() as one, await cluster.client() as other:
+        await add(one, disks[0], "n", 100)
+        assert not await later_letters(one, disks[0])
+        clone_outbox(*disks)
+        race.turns = list(map(str, disks * 2))
+        assert await asyncio.gather(*map(add, (one, other), disks, "nn", (1, 2**40))) == [[], []]
+    assert await client.counter("n").value() == 100 + 2**40
+    assert [letter.amount for letter in await client.outbox(disks[0]).dead_letters()] == [1]
+
+
 async def test_twins_that_part_before_their_first_add_need_no_dead_letter(client: Client, tmp_path: Path) -> None:
     await client.outbox(tmp_path / "a").flush()
     clone_outbox(tmp_path / "a", tmp_path / "b")

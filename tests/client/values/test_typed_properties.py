@@ -1,10 +1,11 @@
 """A typed value comes back as it went in, or is refused. Releases with other fields lose nothing of each other."""
 
 import json
+import typing
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -29,7 +30,7 @@ GOOD = [
     (frozenset[datetime], frozenset([REPEATED])),
     (Any, {"a": [1, None]}),
 ]
-BAD = [*((kind, -1) for kind in POSITIVE), *((Any, x) for x in ({7: 1}, b"x", (1,), Level.LOW)), (int, "1"), (str, 1)]
+BAD = [*((kind, -1) for kind in POSITIVE), *((Any, x) for x in ({7: 1}, b"x", (1,))), (int, "1"), (str, 1)]
 CLASSES = {
     "dataclass": lambda kind: make_dataclass("Data", [("inner", kind, field(compare=False))]),
     "struct": lambda kind: msgspec.defstruct("Struct", [("inner", kind)]),
@@ -83,7 +84,7 @@ class Draft(pydantic.BaseModel):
     city: str | None = None
 
 
-def test_only_defaults_that_a_reader_cannot_know_are_stored() -> None:
+def test_only_defaults_that_a_reader_cannot_know_come_back_as_set() -> None:
     serializer, draft = serializer_of(Draft), Draft()
     draft.tags.append("a")
     back = serializer.loads(serializer.dumps(draft))
@@ -157,6 +158,7 @@ async def test_no_change_by_an_older_release_erases_a_field(client: Client) -> N
         (Draft, b"{}", Draft(city="Oslo")),
         (set[int], b"[2,1]", {1}),
         ("json", b"[ 1 ]", [True]),
+        (list[Any], b"[ 1 ]", [True]),
     ],
 )
 async def test_cas_accepts_the_result_of_get_and_no_other(client: Client, kind: Any, stored: bytes, other: Any) -> None:
@@ -175,3 +177,56 @@ class Page(pydantic.BaseModel, Generic[T]):
 
 def test_a_generic_model_needs_no_arguments_of_its_own() -> None:
     assert serializer_of(Page[Old]).dumps(Page(items=[Old(1.5)])) == b'{"items":[{"n":1.5}]}'
+
+
+Color = StrEnum("Color", "RED")
+
+
+@pytest.mark.parametrize("layer", CLASSES)
+def test_a_part_may_become_an_equal_one_of_the_declared_type(layer: str) -> None:
+    for kind, part in [(str, Color.RED), (Color, "red"), (int, Level.LOW), (Any, Color.RED), (frozenset[int], {1})]:
+        outer, value = wrapped(layer, kind, part)
+        back = serializer_of(outer).loads(serializer_of(outer).dumps(value))
+        assert (back["inner"] if layer == "typed dict" else back.inner) == part
+
+
+@pytest.mark.parametrize("layer", ["dataclass", "struct", "model"])
+def test_the_equality_of_an_application_hides_no_change(layer: str) -> None:
+    kind = type("Entity", (CLASSES[layer](Any),), {"__eq__": lambda *_: True})
+    with pytest.raises(InvalidValue):
+        serializer_of(kind).dumps(kind(inner=(1,)))
+
+
+@pytest.mark.parametrize("given", ["", "a", "b", "c", "ac", "abc"])
+def test_an_unset_field_keeps_its_content_for_every_reader(given: str) -> None:
+    old, new = (pydantic.create_model("Price", **dict.fromkeys("abc", (str, text))) for text in ("E\tUR", "USD"))
+    value = old(**dict.fromkeys(given, "E\tUR"))
+    data = serializer_of(list[old]).dumps([value])
+    assert json.loads(data) == [value.model_dump()]
+    assert serializer_of(list[old]).loads(data)[0].model_fields_set == set(given)
+    assert serializer_of(list[new]).loads(data)[0].model_dump() == value.model_dump()
+    assert serializer_of(old).loads(json.dumps(value.model_dump(), indent="\t").encode()).a == value.a
+
+
+def test_the_stored_form_of_unset_fields_stays() -> None:
+    kind, data = CLASSES["model"](int), b'{"inner":1\t,"unset":null\t}'
+    assert serializer_of(kind).dumps(kind(inner=1)) == data
+    assert serializer_of(kind).loads(data).model_fields_set == {"inner"}
+
+
+def test_a_standard_typed_dict_may_have_constraints_of_pydantic() -> None:
+    class Row(typing.TypedDict):
+        n: Annotated[int, pydantic.Field(gt=0)]
+
+    serializer = serializer_of(list[Row] | None)
+    assert serializer.dumps([{"n": 1}]) == b'[{"n":1}]'
+    with pytest.raises(InvalidValue):
+        serializer.dumps([{"n": 0}])
+
+
+@pytest.mark.parametrize(
+    ("layer", "stored"), [("named", b'[{"data":"YQ=="}]'), ("struct", b'{"inner":{"data":"YQ=="}}')]
+)
+def test_a_stored_dataclass_of_pydantic_is_read_by_the_library_that_wrote_it(layer: str, stored: bytes) -> None:
+    kind = pydantic.dataclasses.dataclass(make_dataclass("Blob", [("data", bytes)]))
+    assert serializer_of(CLASSES[layer](kind)).loads(stored).inner.data == b"a"
