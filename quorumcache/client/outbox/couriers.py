@@ -52,6 +52,10 @@ class Couriers:
 
     async def resume(self) -> None:
         """Deliver all directories in this process and event loop."""
+        self.start()
+
+    def start(self) -> None:
+        """Do `resume` from a callback of the event loop."""
         for directory, operations in list(self.directories.items()):
             self.of(directory, operations).start()
 

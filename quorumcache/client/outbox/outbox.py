@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal
@@ -140,6 +141,7 @@ class Outbox(OutboxKeys[Coroutine[Any, Any, None]]):
 
     def _begin(self) -> Outbox:
         """Begin to deliver, if an event loop runs. Otherwise the first call does that."""
+        self._operations.connection.after_fork = weakref.WeakMethod(self._couriers.start)
         if asyncio._get_running_loop() is not None:
             self._started()
         return self

@@ -10,9 +10,10 @@ import sys
 import warnings
 from collections import Counter
 from collections.abc import Callable
+from contextvars import Context
 from functools import partial
 from typing import Final, NoReturn, Protocol
-from weakref import WeakValueDictionary
+from weakref import WeakMethod, WeakValueDictionary
 
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
@@ -61,6 +62,8 @@ class Connection:
         self._wait_s_max = wait_s_max
         self._outage_loaders_max = outage_loaders_max
         self._is_closed = False
+        #: Called at the first use in a forked process. It is weak, so that a dropped client ends at once.
+        self.after_fork: WeakMethod[Callable[[], None]] | None = None
         self._reset(engine)
 
     def _reset(self, engine: BaseEngine) -> None:
@@ -160,6 +163,8 @@ class Connection:
                     "client from a loop of this process, as asyncio.run makes one"
                 )
             leave_to_parent(engine)
+            if self.after_fork is not None and (resume := self.after_fork()) is not None:
+                loop.call_soon(resume, context=Context())
         elif not engine.closed:
             if engine.loop.is_running():
                 raise _works_elsewhere()

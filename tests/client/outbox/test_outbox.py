@@ -738,6 +738,33 @@ async def test_a_forked_worker_delivers_without_a_call(
     assert await client.counter("n").value() == 1, ended.stderr
 
 
+READING_WORKER = """
+import asyncio, os, pickle, sys
+from quorumcache import Client
+from quorumcache.wire.keys import SigningKey
+
+async def read():
+    while not await cache.counter("n").value():
+        await asyncio.sleep(0.1)
+
+signed, seed = pickle.load(sys.stdin.buffer)
+cache = Client(signed, key=SigningKey(seed))
+cache.outbox(sys.argv[1])
+if not os.fork():
+    asyncio.run(asyncio.wait_for(read(), 30))
+"""
+
+
+async def test_a_forked_async_worker_that_only_reads_delivers(
+    cluster: LocalCluster, client: Client, tmp_path: Path
+) -> None:
+    await leave_add(cluster, tmp_path, 1)
+    given = pickle.dumps((cluster.signed, cluster.writers["default"].seed))
+    command = [sys.executable, "-c", READING_WORKER, tmp_path]
+    ended = await asyncio.to_thread(subprocess.run, command, input=given, capture_output=True)
+    assert await client.counter("n").value() == 1, ended.stderr
+
+
 async def test_short_runs_share_the_wait_after_a_killed_delivery(tmp_path: Path) -> None:
     async def run(member: str) -> None:
         async with await cluster.client() as client:
