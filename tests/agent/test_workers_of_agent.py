@@ -70,6 +70,15 @@ async def test_workers_lose_no_sibling_and_no_update(agent: LocalAgent) -> None:
     assert await workers[0].namespace("exact").get("count") == 60
 
 
+@pytest.mark.parametrize("size", [1, 1_200_000])
+async def test_a_worker_touches_an_exact_key(agent: LocalAgent, size: int) -> None:
+    cache, value = await agent.worker(namespace="exact"), random.Random(0).randbytes(size)
+    assert not await cache.touch("k", 60)
+    await cache.set("k", value, ttl=3600)
+    assert await cache.touch("k", None)
+    assert (await cache.get("k"), await cache.ttl("k")) == (value, float("inf"))
+
+
 async def test_calls_fail_without_the_agent_and_go_on_when_it_is_back(agent: LocalAgent) -> None:
     cache = await agent.worker()
     async with cache.watch("k") as watch:

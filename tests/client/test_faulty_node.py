@@ -30,6 +30,10 @@ async def elect(cache: Any, me: int, step: int) -> None:
     await cache.namespace("exact").add(f"term{step}", me)
 
 
+def drops_some(node: Any, source: Any, request: Any, honest: Any) -> Any:
+    return None if isinstance(request, m.Changes) and node.draw.random() < 0.2 else honest
+
+
 def just_in_time(node: Any, source: Any, request: Any, honest: Any) -> Any:
     node.late_us = 190_000 if isinstance(request, m.Changes) else 17_000
     return honest
@@ -67,7 +71,14 @@ def duration_s(call: Callable[..., Any], fault: Any) -> float:
 
 @pytest.mark.parametrize(
     ("call", "fault"),
-    [(watch, "pause"), (watch, just_in_time), (watch, first_steps), (count, "silent"), (elect, "kill")],
+    [
+        (watch, "pause"),
+        (watch, just_in_time),
+        (watch, drops_some),
+        (watch, first_steps),
+        (count, "silent"),
+        (elect, "kill"),
+    ],
 )
 def test_a_faulty_node_at_most_doubles_the_time(call: Callable[..., Any], fault: Any) -> None:
     assert duration_s(call, fault) <= 2 * duration_s(call, None)

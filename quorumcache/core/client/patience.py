@@ -1,6 +1,6 @@
 """Decides how long the remaining nodes are worth waiting for, once q nodes have answered (§14, waits after a quorum).
 
-A *needed* wait may prevent a miss or an error. It lasts its full time, unless the nodes are away.
+A *needed* wait may prevent a miss, an error or a gap. It lasts its full time, unless the nodes are away.
 
 An *optional* wait only saves the work of another round trip. Each node pays for it from a *credit*, which only its
 answers during such waits can fill. So a node cannot waste much more time than it has saved.
@@ -12,7 +12,6 @@ from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Any, Final
 
-from quorumcache.core import messages as m
 from quorumcache.core.client.operation import NEVER_US
 from quorumcache.core.client.tally import Tally
 from quorumcache.core.round_trips import LATE_US_MIN, RoundTrips
@@ -42,6 +41,8 @@ class Patience:
         self._failed: set[int] = set()
         #: Node without a session -> when the client lost it. `NEVER_US` during the first attempt to connect.
         self._lost_us: dict[int, int] = {}
+        #: The nodes that had a session, and still missed the start of the last watch by the whole grace time.
+        self._late_for_watches: set[int] = set()
 
     # --- how long to wait ---
 
@@ -71,7 +72,18 @@ class Patience:
         """Return whether all `nodes` have had no session for the grace time. A broken session is replaced sooner."""
         return all(self._lost_us.get(node, NEVER_US) + self._grace_us <= now_us for node in nodes)
 
+    def may_join_watch(self, nodes: Iterable[int]) -> bool:
+        """Return whether one of `nodes` is likely to answer the start of a watch within the grace time."""
+        return not self._late_for_watches.issuperset(nodes)
+
     # --- how waits ended ---
+
+    def note_watch_start(self, node: int, waited_us: int) -> None:
+        """Note how long the first answer of `node` to a watch took. `NEVER_US` means that none came."""
+        if waited_us < self._grace_us:
+            self._late_for_watches.discard(node)
+        elif node not in self._lost_us:
+            self._late_for_watches.add(node)
 
     def runs_out(self, tally: Tally[Any], now_us: int) -> bool:
         """Return whether the grace time of `tally` is over. If so, its silent nodes lose their credit."""
@@ -109,6 +121,4 @@ class Patience:
             return credit_us
         if node in self._failed:
             return 0
-        # A watch lasts long, and each node that joins its start makes a gap less likely.
-        unmeasured_us = self._grace_us if step is m.Changes else 0
-        return max(self._trips.usual_us(node) or unmeasured_us, LATE_US_MIN)
+        return max(self._trips.usual_us(node), LATE_US_MIN)

@@ -125,6 +125,8 @@ class Watching:
         info = configuration.namespace(subject.namespace)
         self._has_fields = info is not None and info.type not in ("register", EXACT)
         self.interval_us = interval_us
+        #: How long the first round took to reach its quorums.
+        self.trip_us = 0
         #: The position in each node's feed. Replace the dict instead of changing it, because hints refer to it.
         self.places: dict[int, Place] = dict.fromkeys(members, FROM_NOW)
         #: The changes to report, in the order of their confirmation. The driver empties the list.

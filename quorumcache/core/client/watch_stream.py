@@ -76,6 +76,8 @@ class WatchStream(Operation):
             self._rejects[node] = reply
         elif type(reply) is m.ChangesReply:
             self._rejects.pop(node, None)
+            if not request.feed:  # The node has missed the start. Nodes never hold such a request.
+                self._context.patience.note_watch_start(node, now_us - asked_us - self._watching.trip_us)
             self._watching.take({node: reply}, max(asked_us, self._answered_us(reply, now_us)), now_us)
         else:
             return

@@ -35,7 +35,6 @@ def credit_us(patience: Patience, node: int = 0, step: type = m.Read) -> int:
 
 def test_the_first_wait_follows_the_measured_round_trips(patience: Patience) -> None:
     assert [credit_us(patience, node) for node in range(3)] == [20_000, 20_000, 90_000]
-    assert credit_us(patience, step=m.Changes) == GRACE_US
 
 
 def test_only_an_awaited_answer_of_the_same_kind_wins_back_credit(patience: Patience) -> None:
