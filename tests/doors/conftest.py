@@ -5,10 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-pytest.register_assert_rewrite("tests.doors.house")
-
-from tests.doors.house import House  # noqa: E402
-from tests.support.virtual_time import VirtualLoop  # noqa: E402
+from tests.doors.house import House
+from tests.support.virtual_time import VirtualLoop
 
 
 @pytest.fixture(scope="module")

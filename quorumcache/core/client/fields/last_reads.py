@@ -57,7 +57,7 @@ class LastReads:
     def __init__(self) -> None:
         self._reads: dict[bytes, _LastRead] = {}
         self._size_bytes = 0
-        self._was_large = True
+        self._was_large = False
         #: A key -> how many more of its reads skip the fast round.
         self.credits: dict[bytes, int] = {}
 
