@@ -3,7 +3,7 @@
 The clusters run side by side, each with four node processes and the default times. Each miss is followed by a write.
 100 visitors also read their sessions every five seconds. Faults begin after a fifth of the trace.
 
-    python -m bench lasting TRACE [--gateway] [--mib N] [--rate N] [--stories NAME ...]
+    python -m bench lasting TRACE [--gateway] [--mib N] [--rate N] [--batch N] [--requests N] [--stories NAME ...]
 """
 
 from __future__ import annotations
@@ -28,7 +28,6 @@ from quorumcache.ops.readiness import wait_until_ready
 from quorumcache.testing import LocalCluster
 
 STORIES: Final = ("healthy", "rolling", "hang", "liar")
-_STEP_REQUESTS: Final = 100
 _SESSIONS: Final = [f"session {number}" for number in range(100)]
 _VISIT_S: Final = 5
 _VALUE: Final = bytes(128)
@@ -46,7 +45,10 @@ async def fill_misses(cache: Client | Redis, keys: Sequence[str]) -> int:
         reads.get(key)
     for key in dict.fromkeys(key for key, value in zip(keys, await reads.execute(), strict=True) if value is None):
         writes.set(key, _VALUE)
-    return len(await writes.execute())
+    replies = await writes.execute(raise_on_error=False)
+    if errors := [reply for reply in replies if isinstance(reply, Exception)]:
+        print(f"{len(errors)} writes have failed: {errors[0]}", flush=True)
+    return len(replies)
 
 
 async def get_ready(cluster: LocalCluster) -> float:
@@ -91,7 +93,7 @@ async def measure(story: str, keys: Sequence[str], options: argparse.Namespace) 
         else:
             cache = await cluster.client()
         await fill_misses(cache, _SESSIONS)
-        steps, missed, lost, visited_s = range(0, len(keys), _STEP_REQUESTS), 0, 0, 0.0
+        steps, missed, lost, visited_s = range(0, len(keys), options.batch), 0, 0, 0.0
         for step, at in enumerate(steps):
             began_s = time.monotonic()
             if step == len(steps) // 5:
@@ -100,8 +102,8 @@ async def measure(story: str, keys: Sequence[str], options: argparse.Namespace) 
                 lost, visited_s = lost + await fill_misses(cache, _SESSIONS), began_s
             if step % 100 == 0:
                 print(f"{story}: {at:,} of {len(keys):,} requests", file=sys.stderr)
-            missed += await fill_misses(cache, keys[at : at + _STEP_REQUESTS])
-            await asyncio.sleep(began_s + _STEP_REQUESTS / options.rate - time.monotonic())
+            missed += await fill_misses(cache, keys[at : at + options.batch])
+            await asyncio.sleep(began_s + options.batch / options.rate - time.monotonic())
         late = "" if faults.done() else "; the trace ended before the faults"
         ready = f"; ready after {max(waits_s):.0f} s at most" if (waits_s := await faults) else ""
         print(f"{story:<8} hits {1 - missed / len(keys):.1%}; {lost} sessions lost{ready}{late}", flush=True)
@@ -109,7 +111,7 @@ async def measure(story: str, keys: Sequence[str], options: argparse.Namespace) 
 
 async def measure_all(options: argparse.Namespace) -> None:
     """Run the chosen stories at the same time."""
-    keys = [request.key for request in read_trace(options.trace)]
+    keys = [request.key for request in read_trace(options.trace, options.requests)]
     await asyncio.gather(*(measure(story, keys, options) for story in options.stories))
 
 
@@ -120,6 +122,8 @@ def main() -> None:
     parser.add_argument("--gateway", action="store_true", help="use the default database of a Redis gateway")
     parser.add_argument("--mib", type=float, default=6, metavar="N", help="the memory of each node (default: 6)")
     parser.add_argument("--rate", type=float, default=250, metavar="N", help="requests a second (default: 250)")
+    parser.add_argument("--requests", type=int, default=0, metavar="N", help="replay only the first N requests")
+    parser.add_argument("--batch", type=int, default=100, metavar="N", help="requests at a time (default: 100)")
     parser.add_argument("--storage", choices=("memory", "sqlite"), default="sqlite", help="default: sqlite")
     parser.add_argument("--stories", nargs="+", choices=STORIES, default=STORIES, help="default: all")
     run_loop(measure_all(parser.parse_args()))

@@ -484,7 +484,7 @@ def run_many(seeds: Iterable[int], kind: str, f: int, wild: bool) -> int:
 @pytest.mark.parametrize("kind", ["map", "counter", "siblings"])
 def test_fields_are_not_lost(kind: str, wild: bool) -> None:
     """§5 and §6: No completed field is lost in a few random schedules."""
-    assert run_many(range(5), kind, 1, wild) > 10, "schedules in which nothing succeeds test nothing"
+    assert run_many(range(6), kind, 1, wild) > 10, "schedules in which nothing succeeds test nothing"
 
 
 def test_schedules_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
