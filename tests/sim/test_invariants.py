@@ -22,7 +22,7 @@ def nothing(*_: object) -> None:
     [
         (Slots, "raise_floor_of", nothing, ("evict",), "a floor covers each dropped entry"),
         (Slots, "schedule_reap", nothing, ("delete",), "will be reaped"),
-        (NodeFloors, "raise_promises", nothing, ("evict",), "covers the plain floor|stays refused"),
+        (NodeFloors, "raise_promises", nothing, ("evict",), "the floor of promises covers|stays refused"),
         (NodeFloors, "_note", nothing, ("evict",), "the disk has the floors"),
         (Memory, "release", nothing, (), "a batch counts|the bytes that it holds"),
         (Memory, "unpromised_all", nothing, (), "the bytes of its promises"),

@@ -198,7 +198,8 @@ def test_read_1f_after_smooth_reads_only_q_nodes_are_asked_and_all_take_turns(f:
         for node, request in sent:
             client.deliver(node, request)
         assert value(client.outcomes[token]) == b"v"
-        token, sent = client.read("a"), client.take()
+        token = client.read("a")
+        sent = [(node, request) for node, request in client.take() if client.core.is_wanted(request.id)]  # Without 1h.
     assert len(sent) == 2 * f + 1
     assert asked == set(range(3 * f + 1))
 
