@@ -43,10 +43,10 @@ def _drop_without_floor(patches: Patches, when: Callable[[Held, bool], bool]) ->
     def make(drop: Any) -> Any:
         def mutant(self: Slots, slot: bytes, *, evicted: bool = False) -> None:
             shard, silent = self.shard(slot), when(self.current[slot], evicted)
-            before = shard.floor_us, shard.plain_floor_us
+            before = shard.floor_us, shard.plain_floor_us, shard.namespace_floors
             drop(self, slot, evicted=evicted)
             if silent:
-                shard.floor_us, shard.plain_floor_us = before
+                shard.floor_us, shard.plain_floor_us, shard.namespace_floors = before
 
         return mutant
 
@@ -221,7 +221,7 @@ def commit_rules(
                 return m.OK
         elif floor_counts:
             shard = slots.shard(slot)
-            if header.time_us <= shard.plain_floor_us and not any(
+            if header.time_us <= slots.floor_of(slot) and not any(
                 p.header.digest == held.digest for p in slots.open.get(slot, ())
             ):
                 if settle_on_evict:

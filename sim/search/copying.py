@@ -9,6 +9,7 @@ from __future__ import annotations
 import types
 from array import array
 from collections import Counter, OrderedDict, deque
+from functools import partial
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -37,6 +38,7 @@ _LEFT_OUT: Final = frozenset(
         "memory",
         "_first",
         "trips",
+        "_trips",
         "lies",
         "outvoted",
         "verifier",
@@ -90,6 +92,8 @@ def _clone(thing: Any, memo: dict[int, Any]) -> Any:
     elif isinstance(thing, types.MethodType) and not isinstance(thing.__self__, type):
         copy = types.MethodType(thing.__func__, _clone(thing.__self__, memo))
         memo[id(thing)] = copy
+    elif kind is partial:
+        copy = partial(_clone(thing.func, memo), *_clone(thing.args, memo), **_clone(thing.keywords, memo))
     elif isinstance(thing, _CODE):
         copy = thing
     else:
@@ -161,6 +165,8 @@ def _describe(thing: Any, parts: list[bytes], seen: dict[int, int]) -> None:
             parts.append(b"]")
         elif isinstance(thing, bytearray):
             parts.append(bytes(thing))
+        elif kind is partial:
+            _describe(thing.args, parts, seen)
         elif kind is types.FunctionType:
             for cell in thing.__closure__ or ():
                 _describe(cell.cell_contents, parts, seen)

@@ -118,7 +118,10 @@ async def test_keys_with_fields_are_complete_if_some_values_are_only_on_disk() -
         await client.set_("members").add("a", "b")
         await fill(client)
         for node in range(4):
-            key = next(iter(cluster.node(node).node.slots.keys.values()))
+            slots = cluster.node(node).node.slots
+            base_slot, key = next(iter(slots.keys.items()))
+            for _ in range(20):  # Pages move their own values to the disk first.
+                slots.values.cool_one(slots.memory.pool_of(base_slot))
             assert not all(held.salted for held in key.fields.values())
         assert await client.map_("ages").items() == ages
         assert await client.set_("members").members() == {"a", "b"}

@@ -192,10 +192,10 @@ def test_durability() -> None:
         node.node.slots.drop(op.slot)
     checker.finished()
     assert not engine.record.violations
-    for node in engine.nodes[:2]:
-        node.node.slots.shards[node.configuration.shard_of(op.slot)].plain_floor_us = 0
     engine.nodes[2].node.slots.drop(op.slot)
-    engine.nodes[2].node.slots.shards[engine.configuration.shard_of(op.slot)].plain_floor_us = 0
+    for node in engine.nodes[:3]:
+        shard = node.node.slots.shard(op.slot)
+        shard.plain_floor_us, shard.namespace_floors = 0, {}
     checker.finished()
     assert "only nodes [3] still vouch" in engine.record.violations[0].text
 
