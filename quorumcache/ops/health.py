@@ -10,7 +10,7 @@ import contextlib
 import statistics
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed
@@ -321,9 +321,14 @@ def behind_at(report: NodeReport) -> Iterator[Problem]:
     """Yield that a full node may lack keys in use. It serves all the same, so it does not count as failed."""
     status = report.status or {}
     if status.get("behind") and not number_of(status, "shards_recovering"):
-        count = number_of(status, "shards_behind")
-        doing = f"catches up on {count:g} shards" if count else "learns which keys are in use"
+        doing = catching_up(status) or "learns which keys are in use"
         yield Problem(report.node.name, "behind", f"it is full, and {doing}")
+
+
+def catching_up(status: dict[str, Any]) -> str:
+    """Return how far a node has caught up, or "" if it is not behind. The count of shards falls only near the end."""
+    count, repaired = number_of(status, "shards_behind"), number_of(status, "repaired")
+    return f"catches up on {count:g} shards ({repaired:,.0f} entries repaired)" if count else ""
 
 
 def _own_notes(report: NodeReport) -> Iterator[Problem]:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from quorumcache.core.config import Configuration
-from quorumcache.ops.health import Problem, behind_at, judge, stranded_at
+from quorumcache.ops.health import Problem, behind_at, catching_up, judge, stranded_at
 from quorumcache.ops.survey import NodeReport, number_of, survey
 
 POLL_S: Final = 0.25
@@ -35,9 +35,7 @@ def blockers(configuration: Configuration, reports: Sequence[NodeReport]) -> dic
         if count < usual
     ]
     behind = [
-        Problem(x.node.name, "recovering", f"it catches up on {shards:g} shards")
-        for x in reports
-        if (shards := number_of(x.status or {}, "shards_behind"))
+        Problem(x.node.name, "recovering", f"it {doing}") for x in reports if (doing := catching_up(x.status or {}))
     ]
     lacking = [each for x in reports for each in (*behind_at(x), *stranded_at(x))]
     health = judge(configuration, reports, deserted + behind + lacking)

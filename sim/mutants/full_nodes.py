@@ -98,3 +98,8 @@ def _order_not_restored(patches: Patches) -> None:
 @add("eviction: a full node is ready only when it has the keys in use")
 def _full_node_ready_at_once(patches: Patches) -> None:
     patches.set(Lifecycle, "why_behind", lambda self, now_us: "")
+
+
+@add("eviction: a node that lacks an exact entry is not ready")
+def _ready_without_exact_entry(patches: Patches) -> None:
+    patches.set(Slots, "note_exact_lack", lambda self, now_us: None)

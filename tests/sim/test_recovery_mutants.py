@@ -74,6 +74,8 @@ CATCHERS: list[tuple[str, Callable[..., Any], list[Any]]] = [
     ("reserve-sees-no-use", full.test_all_nodes_count_the_reads_that_ask_only_q_of_them, []),
     ("order-not-restored", cache.test_the_order_of_eviction_outlasts_a_restart, [False]),
     ("full-node-ready-at-once", cache.test_a_full_node_is_ready_only_after_it_has_watched_the_use_of_keys, []),
+    ("ready-without-exact-entry", exact.test_a_node_is_not_ready_while_it_has_no_room_for_a_missed_entry, [False]),
+    ("ready-without-exact-entry", exact.test_a_node_is_not_ready_while_it_has_no_room_for_a_missed_entry, [True]),
 ]
 
 

@@ -2,6 +2,7 @@
 
 The checker knows from the calls alone which keys have to last, and makes no exception for them. These are the values
 that visitors keep reading, and all merged and exact data, used or not. The pages around them may go.
+In the default database of a gateway, pages and sessions are both exact, and the gateway evicts them.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from quorumcache.core.model import slot_of
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.testing.behaviours import BEHAVIOURS
 from sim.product.cluster import Cluster
+from sim.product.gateways import Gateways, Words, words
 from sim.product.nodes import Machine, NodeProgram
 from sim.product.stage import HEALING_S_MAX, Stage
 
@@ -62,12 +64,18 @@ class _Site:
     """The application. It runs in the director, so it never fails."""
 
     def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._report = cluster.stage.report
         self._cache = cluster.client()
         self._pages = (f"page{number}" for number in itertools.count())
         self._sessions: list[str] = []
         #: The namespace and name of each key that has to last.
         self.lasting: list[tuple[str, str]] = []
+
+    @property
+    def is_full(self) -> bool:
+        """Whether pages have been evicted."""
+        return all(node.node.slots.evicted_count for node in self._cluster.nodes)
 
     async def add_pages(self, count: int) -> None:
         """Store pages. Most are popular for a moment, so that they compete with the sessions."""
@@ -96,6 +104,37 @@ class _Site:
         results = await asyncio.gather(*(_KINDS[space].read(self._cache.namespace(space), key) for space, key in keys))
         for (space, key), found in zip(keys, results, strict=True):
             self._report.verdict("in-use", "" if found == _KINDS[space].result else f"{key} of {space} is {found!r}")
+
+
+class _RedisSite(_Site):
+    """The same application as a client of a gateway's default database."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
+        self._gateways = Gateways(cluster, ["app"])
+
+    @property
+    def is_full(self) -> bool:
+        return bool(self._gateways.evicted_count)
+
+    async def add_pages(self, count: int) -> None:
+        await self._expect(b"OK", [words("SET", key, _PAGE) for key in itertools.islice(self._pages, count)])
+
+    async def serve(self) -> None:
+        while True:
+            await asyncio.gather(self.add_pages(_STEP_PAGES), self.check(self.lasting), asyncio.sleep(_STEP_S))
+
+    async def arrive(self) -> None:
+        await self._expect(b"OK", [words("SET", name := f"visitor{len(self.lasting)}", _VALUE)])
+        self.lasting.append(("exact", name))
+
+    async def check(self, keys: list[tuple[str, str]]) -> None:
+        await self._expect(_VALUE, [words("GET", key) for _, key in keys])
+
+    async def _expect(self, expected: bytes, commands: list[Words]) -> None:
+        replies = await (await self._gateways.pick()).call(commands)
+        for command, reply in zip(commands, replies, strict=True):
+            self._report.verdict("in-use", "" if reply == expected else f"{command[:2]} has the reply {reply!r}")
 
 
 def _is_ready(node: NodeProgram, now_us: int) -> bool:
@@ -138,14 +177,15 @@ async def _fail(cluster: Cluster, number: int, fault: str, duration_us: int) -> 
         await cluster.stop([number], duration_us, Machine.wipe if fault == "empty start" else lambda machine: None)
 
 
-async def run(stage: Stage) -> None:
+async def run(stage: Stage, *, has_gateway: bool = False) -> None:
     """Check that no key in use gets lost, and that "ready" is true and comes."""
     draw, is_lying = stage.world.random("workload"), stage.plan.node_fault == "lying"
     sizes = [_NODE_BYTES * draw.choice((4, 4, 4, 5, 6)) // 4 for _ in range(4)]
-    limits = [NodeLimits(bytes_max=size) for size in sizes]
+    # A gateway cannot tell one small node from a liar, so it needs nodes of one size.
+    limits = [NodeLimits(bytes_max=sizes[0] if has_gateway else size) for size in sizes]
     cluster = Cluster(stage, more=[NamespaceInfo("carts", type="siblings")], limits=limits)
-    site = _Site(cluster)
-    while not all(node.node.slots.evicted_count for node in cluster.nodes):
+    site = _RedisSite(cluster) if has_gateway else _Site(cluster)
+    while not site.is_full:
         await asyncio.gather(site.add_pages(4 * _STEP_PAGES), asyncio.sleep(_STEP_S / 2))
     await site.arrive()
     serving = stage.spawn(site.serve())
@@ -159,6 +199,8 @@ async def run(stage: Stage) -> None:
             await asyncio.sleep(duration_s / 3)
             await site.arrive()
         await failing
+        if is_lying and has_gateway:  # Only all of its peers together can repair a node that is full of exact keys.
+            await _check_ready(cluster, site)
         if is_lying:  # The liar has confirmed the writes that the node missed, and now does not help it.
             machine.behaviour = BEHAVIOURS[draw.choice(_LIES)](machine.key.sign)
             stage.report.event(f"node {liar} lies: {machine.behaviour.name}", "lies")

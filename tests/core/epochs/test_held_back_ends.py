@@ -153,6 +153,15 @@ def test_a_lone_time_to_live_spreads_only_if_it_prolongs_the_key(ttl_s: int, spr
     assert len(expiries) == (1 if spreads else 2)
 
 
+def test_a_lone_first_time_to_live_loses_nothing_while_a_node_is_down() -> None:
+    cluster = after_retirement({0}, new_ttl_s=2000)[0].new
+    cluster.down = {3}
+    keep_up(cluster, 10)
+    assert read(cluster.client(), base_slot("set")).vouchers <= cluster.configuration.f
+    cluster.down = set()
+    assert value_of(cluster.client(), "set") == {b"early"}
+
+
 def beside_a_lone_deletion(ttl_s: int = 0) -> tuple[Cluster, Client]:
     """Let only the correct node 0 get the deletion, and miss a later field. Stop node 3. A write then fails."""
     cluster = after_retirement({0}, ttl_s=ttl_s)[0].new

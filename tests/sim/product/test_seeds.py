@@ -29,6 +29,7 @@ CHECKERS = {
     "backups": {"backup"},
     "full": {"eviction"},
     "in-use": {"in-use", "ready"},
+    "redis-in-use": {"in-use", "ready"},
     "skew": {"serializable"},
     "expiries": {"expiries", "pages-whole"},
     "locks": {"locks"},

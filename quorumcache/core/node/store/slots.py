@@ -429,17 +429,21 @@ class Slots(Promises):
 
     @property
     def is_evicting(self) -> bool:
-        """Whether the node has evicted keys, or is so full that it soon will."""
+        """Whether the node has evicted keys, or is so full that it or a gateway soon will."""
         memory, values = self.memory, self.values
-        uses = [(pool.bytes_used, pool.bytes_max) for pool in memory.pools if pool.bytes_max and pool.policy.count]
-        if any(pool.policy.count for pool in memory.pools):
-            uses.append((memory.bytes_used, memory.bytes_max))
-            uses += [] if values is None else [(values.stored_bytes, values.stored_bytes_max)]
-        return bool(self.evicted_count) or any(4 * used > 3 * most for used, most in uses)
+        uses = [(each.bytes_used, each.bytes_max) for each in (memory, *memory.pools) if each.bytes_max]
+        uses += [] if values is None else [(values.stored_bytes, values.stored_bytes_max)]
+        # A node that was away has room for a moment, once it has dropped the keys that a gateway has evicted.
+        has_evicted = self.evicted_count or self.instances.settled_count
+        return bool(has_evicted) or any(4 * used > 3 * most for used, most in uses)
 
     def lags_in(self, shard: Shard) -> bool:
         """Return whether the node has yet to compare `shard` with 2f peers, after it was away."""
         return shard.caught_up_us < self.away_us - self.promise_age_us
+
+    def note_exact_lack(self, now_us: int) -> None:
+        """Note that a comparison has left an exact entry missing. The node lags until it has compared again."""
+        self.away_us = now_us
 
     def note_misses(self, used: Iterable[bytes]) -> None:
         """Count a client's use of those keys that are absent, and may have been evicted (§8, rule 13)."""

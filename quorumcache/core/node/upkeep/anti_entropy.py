@@ -533,7 +533,10 @@ class AntiEntropy:
         is_orphan = code == m.ORPHAN and self._may_need(header, entry, now_us)
         is_full = code == m.COMMIT_FULL and node.slots.limiting_pool(header.slot) is None
         is_not_taken = is_full or is_orphan
-        if is_not_taken and not node.configuration.is_exact(header.slot):
+        if node.configuration.is_exact(header.slot):
+            if code == m.COMMIT_FULL:
+                node.slots.note_exact_lack(now_us)
+        elif is_not_taken:
             number = node.configuration.shard_of(header.slot)  # The node has not caught up on this shard.
             self._listed.pop(number, None)
             self._fetching.pop(number, None)

@@ -97,6 +97,8 @@ class Disputes(Question):
                 wanted.setdefault(holders[turn % len(holders)], []).append((slot, digest))
             elif may_be_held_beside_locks(answers, q):
                 further.append(EntriesBesideLocks(node, slot))
+        if wanted:
+            node.slots.note_exact_lack(now_us)  # A fetch may fail, and the queue may have refused further slots.
         for holder, digests in wanted.items():
             for at in range(0, len(digests), Fetch.slots_max):
                 further.append(Fetch(node, holder, dict(digests[at : at + Fetch.slots_max])))

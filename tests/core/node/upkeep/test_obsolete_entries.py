@@ -616,3 +616,25 @@ def test_an_exact_recovery_gives_slow_reports_more_time(monkeypatch: pytest.Monk
         for (peer,), request in sent:
             recovery.receive(peer, group.answer(peer, request), group.now_us)
     assert len(group.nodes[Z].slots.current) == 8
+
+
+@pytest.mark.parametrize("is_below_floor", [False, True])
+def test_a_node_is_not_ready_while_it_has_no_room_for_a_missed_entry(is_below_floor: bool) -> None:
+    group = Group()
+    group.down = {A}
+    assert group.change(put(b"missed"))
+    slots = group.nodes[A].slots
+    slots.memory.charge_exact(lock_slot(), slots.memory.bytes_max)
+    group.live(10)
+    if is_below_floor:
+        slots.floors.raise_exact(slots.shard(lock_slot()), group.now_us)
+    group.reboot(A)
+    group.live(60)
+    assert A not in group.holders()
+    assert slots.is_evicting
+    assert group.machines[A].used.is_learning(group.now_us)
+    slots.memory.charge_exact(lock_slot(), -slots.memory.bytes_max)
+    group.live(60)
+    assert A in group.holders()
+    assert not group.machines[A].lagging_count
+    assert not group.machines[A].used.is_learning(group.now_us)
