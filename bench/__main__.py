@@ -7,7 +7,7 @@ import runpy
 import sys
 from pathlib import Path
 
-_HELPERS = ("__init__", "__main__", "calls", "cluster", "delays", "load", "peers", "policies")
+_HELPERS = ("__init__", "__main__", "calls", "cluster", "delays", "gateway", "load", "peers", "policies")
 
 
 def main() -> int:

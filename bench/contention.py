@@ -42,7 +42,7 @@ from quorumcache.core.proofs.certificate import Verifier
 
 START_US: Final = 1_700_000_000_000_000
 SLOT: Final = slot_of(b"locks", b"one")
-#: Request -> the processor time that a node needs for it, in microseconds. bench/exactcore.py measured it.
+#: Request -> the processor time that a node needs for it, in microseconds.
 COST_US: Final[dict[type, int]] = {
     m.ReadFull: 40,
     m.Vote: 150,

@@ -16,10 +16,7 @@ import os
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, Final
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.cluster import arguments, make_cluster, write_json
 from quorumcache.core.client.coordinator import Coordinator

@@ -9,7 +9,7 @@ from typing import Final, Literal
 from quorumcache.core import messages as m
 from sim.product.process import Process
 
-#: These two are measured (docs/internals/measurements.md).
+#: These two are measured on an AMD EPYC.
 SIGNATURE_US: Final = 38
 VERIFICATION_US: Final = 69
 #: The other costs are estimates. A frame counts when it arrives and when it leaves.

@@ -119,7 +119,7 @@ async def test_calls_neither_fail_nor_miss_while_nodes_restart_one_by_one(proces
             assert await client.get_many(list(values)) == values
             await client.set_many(values)
             rounds += 1
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(0.01 if processes else 0.2)  # Each round costs CPU time, however fast the clock runs.
         return rounds
 
     op_time = 2.0 if storage == "memory" else 10.0
