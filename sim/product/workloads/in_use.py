@@ -27,6 +27,8 @@ _NODE_BYTES: Final = 600 << 10
 _STEP_S: Final = 0.15
 _STEP_PAGES: Final = 4
 _PAGE: Final = bytes(1800)
+#: Pages of a gateway come back, also while nodes forget their eviction. About half of them fit into a node.
+_REDIS_PAGES: Final = 450
 _FAULTS_COUNT: Final = 3
 #: After these faults, a node still has its state. So another node may lie meanwhile.
 _ABSENCES: Final = ("restart", "kill", "hang", "cut")
@@ -112,6 +114,8 @@ class _RedisSite(_Site):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self._gateways = Gateways(cluster, ["app"])
+        draw = cluster.stage.world.random("pages")
+        self._pages = (f"page{draw.randrange(_REDIS_PAGES)}" for _ in itertools.count())
 
     @property
     def is_full(self) -> bool:

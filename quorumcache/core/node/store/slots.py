@@ -431,7 +431,8 @@ class Slots(Promises):
     def is_evicting(self) -> bool:
         """Whether the node has evicted keys, or is so full that it or a gateway soon will."""
         memory, values = self.memory, self.values
-        uses = [(each.bytes_used, each.bytes_max) for each in (memory, *memory.pools) if each.bytes_max]
+        uses = [(pool.bytes_used, pool.bytes_max) for pool in memory.pools if pool.bytes_max]
+        uses.append((memory.bytes_used, memory.bytes_max))
         uses += [] if values is None else [(values.stored_bytes, values.stored_bytes_max)]
         # A node that was away has room for a moment, once it has dropped the keys that a gateway has evicted.
         has_evicted = self.evicted_count or self.instances.settled_count

@@ -373,10 +373,19 @@ class AntiEntropy:
         rounds = self._left_out.get((number, self._peer), 0)
         shard = self.node.slots.shards[number]
         has_caught_up = shard.caught_up_us > 0 and not self.node.slots.lags_in(shard)
-        leave = here != before and rounds < WRITTEN_ROUNDS_MAX and has_caught_up
+        leave = here != before and rounds < WRITTEN_ROUNDS_MAX and has_caught_up and not self._may_miss_ends()
         self._left_out[number, self._peer] = rounds + 1 if leave else 0
         self._leaves_out |= leave
         return leave
+
+    def _may_miss_ends(self) -> bool:
+        """Return whether the node has only just returned, and its full peers will soon forget exact deletions.
+
+        It still misses writes until clients have connected again.
+        """
+        instances, now_us = self.node.slots.instances, self._heard_us
+        are_peers_full = bool(instances.settled_count) or instances.is_short_of_room(now_us)
+        return are_peers_full and self.used.is_learning(now_us)
 
     def _take_names(self, request: m.ShardList, reply: m.ShardListReply, now_us: int) -> None:
         slots, configuration = self.node.slots, self.node.configuration

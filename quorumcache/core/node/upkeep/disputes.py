@@ -125,6 +125,7 @@ class Disputes(Question):
             instances.note_split(slot, held.digest)
             if instances.given_up.get(slot) != held.digest:
                 return  # A liar and a node that missed the entry would give the same answers.
+        slots.note_exact_lack(now_us)  # It lacks the deletion.
         is_due = instances.due_us(slot) < now_us and instances.has_caught_up(slot, now_us)
         keeps_all = slots.frozen or slots.shard(slot).recovering
         if is_due and not keeps_all:
