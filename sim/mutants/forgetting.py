@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.reports import time_at
 from quorumcache.core.node.store.instances import Instances
@@ -131,3 +132,8 @@ def _unnoted_key_passed(patches: Patches) -> None:
 @add("8, rule 12: recovery strands a key that an orphan makes it skip")
 def _skipped_key_unnoted(patches: Patches) -> None:
     patches.set(Recovery, "_skip", lambda self, slot, reports: None)
+
+
+@add("17, client rule 5: a write goes on if nodes forget the tombstone that it has read")
+def _write_follows_forgotten_end(patches: Patches) -> None:
+    patches.set(ExactWrite, "_may_begin_anew", lambda self, now_us: False)

@@ -25,7 +25,7 @@ from quorumcache.core.client.exact.draft import (
     visible,
 )
 from quorumcache.core.client.exact.obstacles import RIVAL_CODES, Obstacles
-from quorumcache.core.client.exact.result import EntryRead, verdict_of
+from quorumcache.core.client.exact.result import FORGOTTEN, EntryRead, verdict_of
 from quorumcache.core.client.failures import (
     commit_refusal_text,
     refusal_text,
@@ -33,13 +33,23 @@ from quorumcache.core.client.failures import (
 )
 from quorumcache.core.client.full_read import commit_of, confirms
 from quorumcache.core.client.operation import Operation
-from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, UNKNOWN, Decided, Failed, Outcome, Unchanged
+from quorumcache.core.client.outcome import (
+    NO_PERMISSION,
+    UNAVAILABLE,
+    UNKNOWN,
+    Decided,
+    Failed,
+    Outcome,
+    Unchanged,
+    is_gone,
+)
 from quorumcache.core.client.tally import LOST, WON, Tally, is_temporary
 from quorumcache.core.model import (
     TIME_US_MAX,
     VALUE_BYTES_MAX,
     Entry,
     Grant,
+    header_is_mark,
     header_stamp,
     header_time,
     parse_header,
@@ -88,6 +98,7 @@ class ExactWrite(Operation):
         "_full_nodes",
         "_given",
         "_group",
+        "_has_twin",
         "_is_sent",
         "_item",
         "_lacks_before",
@@ -128,6 +139,7 @@ class ExactWrite(Operation):
         self._before: Entry | None = None  # The entry of `_replaced`, if it was read.
         self._lacks_before = False  # Whether a node needs that entry, and the client does not have it.
         self._mine = item.proposal
+        self._has_twin = False  # Whether an earlier header of this operation may still win (client rule 5).
         self._is_sent = False  # Whether any node may have heard of `_mine`.
         self._proposal: Proposal | None = None  # The proposal of this ballot: `_mine`, or a rival's locked one.
         self._ballot = b""
@@ -189,7 +201,12 @@ class ExactWrite(Operation):
             # Only rivals and the distance use up the time.
             self.end_us = max(self.end_us, min(now_us, self._item.due_us) + self._context.configuration.op_time_us)
         self._floor_us = max(self._floor_us, floor_us)
-        if self._mine is not None:
+        is_empty = entry is None and is_certain
+        if is_empty and self._may_begin_anew(now_us):
+            # A swap ends as `Unchanged` here. Its mark does no harm if it still wins.
+            self._has_twin, self._item.has_dropped = type(self._change) is not Swap, True
+            self._begin(None, now_us)
+        elif self._mine is not None:
             self._judge(entry, now_us)
         elif is_certain or self._change(b"", b"", self._context.clock.time_us(now_us)) is not None:
             self._begin(entry, now_us)
@@ -199,6 +216,23 @@ class ExactWrite(Operation):
             self._reason, self._reads_first = "the nodes did not agree in time whether the key exists", True
             self._pause(now_us)
         self._context.schedule(self)
+
+    def _follows_old_end(self, now_us: int) -> bool:
+        """Return whether the entry to replace is deleted or expired, and so old that nodes may forget it."""
+        cluster_us = self._context.clock.time_us(now_us)
+        is_old = bool(self._replaced) and header_time(self._replaced) + self._gap_us < cluster_us
+        return is_old and is_gone(self._replaced, cluster_us)
+
+    def _may_begin_anew(self, now_us: int) -> bool:
+        """Return whether the proposal may give way to a first header, once nodes have forgotten its predecessor."""
+        if (mine := self._mine) is None or not self._follows_old_end(now_us):
+            return False
+        cluster_us = self._context.clock.time_us(now_us)
+        is_recent = cluster_us < header_time(mine.header) + self._context.configuration.op_time_us
+        may_be_locked = self._item.may_be_locked or self._obstacles.locked is not None
+        is_first_mark = header_is_mark(mine.header) and not header_is_mark(self._replaced)
+        is_bound = may_be_locked or (type(self._change) is Swap and not is_first_mark)
+        return is_recent and not is_bound
 
     def _begin(self, entry: Entry | None, now_us: int) -> None:
         """Compute the replacement of `entry`, and propose it."""
@@ -244,13 +278,16 @@ class ExactWrite(Operation):
         assert context.writer is not None
         return stamp_of(min(time_us, TIME_US_MAX), context.writer, without_ticket(context.random_u64()))
 
+    @property
+    def _gap_us(self) -> int:
+        configuration = self._context.configuration
+        return 2 * configuration.op_time_us + 4 * configuration.max_skew_us
+
     def _verdict(self, entry: Entry) -> str:
         """Return whether `entry` shows that the client's own proposal won or lost. See `verdict_of`."""
         assert self._mine is not None
-        configuration = self._context.configuration
-        gap_us = 2 * configuration.op_time_us + 4 * configuration.max_skew_us
         ballot_us = stamp_time(entry.certificate.ballot)
-        return verdict_of(self._mine.header, self._replaced, entry.header, ballot_us, gap_us)
+        return verdict_of(self._mine.header, self._replaced, entry.header, ballot_us, self._gap_us)
 
     def _judge(self, entry: Entry | None, now_us: int) -> None:
         """End, propose another header or try another ballot, depending on the slot's settled `entry`."""
@@ -278,6 +315,7 @@ class ExactWrite(Operation):
 
     def _after_loss(self, entry: Entry, now_us: int) -> None:
         """Wait for a turn, or else propose a replacement of the winner's `entry`."""
+        self._has_twin = False
         if self._lines_up(self._item, now_us):
             self.finished = True
             self._forget_request()
@@ -475,7 +513,7 @@ class ExactWrite(Operation):
         if reply.code == m.SILENT or len(self._recovering) <= context.configuration.f:
             self._reason = refusal_text(context.configuration.nodes[node].name, reply.code, reply.detail)
         if reply.code == m.STALE:
-            return self._take_stale(node, reply.entry)
+            return self._take_stale(node, reply.entry, now_us)
         if reply.code == m.BELOW_FLOOR and not reply.ballot:
             if reply.time_us <= credible_us:
                 self._floors[node] = reply.time_us
@@ -484,7 +522,7 @@ class ExactWrite(Operation):
             self._obstacles.take(node, reply, self._mine.header, credible_us)
         return True
 
-    def _take_stale(self, node: int, entry: Entry | None) -> bool:
+    def _take_stale(self, node: int, entry: Entry | None, now_us: int) -> bool:
         """Handle a node whose current `entry` is not the one to replace. Return False if the node is asked again."""
         context, before, replaced = self._context, self._before, self._replaced
         if entry is not None and self._obstacles.take_entry(node, entry, replaced):
@@ -498,6 +536,8 @@ class ExactWrite(Operation):
             self._tally.withdraw(node)
             context.send((node,), self._request)
             return False
+        # A read shows whether the nodes have forgotten that entry.
+        self._lacks_before |= entry is None and self._follows_old_end(now_us)
         return True
 
     def _take_committed(self, node: int, code: int, now_us: int) -> None:
@@ -583,7 +623,7 @@ class ExactWrite(Operation):
         my_time_us = header_time(self._mine.header)
         too_low = sum(floor_us >= my_time_us for floor_us in self._floors.values())
         has_seen_lock = self._obstacles.locked is not None or self._obstacles.misleading
-        is_own_creation = self._proposal is self._mine and not self._replaced
+        is_own_creation = self._proposal is self._mine and not (self._replaced or self._has_twin)
         is_below_floors = not has_seen_lock and too_low >= q
         if is_own_creation and is_below_floors:
             # f+1 correct nodes have no entry and a floor above the header. So the header can never be decided.
@@ -645,4 +685,6 @@ class ExactWrite(Operation):
     def _end(self, outcome: Outcome, now_us: int) -> None:
         self.finished = True
         self._forget_request()
+        if self._has_twin and not isinstance(outcome, Decided):
+            outcome = Failed(UNKNOWN, outcome.detail if isinstance(outcome, Failed) else FORGOTTEN)
         self._ended(self._item, outcome, now_us)

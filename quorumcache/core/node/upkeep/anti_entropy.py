@@ -373,7 +373,8 @@ class AntiEntropy:
         rounds = self._left_out.get((number, self._peer), 0)
         shard = self.node.slots.shards[number]
         has_caught_up = shard.caught_up_us > 0 and not self.node.slots.lags_in(shard)
-        leave = here != before and rounds < WRITTEN_ROUNDS_MAX and has_caught_up and not self._may_miss_ends()
+        may_wait = has_caught_up and not self._may_miss_ends()
+        leave = here != before and rounds < WRITTEN_ROUNDS_MAX and may_wait
         self._left_out[number, self._peer] = rounds + 1 if leave else 0
         self._leaves_out |= leave
         return leave
