@@ -18,8 +18,8 @@ cache = Client(agent=os.environ.get("SHOP_AGENT"), serializer="json")
 
 @asynccontextmanager
 async def lifespan(app: FastAPI):
-    async with cache:
-        yield
+    yield  # The client connects at its first call, so the shop also starts during an outage.
+    await cache.close()
 
 
 app = FastAPI(lifespan=lifespan)

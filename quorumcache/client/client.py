@@ -20,6 +20,14 @@ from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import Merge, SiblingsHandle
 from quorumcache.client.collections.watches import watch_of
 from quorumcache.client.connecting import from_environment, load_cluster, to_agent, to_nodes
+from quorumcache.client.environment import (
+    FOLLOWERS,
+    Follower,
+    expect_namespace,
+    is_in_environment,
+    note_part,
+    redirect_for,
+)
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator, ResultSource
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Policy, get_or_set, policy_of
@@ -171,7 +179,12 @@ class Client(Generic[V]):
         try:
             name, wait = ("timeout", timeout) if connect_timeout is None else ("connect_timeout", connect_timeout)
             limits = seconds_of(wait, name), integer_of(outage_loaders_max, "outage_loaders_max", 1)
-            if agent is None:
+            place = cluster if agent is None else agent
+            if agent is not None and (compress or any(each is not None for each in (cluster, key, data_keys))):
+                raise Misuse("with an agent, leave out cluster, key, data_keys and compress: they are its options")
+            if (redirect := redirect_for(place)) is not None:
+                connection, keyring = redirect.new_connection()
+            elif agent is None:
                 if cluster is None:
                     cluster, key, data_keys, verify = from_environment(key, data_keys, verify)
                 signed, file = load_cluster(cluster)
@@ -179,20 +192,23 @@ class Client(Generic[V]):
                 if problem:
                     raise KeyFileError(problem)
                 connection = to_nodes(signed, file, writer, limits, compress=compress, verifies=verify)
-            elif compress or any(each is not None for each in (cluster, key, data_keys)):
-                raise Misuse("with an agent, leave out cluster, key, data_keys and compress: they are its options")
             else:
                 connection, keyring = to_agent(agent, limits, verifies=verify)
+            if redirect is not None or is_in_environment(place):
+                FOLLOWERS[connection] = Follower(limits, verify, key if isinstance(key, SigningKey) else None)
         finally:
             del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
         if call_timeout is not None:
             seconds_of(call_timeout, "call_timeout")
+        expect_namespace(connection, namespace)
         self._operations = Operations(
             connection, keyring, Settings(namespace, serializer, strict, timeout=call_timeout), LargeValues()
         )
         #: The decorated functions of each namespace. The clients from `namespace` share this dict.
         self._known_functions: defaultdict[str, Known] = defaultdict(Known)
         self._couriers = Couriers()
+        note_part(connection, self._operations)
+        note_part(connection, self._couriers)
 
     @classmethod
     async def connect(
@@ -317,10 +333,12 @@ class Client(Generic[V]):
 
         Raises Misuse if there is no such namespace.
         """
+        expect_namespace(self._operations.connection, name)
         other, timeout = copy.copy(self), timeout if call_timeout is None else call_timeout
         other._operations = self._operations.with_settings(
             name=name, serializer=serializer, ttl=ttl, timeout=timeout, attempts=attempts, trace=trace, strict=strict
         )
+        note_part(other._operations.connection, other._operations)
         return other
 
     def within(self, namespace: str) -> Self:
@@ -371,7 +389,8 @@ class Client(Generic[V]):
     def counts(self) -> dict[str, int]:
         """The numbers of events so far, such as fast reads, misses, write attempts and rejected lies."""
         connection = self._operations.connection
-        return connection.engine.knowledge.counts | connection.counts | connection.loader_limit.counts
+        loaders = connection.loader_limit
+        return connection.engine.knowledge.counts | connection.counts | loaders.counts | loaders.run_counts
 
     @property
     def namespace_name(self) -> str:
@@ -690,17 +709,20 @@ class Client(Generic[V]):
         lock: str | None = None,
         lock_ttl: Duration = LOCK_TTL_S,
         keep_none: bool = True,
+        background: bool = False,
     ) -> V:
         """Return the key's value. If there is none, run `loader()`, keep its result for `ttl`, and return that.
 
             user = await client.get_or_set("user:7", lambda: load_user(7), "10m")
 
         In one process, one loader runs for a key at a time. Callers that come meanwhile wait for it, and each gets a
-        value of its own. The loader is cancelled if all its callers stop waiting. Before a value expires, the loader
-        runs again in the background.
+        value of its own. A loader runs only while its own caller waits. If that caller leaves, a waiter runs its own
+        loader. Shortly before a value expires, one caller runs its loader early.
 
         - `stale`: how long an expired value is still returned if the loader fails or takes too long.
-        - `timeout`: the time for the whole call. `cache_timeout`: the time to wait for the cache.
+        - `background`: the loader uses no resources of its caller, so it may outlive the call. Callers get the old
+          value at once during an early run, and also during the `stale` time (stale-while-revalidate).
+        - `timeout`: the time for the whole call, and for each run. `cache_timeout`: the time to wait for the cache.
         - `on_unavailable`: "load" runs the loader if the cache cannot be reached, "raise" raises Unavailable.
           During such an outage, only the client's `outage_loaders_max` loaders run at a time.
         - `keep_none`: with False, a result of None is not stored, so the next call runs the loader again.
@@ -712,7 +734,9 @@ class Client(Generic[V]):
         Raises the loader's errors; DeadlineExceeded; Misuse and InvalidKey; InvalidValue if the serializer cannot hold
         the result.
         """
-        policy = policy_of(ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none)
+        policy = policy_of(
+            ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none, background
+        )
         value: V = await get_or_set(self._operations, key, loader, policy.checked(self._operations))
         return value
 
@@ -743,6 +767,7 @@ class Client(Generic[V]):
         lock: str | None = None,
         lock_ttl: Duration = LOCK_TTL_S,
         keep_none: bool = True,
+        background: bool = False,
     ) -> Any:
         """Keep the results of a function in the cache, as `get_or_set` does with values.
 
@@ -754,24 +779,29 @@ class Client(Generic[V]):
         `key`: a template over the parameters, or a function of the arguments that returns the key. Without it, the key
         is the function's name and a hash of all arguments. They have to be plain values then: numbers, text, bytes,
         dates, lists, dicts, sets. A method needs a key because its object is an argument too: `key="{self.id}:{name}"`.
-        `serializer` replaces that of the client; "annotation" stands for the type that the function returns.
-        The other options are those of `get_or_set`.
+        `serializer` replaces that of the client; "annotation" stands for the type that the function returns. With a
+        type, a result such as a dict or a database row is converted to it. The other options are those of `get_or_set`.
 
         The decorated function also has `key_of(...)` and `invalidate(...)`, which take the function's arguments, and
         `clear()`, which forgets all its results. Raises Misuse for generators, and for arguments that no key can hold.
         """
-        policy = policy_of(ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none)
+        policy = policy_of(
+            ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none, background
+        )
         decorator = self._decorator(policy, key, serializer)
         return decorator if function is None else decorator(function)
 
     def _decorator(self, policy: Policy, key: KeyMaker | None, serializer: ResultSource) -> Decorator:
+        expect_namespace(self._operations.connection, policy.lock)
         return Decorator(self._operations, policy, key, self._known_functions[self.namespace_name], serializer)
 
     def near(
         self, *, staleness: Duration = 0, entries_max: int = NEAR_ENTRIES_MAX, bytes_max: int = NEAR_BYTES_MAX
     ) -> NearCache:
         """Return a near cache, which keeps values in this process. By default it is never stale. See `NearCache`."""
-        return NearCache(self, staleness=staleness, entries_max=entries_max, bytes_max=bytes_max)
+        near = NearCache(self, staleness=staleness, entries_max=entries_max, bytes_max=bytes_max)
+        note_part(self._operations.connection, near)
+        return near
 
     def outbox(
         self,

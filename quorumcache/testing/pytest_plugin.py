@@ -1,20 +1,27 @@
 """pytest fixtures. Put `pytest_plugins = ["quorumcache.testing.pytest_plugin"]` into conftest.py.
 
+Clients that take their cluster from the environment get that of the test's fixture, and otherwise none.
 The async fixtures need pytest-asyncio. The plugin warns if a lying node of any `LocalCluster` told no lie.
 The word PYTEST_DONT_REWRITE allows an import of this module before pytest loads it.
 """
 
 from __future__ import annotations
 
+import asyncio
 import warnings
 from collections.abc import AsyncIterator, Iterator
 from importlib.util import find_spec
+from typing import Any, Final
 
 import pytest
 
 from quorumcache.client import Client
 from quorumcache.client.sync.client import SyncClient
 from quorumcache.testing.local import LIAR_JUDGES, LocalCluster
+from quorumcache.testing.redirect import Redirect
+
+_KEEP: Final = "quorumcache_keep_environment"
+_IS_GUARDED: Final = pytest.StashKey[bool]()
 
 
 class NoLieWarning(UserWarning):
@@ -32,6 +39,28 @@ def warn_if_no_lie(node: int, behaviour: str, told: int) -> None:
         )
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Declare the plugin's setting."""
+    parser.addini(_KEEP, "let tests without a quorumcache fixture use the shell's cluster", "bool", default=False)
+
+
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Hide the shell's cluster from conftest.py too. pytest calls this only if `-p` loads the plugin."""
+    _guard(early_config)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Hide the shell's cluster before the tests are imported."""
+    _guard(session.config)
+
+
+def _guard(config: pytest.Config) -> None:
+    if not config.getini(_KEEP) and _IS_GUARDED not in config.stash:
+        config.stash[_IS_GUARDED] = True
+        config.add_cleanup(Redirect().begin().end)
+
+
 def pytest_configure() -> None:
     """Begin to judge the lying nodes of all clusters."""
     LIAR_JUDGES.append(warn_if_no_lie)
@@ -43,10 +72,18 @@ def pytest_unconfigure() -> None:
 
 
 @pytest.fixture
-def quorumcache_sync_cluster() -> Iterator[LocalCluster]:
-    """Provide a new cluster of four nodes (f = 1) in a thread, for a test that is not async."""
-    with LocalCluster() as cluster:
+def quorumcache_options() -> dict[str, Any]:
+    """Provide the arguments of each test's `LocalCluster`. Override or parametrize this fixture."""
+    return {}
+
+
+@pytest.fixture
+def quorumcache_sync_cluster(quorumcache_options: dict[str, Any]) -> Iterator[LocalCluster]:
+    """Provide a new cluster of four nodes (f = 1) in a thread. It serves both blocking and async clients."""
+    with LocalCluster(**quorumcache_options) as cluster:
+        redirect = Redirect(cluster.signed, cluster.writers).begin()
         yield cluster
+        redirect.end()
 
 
 @pytest.fixture
@@ -59,10 +96,12 @@ if find_spec("pytest_asyncio"):
     import pytest_asyncio
 
     @pytest_asyncio.fixture
-    async def quorumcache_cluster() -> AsyncIterator[LocalCluster]:
+    async def quorumcache_cluster(quorumcache_options: dict[str, Any]) -> AsyncIterator[LocalCluster]:
         """Provide a new cluster of four nodes (f = 1) in this process for each test."""
-        async with LocalCluster() as cluster:
+        async with LocalCluster(**quorumcache_options) as cluster:
+            redirect = Redirect(cluster.signed, cluster.writers, asyncio.get_running_loop()).begin()
             yield cluster
+            await asyncio.to_thread(redirect.end)  # Closing a client needs the nodes, which run in this loop.
 
     @pytest_asyncio.fixture
     async def quorumcache_client(quorumcache_cluster: LocalCluster) -> AsyncIterator[Client]:

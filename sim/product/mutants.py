@@ -43,6 +43,7 @@ from sim.product import (
     agent_mutants,
     lasting_mutants,
     load_mutants,
+    loader_mutants,
     nodes,
     outbox_mutants,
     verify_mutants,
@@ -60,6 +61,7 @@ PRODUCT_MUTANTS.update(
     | agent_mutants.catalogue.mutants
     | day_mutants.catalogue.mutants
     | load_mutants.catalogue.mutants
+    | loader_mutants.catalogue.mutants
     | outbox_mutants.catalogue.mutants
     | verify_mutants.catalogue.mutants
 )

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import inspect
 from collections.abc import Callable, Coroutine
 from types import MethodType
 from typing import Any, Generic, Literal, ParamSpec, TypedDict, TypeVar, overload
 
+from quorumcache.client.environment import note_part
 from quorumcache.client.loaders.function_keys import KeyMaker, Keys, Known, check_maker
 from quorumcache.client.loaders.get_or_set import Policy, get_or_set
+from quorumcache.client.loaders.results import ResultConverter
+from quorumcache.client.loaders.run import BlockingLoader
 from quorumcache.core.model import DELETE
 from quorumcache.driver.listing import delete_listed
 from quorumcache.driver.namespace.operations import Operations
@@ -39,6 +41,7 @@ class CachedOptions(TypedDict, total=False):
     lock: str | None
     lock_ttl: Duration
     keep_none: bool
+    background: bool
 
 
 def keys_of(function: object, maker: KeyMaker | None, known: Known) -> Keys:
@@ -71,6 +74,7 @@ class CachedFunction(Generic[P, R]):
         policy: Policy,
         keys: Keys,
         bound: tuple[Any, ...] = (),
+        results: ResultConverter | None = None,
     ) -> None:
         functools.update_wrapper(self, keys.function)  # Call this first: it also copies the function's attributes.
         #: The function without the cache.
@@ -80,6 +84,7 @@ class CachedFunction(Generic[P, R]):
         self.policy = policy
         self._keys = keys
         self._bound = bound
+        self._results = results or ResultConverter(operations.serializer)
 
     @property
     def is_async(self) -> bool:
@@ -100,15 +105,20 @@ class CachedFunction(Generic[P, R]):
         """Return the function as a method that is bound to `instance`."""
         if instance is None:
             return self
-        return CachedFunction(self._operations, self._function, self.policy, self._keys, (*self._bound, instance))
+        return CachedFunction(
+            self._operations, self._function, self.policy, self._keys, (*self._bound, instance), self._results
+        )
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Return the result, from the cache or else from the function. Raises as `Client.get_or_set` does."""
-        loader = functools.partial(self.__wrapped__, *args, **kwargs)
-        if not self.is_async:
-            loader = functools.partial(asyncio.to_thread, loader)  # A blocking function must not hold up the loop.
+        function = self._loader_for(args, kwargs)
+        loader = function if self.is_async else BlockingLoader(function)
         value: R = await get_or_set(self._operations, self.key_of(*args, **kwargs), loader, self.policy)
         return value
+
+    def _loader_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Callable[[], Any]:
+        call = self._results.call_async if self.is_async else self._results.call
+        return functools.partial(call, functools.partial(self.__wrapped__, *args, **kwargs))
 
     # `inspect.iscoroutinefunction` accepts any object with these attributes, as it does for Cython's functions.
     __code__ = __call__.__code__
@@ -166,4 +176,5 @@ class Decorator:
             operations = operations.with_settings(serializer=ResultSerializer(inspect.unwrap(keys.function)))
         elif self._serializer is not None:
             operations = operations.with_settings(serializer=self._serializer)
+        note_part(operations.connection, operations)
         return CachedFunction(operations, function, self._policy, keys)

@@ -1,6 +1,6 @@
 """Reads a value, and runs its loader if the cache has none.
 
-One loader runs for a key at a time. It runs again before the value expires, so that no caller has to wait. If it fails,
+One loader runs for a key at a time. It runs again before the value expires, so that few callers wait. If it fails,
 callers can get the expired value for a while. Its result is stored only if nobody has written the key meanwhile.
 """
 
@@ -12,16 +12,19 @@ import math
 import random
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
 from functools import partial
 from numbers import Real
 from typing import Any, Final, Literal, NamedTuple
 
 from quorumcache.client.loaders.loader_lock import check_lock, lock_or_value, release_or_expire
+from quorumcache.client.loaders.results import ValidResult
+from quorumcache.client.loaders.run import BlockingLoader, LoaderRun
+from quorumcache.client.loaders.run import Loader as Loader
+from quorumcache.client.loaders.time_limits import is_time_limit
 from quorumcache.core.client.outcome import Found
 from quorumcache.driver.namespace.lease import Lease, header_of, time_of
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.single_flight import SharedCall
+from quorumcache.driver.runtime.single_flight import Abandoned, SharedCall
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
 from quorumcache.driver.values.interrupts import is_interrupt
@@ -31,8 +34,6 @@ from quorumcache.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-
-Loader = Callable[[], Awaitable[Any]] | Callable[[], Any]
 
 CACHE_TIMEOUT_S: Final = 2.0
 
@@ -51,8 +52,8 @@ class Policy(NamedTuple):
     lock_ttl: float
     #: Whether a result of None is stored. If not, each call runs the loader again.
     keep_none: bool
-    #: Whether a caller gets the old value while the loader makes the next one.
-    in_background: bool = True
+    #: Whether the loader may outlive its caller.
+    background: bool = False
     #: Whether callers wait until the result is stored, for up to about `cache_timeout`.
     waits_for_store: bool = False
     #: Called instead of `Lease.store`, if the write needs more than the lease.
@@ -84,6 +85,7 @@ def policy_of(
     lock: str | None,
     lock_ttl: Duration,
     keep_none: bool,
+    background: bool = False,
 ) -> Policy:
     """Return the policy for these arguments of `Client.get_or_set`. Raises Misuse for an invalid argument."""
     given: object = eagerness
@@ -101,6 +103,7 @@ def policy_of(
         lock=lock,
         lock_ttl=seconds_of(lock_ttl, "lock_ttl"),
         keep_none=keep_none,
+        background=background,
     )
 
 
@@ -109,14 +112,25 @@ class Cached(NamedTuple):
 
     value: Any
     data: bytes | None
-    #: An expired value is returned only if the loader fails.
+    #: An expired value is returned only if the loader fails, or runs in the background.
     is_expired: bool
     #: The loader should run again.
     is_due: bool
 
 
+class _Unstorable(Exception):
+    """Carries a result that the serializer refuses. Only the run's own caller gets it, because it cannot be copied."""
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+
 async def get_or_set(
-    operations: Operations, key: Key, loader: Loader, policy: Policy, read: tuple[Cached | None, bytes] | None = None
+    operations: Operations,
+    key: Key,
+    loader: Loader | BlockingLoader,
+    policy: Policy,
+    read: tuple[Cached | None, bytes] | None = None,
 ) -> Any:
     """Do the work of `Client.get_or_set`. `policy` comes from `Policy.checked`.
 
@@ -124,34 +138,92 @@ async def get_or_set(
     """
     check_loader(loader)
     slot = operations.slot(key)
+    caller = _Caller(operations, slot, loader, policy)
     cached: Cached | None = None
     try:
         async with asyncio.timeout(policy.timeout) as deadline:
             cached, seen = read or await read_cached(operations, slot, policy)
-            if cached is not None and not cached.is_due:
+            if cached is not None and not (cached.is_due and caller.has_to_wait(cached, seen)):
                 return cached.value
-            work = partial(
-                _load_and_store if policy.lock is None else _load_with_lock, operations, slot, seen, loader, policy
-            )
-            loads = operations.engine.loads
-            loads.overtake_older(slot, time_of(seen))
-            if cached is None:
-                return _value_of(operations, await loads.run(slot, work))
-            loads.start(slot, work)  # The loader continues after this caller has returned.
-            if not cached.is_expired and policy.in_background:
-                return cached.value
-            try:
-                return _value_of(operations, await loads.run(slot, work))
-            except Misuse:
-                raise
-            except Exception:  # noqa: BLE001 - `stale` covers any error of the loader
-                return cached.value
-    except TimeoutError:
-        if not deadline.expired():
-            raise  # The loader raised it.
-        if cached is not None:
+            return await caller.fresh_value(seen)
+    except Exception as error:
+        is_late = isinstance(error, TimeoutError) and deadline.expired()
+        if cached is not None and caller.call is not None and _may_hide(error):
+            hidden = DeadlineExceeded(f"the loader took longer than {policy.timeout:g} s") if is_late else error
+            operations.connection.loader_limit.note_hidden(caller.call, hidden)
             return cached.value
+        if not is_late:
+            raise
         raise DeadlineExceeded(f"no value of {key!r} within {policy.timeout:g} s: the loader takes longer") from None
+
+
+def _may_hide(error: Exception) -> bool:
+    return not isinstance(error, Misuse | Abandoned) and not is_time_limit(error)
+
+
+class _Caller:
+    """One call of `get_or_set`. It begins a run of its loader, or joins that of another caller."""
+
+    def __init__(self, operations: Operations, slot: bytes, loader: Loader | BlockingLoader, policy: Policy) -> None:
+        self._operations, self._slot, self._loader, self._policy = operations, slot, loader, policy
+        #: The last run that this caller has begun or joined.
+        self.call: SharedCall[bytes | None] | None = None
+
+    def has_to_wait(self, due: Cached, seen: bytes) -> bool:
+        """Return whether the caller needs a fresher value than `due`. If not, see to it that a run renews the value."""
+        is_running, limit = self._running(seen) is not None, self._operations.connection.loader_limit
+        if not self._policy.background:
+            return due.is_expired or not is_running
+        if not is_running and limit.has_background_room:
+            self._begin(self._slot, partial(self._refresh, seen)).call.hold()
+        elif not is_running:
+            limit.run_counts["refreshes_skipped"] += 1
+        return False
+
+    async def fresh_value(self, seen: bytes) -> Any:
+        """Return the result of a run. If another caller's run is abandoned, go on with the next one."""
+        operations = self._operations
+        loads, is_shared = operations.engine.loads, True
+        while is_shared and (call := self._running(seen)) is not None:
+            self.call = call
+            try:
+                return _value_of(operations, await loads.join(call))
+            except Abandoned:
+                # The newest waiter goes first. The oldest has the least time left, so each run would be abandoned.
+                if call.waiting:
+                    await asyncio.sleep(0)
+            except _Unstorable:
+                is_shared = False
+        run = self._begin(self._slot if is_shared else self, partial(self._work, seen))
+        run.call.is_overtaken = not is_shared  # It would not hear of this client's writes.
+        try:
+            return _value_of(operations, await run.wait())
+        except _Unstorable as unstorable:
+            return unstorable.value
+
+    def _running(self, seen: bytes) -> SharedCall[bytes | None] | None:
+        loads = self._operations.engine.loads
+        loads.overtake_older(self._slot, time_of(seen))
+        return loads.running(self._slot)
+
+    def _begin(self, key: object, work: Callable[[LoaderRun], Awaitable[bytes | None]]) -> LoaderRun:
+        run = LoaderRun(self._operations, key, self._loader, work)
+        self.call = run.call
+        if self._policy.background and self._operations.connection.loader_limit.has_background_room:
+            run.detach(self._policy.timeout)
+        return run
+
+    def _work(self, seen: bytes, run: LoaderRun) -> Awaitable[bytes | None]:
+        load = _load_and_store if self._policy.lock is None else _load_with_lock
+        return load(self._operations, self._slot, seen, run, self._policy)
+
+    async def _refresh(self, seen: bytes, run: LoaderRun) -> bytes | None:
+        try:
+            return await self._work(seen, run)
+        except Exception as error:
+            if not isinstance(error, _Unstorable):
+                self._operations.connection.loader_limit.note_hidden(run.call, error)
+            raise
 
 
 def _value_of(operations: Operations, data: bytes | None) -> Any:
@@ -160,7 +232,7 @@ def _value_of(operations: Operations, data: bytes | None) -> Any:
 
 def check_loader(loader: object) -> None:
     """Raise Misuse unless this is a function."""
-    if callable(loader):
+    if callable(loader) or isinstance(loader, BlockingLoader):
         return
     if inspect.iscoroutine(loader):
         loader.close()
@@ -204,28 +276,25 @@ def _cached_in(operations: Operations, slot: bytes, outcome: Found, policy: Poli
     return Cached(value, held.data, is_expired=False, is_due=is_due)
 
 
-async def _load(operations: Operations, loader: Loader) -> Any:
-    trace = operations.settings.trace
-    with nullcontext(None) if trace is None else trace.operation("load", operations.namespace, 1) as ended:
-        value = loader()
-        while inspect.isawaitable(value):  # A function that ran in a thread may return another awaitable.
-            value = await value
-        if ended is not None:
-            ended("loaded")
-    if inspect.isgenerator(value) or inspect.isasyncgen(value):
-        raise Misuse("the loader gave a generator: it can be used once only, so let it return a list")
-    return value
+def _serialized(operations: Operations, run: LoaderRun, result: Any) -> bytes | None:
+    if type(result) is not ValidResult:
+        return None if result is None else operations.serialize_any_size(result)
+    try:
+        return operations.serialize_any_size(result.value)
+    except Misuse as refusal:
+        operations.connection.loader_limit.note_hidden(run.call, refusal)
+        raise _Unstorable(result.value) from None
 
 
 async def _load_with_lock(
-    operations: Operations, slot: bytes, seen: bytes, loader: Loader, policy: Policy, call: SharedCall[bytes | None]
+    operations: Operations, slot: bytes, seen: bytes, run: LoaderRun, policy: Policy
 ) -> bytes | None:
     """Do `_load_and_store` under the lock between processes, unless another process stores the value first."""
     assert policy.lock is not None
 
     async def look() -> Cached | None:
         nonlocal seen
-        call.seen_us = time_of(seen)  # A caller that has seen a later entry must not get the result of this read.
+        run.call.seen_us = time_of(seen)  # A caller that has seen a later entry must not get the result of this read.
         cached, seen = await read_cached(operations, slot, policy)
         return None if cached is None or cached.is_due else cached
 
@@ -233,14 +302,14 @@ async def _load_with_lock(
     if found is not None:
         return found.data
     try:
-        return await _load_and_store(operations, slot, seen, loader, policy, call)
+        return await _load_and_store(operations, slot, seen, run, policy)
     finally:
         if lock is not None:
             await release_or_expire(lock)
 
 
 async def _load_and_store(
-    operations: Operations, slot: bytes, seen: bytes, loader: Loader, policy: Policy, call: SharedCall[bytes | None]
+    operations: Operations, slot: bytes, seen: bytes, run: LoaderRun, policy: Policy
 ) -> bytes | None:
     """Run the loader, store its value, and return the serialized value. Raises InvalidValue if the serializer refuses
     it.
@@ -248,13 +317,14 @@ async def _load_and_store(
     `seen` is the header that the last read found. Each caller decodes its own copy of the value, so the first call
     returns the same as later calls.
     """
+    call = run.call
     call.seen_us = time_of(seen)
     async with Lease(operations, {slot: seen}) as lease:
         async with operations.connection.loader_limit.admit(call.turn):
             start_s = time.monotonic()
-            value = await _load(operations, loader)
+            value = await run.load()
         compute_us = round((time.monotonic() - start_s) * 1e6)
-        data = None if value is None else operations.serialize_any_size(value)
+        data = _serialized(operations, run, value)
         # Store nothing without a connection: the expiry needs the cluster time, which the client learns from the nodes.
         if call.is_overtaken or not operations.engine.is_open or (data is None and not policy.keep_none):
             return data

@@ -14,7 +14,8 @@ from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any
 
-from quorumcache.errors import Unavailable
+from quorumcache.client.loaders.time_limits import is_time_limit
+from quorumcache.driver.runtime.single_flight import Abandoned
 
 Ask = Callable[[Callable[..., Awaitable[Any]]], Coroutine[Any, Any, Any]]
 _Job = tuple["asyncio.Future[Any]", Context, tuple[Any, ...]]
@@ -57,20 +58,20 @@ def run_with_blocking_loader(ask: Ask, loader: Callable[..., Any], submit: Submi
         raise
 
 
-def _interrupted() -> Unavailable:
-    return Unavailable("the loader's thread was interrupted: try again")
+def _interrupted() -> Abandoned:
+    return Abandoned("the loader's thread was interrupted: try again")
 
 
 def _work(requested: _Job, loader: Callable[..., Any]) -> None:
     job, context, arguments = requested
+    if job.cancelled():
+        return
     try:
         value = context.run(loader, *arguments)
-    except Exception as fault:  # noqa: BLE001 - all callers get the error, including this thread
+    except Exception as fault:
+        if is_time_limit(fault):  # Like KeyboardInterrupt, it is meant only for this thread.
+            raise
         _report(job, None, fault)
-    except BaseException:
-        # KeyboardInterrupt and SystemExit are meant only for this thread.
-        _report(job, None, _interrupted())
-        raise
     else:
         _report(job, value, None)
 

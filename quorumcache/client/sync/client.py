@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVa
 from quorumcache.client.client import Client, K
 from quorumcache.client.collections.listing import Pages
 from quorumcache.client.collections.siblings import Merge
+from quorumcache.client.environment import note_part
 from quorumcache.client.loaders.cached import CachedOptions, ResultSource
 from quorumcache.client.loaders.function_keys import KeyMaker
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, policy_of
@@ -143,8 +144,9 @@ class SyncClient(Generic[V]):
         finally:
             del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
         self._thread = LoopThread()
-        self._run = self._thread.run
         self._dispatcher = Dispatcher(self._twin, self._thread)
+        self._run = self._dispatcher.in_loop
+        note_part(self._twin._operations.connection, self._thread)
 
     def __repr__(self) -> str:
         return f"<Sync{repr(self._twin)[1:]}" if hasattr(self, "_twin") else super().__repr__()
@@ -297,10 +299,15 @@ class SyncClient(Generic[V]):
         lock: str | None = None,
         lock_ttl: Duration = LOCK_TTL_S,
         keep_none: bool = True,
+        background: bool = False,
     ) -> V:
-        """The loader runs in the thread of one caller, and cannot be interrupted. So `timeout` applies only to the
-        other callers. Nothing runs in the background: the caller that reloads a value early waits for the loader."""
-        policy = policy_of(ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none)
+        """The loader runs in its caller's thread, and cannot be interrupted: that caller waits beyond `timeout`.
+
+        With `background`, the loader gets a thread of its own.
+        """
+        policy = policy_of(
+            ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none, background
+        )
         value: V = blocking_get_or_set(self._twin._operations, self._dispatcher, key, loader, policy)
         return value
 
@@ -326,9 +333,12 @@ class SyncClient(Generic[V]):
         lock: str | None = None,
         lock_ttl: Duration = LOCK_TTL_S,
         keep_none: bool = True,
+        background: bool = False,
     ) -> Any:
-        """`SyncClient` takes functions that are not async. They run in the thread of one of their callers."""
-        policy = policy_of(ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none)
+        """`SyncClient` takes functions that are not async. They run as the loaders of `get_or_set` do."""
+        policy = policy_of(
+            ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none, background
+        )
         decorator = SyncDecorator(self._twin._decorator(policy, key, serializer), self._dispatcher)
         return decorator if function is None else decorator(function)
 

@@ -13,9 +13,11 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from quorumcache.client.client import Client
+from quorumcache.client.environment import note_part
 from quorumcache.client.sync.agent_driver import AgentKeeper
 from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.client.sync.runner import Driver, Interrupted, Keeper, client_on
+from quorumcache.client.sync.wrappers import Run
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.worker.engine import AgentConnection
@@ -30,8 +32,11 @@ class Dispatcher:
         self._client = client
         self._connection = client._operations.connection
         self.thread = thread
+        #: Does `thread.run`. That bound method would not follow a test's redirect.
+        self.in_loop: Run = lambda coroutine: thread.run(coroutine)
         self._keepers = {this_process(): self._new_keeper()} if keepers is None else keepers  # By process.
         self._on_driver: tuple[Driver, Client] | None = None
+        note_part(self._connection, self)
 
     def of(self, client: Client) -> Dispatcher:
         """Return the dispatcher for a client with other settings, over the same connection."""
@@ -48,6 +53,11 @@ class Dispatcher:
         """The keeper of this process."""
         process = this_process()
         return self._keepers.get(process) or self._keepers.setdefault(process, self._new_keeper())
+
+    def drop_drivers(self) -> None:
+        """Let the next call choose its driver again, because the connection leads to another cluster."""
+        if (keeper := self._keepers.pop(this_process(), None)) is not None:
+            keeper.close()
 
     def _new_keeper(self) -> Keeper:
         if isinstance(self._connection, AgentConnection):

@@ -194,7 +194,7 @@ class SyncNearCache:
         """Internal: use `SyncClient.near`."""
         self._twin = near
         self._dispatcher = dispatcher
-        self._run = dispatcher.thread.run
+        self._run = dispatcher.in_loop
         if near._reads is not None:
             near._reads.share()
 

@@ -9,6 +9,7 @@ from typing import Any, Generic, ParamSpec, TypeVar
 
 from quorumcache.client.loaders.cached import CachedFunction, Decorator
 from quorumcache.client.loaders.get_or_set import Cached, Policy, check_loader, get_or_set, read_cached
+from quorumcache.client.loaders.run import BlockingLoader
 from quorumcache.client.sync.caller_thread import run_with_blocking_loader
 from quorumcache.client.sync.dispatcher import Dispatcher
 from quorumcache.client.sync.wrappers import documented_as
@@ -28,7 +29,7 @@ def blocking_get_or_set(
     policy: Policy,
     read: tuple[Cached | None, bytes] | None = None,
 ) -> Any:
-    """Run `get_or_set` in the client's loop, and its `loader` in the caller's thread."""
+    """Run `get_or_set` in the client's loop, and its `loader` in the caller's thread or a background thread."""
     check_loader(loader)
     if inspect.iscoroutinefunction(loader):
         raise Misuse("an async loader for a blocking client: give a plain function, or use Client")
@@ -41,8 +42,7 @@ def blocking_get_or_set(
             raise Misuse("the loader returned an awaitable, for which a blocking client cannot wait: use Client")
         return value
 
-    # The loader needs its caller's thread, so it cannot run in the background.
-    policy = policy._replace(in_background=False).checked(operations)
+    policy = policy.checked(operations)
     if read is None and policy.timeout is None:  # A hit is a short call. A timeout for the whole call needs the loop.
         slot = operations.slot(key)
         cached, _ = read = dispatcher.run(lambda client: read_cached(client._operations, slot, policy))
@@ -50,7 +50,7 @@ def blocking_get_or_set(
             return cached.value
 
     async def ask(load: Callable[[], Any]) -> Any:
-        return await get_or_set(operations, key, load, policy, read)
+        return await get_or_set(operations, key, BlockingLoader(checked, load), policy, read)
 
     return run_with_blocking_loader(ask, checked, dispatcher.thread.submit)
 
@@ -78,7 +78,7 @@ class SyncCachedFunction(Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Return the result, from the cache or else computed. Raises as `SyncClient.get_or_set` does."""
-        loader = functools.partial(self.__wrapped__, *args, **kwargs)
+        loader = self._cached._loader_for(args, kwargs)
         value: R = blocking_get_or_set(
             self._cached._operations, self._dispatcher, self.key_of(*args, **kwargs), loader, self._cached.policy
         )

@@ -1,6 +1,6 @@
-"""Limits how many loaders run while too few nodes answer.
+"""Limits how many loaders run in the background or during an outage, and reports the errors that no caller gets.
 
-During such an outage every key looks missing. Without a limit, the database would get all reads at once.
+During an outage every key looks missing. Without a limit, the database would get all reads at once.
 """
 
 from __future__ import annotations
@@ -9,11 +9,12 @@ import asyncio
 import logging
 import math
 import time
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Final
+from typing import Any, Final
 
+from quorumcache.driver.runtime.single_flight import SharedCall
 from quorumcache.errors import Unavailable
 
 #: The default of the client's setting `outage_loaders_max`.
@@ -24,19 +25,44 @@ OUTAGE_S: Final = 1.0
 LOADER_WAIT_S_MAX: Final = 30.0
 #: The time between two warnings in the log.
 WARNING_INTERVAL_S: Final = 60.0
+#: The most loaders of one client that run with `background=True` at a time.
+BACKGROUND_RUNS_MAX: Final = 32
+#: The log gets so many hidden errors of each type in each `WARNING_INTERVAL_S`.
+LOGGED_ERRORS_MAX: Final = 10
 
 _log = logging.getLogger("quorumcache.client")
 
 
 class LoaderLimit:
-    """The loaders of one connection that run or wait during an outage."""
+    """The loaders of one connection that run in the background, or that run or wait during an outage."""
 
     def __init__(self, running_max: int) -> None:
         self.running_max = running_max
         self.counts = {"outage_loads": 0, "outage_loads_refused": 0}
+        self.run_counts = {"loader_errors_hidden": 0, "refreshes_skipped": 0}
+        #: The background runs that have not ended.
+        self.background: set[object] = set()
+        self._logged: Counter[type[Exception]] = Counter()
         self._running: set[asyncio.Event] = set()
         self._waiting: OrderedDict[asyncio.Event, None] = OrderedDict()
-        self._outage_end_s = self._next_warning_s = -math.inf
+        self._outage_end_s = self._next_warning_s = self._logged_until_s = -math.inf
+
+    @property
+    def has_background_room(self) -> bool:
+        """Whether a further background run may begin."""
+        return len(self.background) < BACKGROUND_RUNS_MAX
+
+    def note_hidden(self, call: SharedCall[Any], error: Exception) -> None:
+        """Count and log an error of `call` that a caller does not get. All callers of one call count once."""
+        if (kind := type(error)) in call.hidden:
+            return
+        call.hidden += (kind,)
+        self.run_counts["loader_errors_hidden"] += 1
+        if time.monotonic() >= self._logged_until_s:
+            self._logged_until_s, self._logged = time.monotonic() + WARNING_INTERVAL_S, Counter()
+        self._logged[kind] += 1
+        if self._logged[kind] <= LOGGED_ERRORS_MAX:
+            _log.warning("a load has failed with %s, so the cache gets no fresh value", kind.__name__, exc_info=error)
 
     def note_outage(self) -> None:
         """Record that a read could not tell whether its key has a value."""

@@ -1,6 +1,6 @@
 """Single flight: concurrent callers that ask for the same key share one call.
 
-The shared call runs in its own task. It is cancelled only if all its callers are cancelled.
+The shared call runs in its own task. It is cancelled if all its callers are cancelled, or if it is abandoned.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from quorumcache.errors import Misuse, Unavailable
@@ -19,6 +20,10 @@ V = TypeVar("V")
 _within: ContextVar[tuple[SharedCall[Any], ...]] = ContextVar("quorumcache loads", default=())
 #: How long callers wait for their value to be stored in the cache.
 KEEP_S_MAX: Final = 0.1
+
+
+class Abandoned(Unavailable):
+    """The shared call was given up. Callers that still wait may begin another one."""
 
 
 def new_turn() -> asyncio.Event:
@@ -36,11 +41,11 @@ def new_turn() -> asyncio.Event:
 class SharedCall(Generic[V]):
     """One running call and its waiting callers. It may `answer` early, and finish its work afterwards."""
 
-    __slots__ = ("_future", "awaits", "is_overtaken", "seen_us", "task", "turn", "waiting")
+    __slots__ = ("_future", "awaits", "hidden", "is_overtaken", "seen_us", "task", "turn", "waiting")
+    task: asyncio.Task[None]
 
     def __init__(self) -> None:
         self._future: asyncio.Future[V] = asyncio.get_running_loop().create_future()
-        self.task: asyncio.Task[None] | None = None
         self.waiting = 0
         #: The call's turn in a `LoaderLimit`.
         self.turn = new_turn()
@@ -50,6 +55,12 @@ class SharedCall(Generic[V]):
         self.is_overtaken = False
         #: The stamp time of the key's entry before the call began to load, or 0 for no entry. None until then.
         self.seen_us: int | None = None
+        #: The types of the errors that `LoaderLimit.note_hidden` has counted.
+        self.hidden: tuple[type[Exception], ...] = ()
+
+    def hold(self) -> None:
+        """Let the call go on without callers."""
+        self.waiting += 1
 
     def answer(self, value: V) -> None:
         """Give `value` to all callers."""
@@ -99,7 +110,7 @@ class SharedCall(Generic[V]):
             return await asyncio.shield(self._future)
         finally:
             self.waiting -= 1
-            if not self.waiting and not self._future.done() and self.task is not None:
+            if not self.waiting and not self._future.done():
                 self.task.cancel()
 
 
@@ -119,13 +130,28 @@ class SingleFlight(Generic[V]):
 
         Raises the errors of `work`; Misuse if `work` asks for its own result; Unavailable if `work` is cancelled.
         """
+        return await self.join(self.running(key) or self.begin(key, work))
+
+    def running(self, key: Hashable) -> SharedCall[V] | None:
+        """Return the call for `key` that callers can join."""
         self._enter_loop()
-        call, within = self._calls.get(key), _within.get()
-        if call is not None and call.needs(within):
+        call = self._calls.get(key)
+        # A call without callers is being cancelled.
+        return call if call is not None and (call.waiting or call.is_answered) else None
+
+    def begin(self, key: Hashable, work: Callable[[SharedCall[V]], Awaitable[V]]) -> SharedCall[V]:
+        """Start `work`, after `running` has found no call. Join or hold the result at once."""
+        call: SharedCall[V] = SharedCall()
+        self._calls[key] = call
+        call.task = asyncio.get_running_loop().create_task(self._run(key, call, work))
+        self._tasks.add(call.task)
+        call.task.add_done_callback(partial(self._end, key, call))
+        return call
+
+    async def join(self, call: SharedCall[V]) -> V:
+        """Return the result of `call`. Raises as `run` does."""
+        if call.needs(within := _within.get()):
             raise Misuse("the loader of a value asks for that value itself, which would never end")
-        # A call without callers is being cancelled, so do not join it.
-        if call is None or (not call.waiting and not call.is_answered):
-            call = self._begin(key, work)
         if not within:
             return await call.wait()
         within[-1].awaits.append(call)
@@ -140,7 +166,17 @@ class SingleFlight(Generic[V]):
         error."""
         self._enter_loop()
         if key not in self._calls:
-            self._begin(key, work).waiting = 1  # So that a caller who joins and leaves does not cancel it.
+            self.begin(key, work).hold()
+
+    def abandon(self, key: Hashable, call: SharedCall[V]) -> None:
+        """Cancel `call`, unless it has answered. Its callers get Abandoned at once, and it must store nothing."""
+        if call.is_answered:
+            return
+        self._forget(key, call)
+        call.is_overtaken = True
+        call.fail(Abandoned("the load was given up, and nothing was stored: try again"))
+        if call.waiting:  # Otherwise its last caller has cancelled it.
+            call.task.cancel()
 
     def overtake(self, key: Hashable) -> None:
         """Record that `key` was written. Its running call must not store its result, and no caller joins it."""
@@ -175,24 +211,22 @@ class SingleFlight(Generic[V]):
             self.overtake_all(lambda _: True)
             self._loop, self._tasks = loop, set()
 
-    def _begin(self, key: Hashable, work: Callable[[SharedCall[V]], Awaitable[V]]) -> SharedCall[V]:
-        call: SharedCall[V] = SharedCall()
-        self._calls[key] = call
-        call.task = asyncio.get_running_loop().create_task(self._run(key, call, work))
-        self._tasks.add(call.task)
-        call.task.add_done_callback(self._tasks.discard)
-        return call
-
     async def _run(self, key: Hashable, call: SharedCall[V], work: Callable[[SharedCall[V]], Awaitable[V]]) -> None:
         # Only this task and the tasks that it starts see the change.
         _within.set((*_within.get(), call))
         try:
             call.answer(await work(call))
-        except asyncio.CancelledError:
-            call.fail(Unavailable("the load was cancelled, and nothing was stored: try again"))
-            raise
         except Exception as error:  # noqa: BLE001 - the callers get the error
             call.fail(error)
         finally:
-            if self._calls.get(key) is call:
-                del self._calls[key]
+            self._forget(key, call)
+
+    def _end(self, key: Hashable, call: SharedCall[V], task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        self._forget(key, call)  # A task that is cancelled early never enters `_run`.
+        if not call.is_answered:
+            call.fail(Unavailable("the load was cancelled, and nothing was stored: try again"))
+
+    def _forget(self, key: Hashable, call: SharedCall[V]) -> None:
+        if self._calls.get(key) is call:
+            del self._calls[key]

@@ -24,6 +24,7 @@ from quorumcache.errors import Misuse
 from quorumcache.frameworks import clients
 from quorumcache.frameworks.backend import Backend
 from quorumcache.frameworks.entries import Entries
+from quorumcache.testing.redirect import Redirect
 from quorumcache.wire.keys import SigningKey
 from sim.mutants.base import Patches
 from sim.product.outbox_files import simulate_outboxes
@@ -40,7 +41,7 @@ def simulate_blocking_clients(patches: Patches, simulation: Simulation) -> None:
 
     def entries_of(backend: Backend) -> Entries:
         """Keep nothing in the backend, because a framework keeps it for longer than a run or a process."""
-        options = backend._client_options | {"cluster": cluster.signed}
+        options = backend._client_options | {"cluster": cluster.signed, "agent": None}
         if not isinstance(options.get("key"), SigningKey):
             options["key"] = cluster._key_of("default")
         return clients.entries_for(options)
@@ -52,6 +53,34 @@ def simulate_blocking_clients(patches: Patches, simulation: Simulation) -> None:
     patches.set(clients, "_shared", _OfEachLife())
     patches.set(Backend, "_entries", property(entries_of))
     simulate_outboxes(patches, lambda: life.on_death if (life := RUNNING_LIFE.get()) else loop.on_end)
+
+
+class SimulatedRedirect(Redirect):
+    """Gives the simulated cluster to the clients of the environment. Each `sim.process` has its own connections."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        super().__init__(simulation.cluster.signed, simulation.cluster.writers)
+        self._simulation = simulation
+
+    def _refit_all(self) -> None:
+        """Leave no trace in the run, because a seed must not depend on the clients that happen to exist."""
+        state = (draw := self._simulation.product_draw).getstate()
+        super()._refit_all()
+        draw.setstate(state)
+        self._targets.clear()
+
+    def _process(self) -> object:
+        return RUNNING_LIFE.get()
+
+    def _new_thread(self) -> Any:
+        return _LoopThread(self._simulation.loop)
+
+    def _write_files(self) -> dict[str, str]:
+        """Write nothing, because no real process can reach the cluster."""
+        return {}
+
+    def _close_clients(self) -> None:
+        """Do nothing, because the simulation has ended them."""
 
 
 class _LoopThread:

@@ -136,7 +136,7 @@ class Simulation:
         #: These get the name of a client, with its engine when it connects, and with each request that a node gets.
         self.on_client: Callable[[str, Engine], None] = lambda name, engine: None
         self.on_request: Callable[[str, m.Request], None] = lambda name, request: None
-        self._draw, self._product_draw = world.random("nodes"), world.random("product")
+        self._draw, self.product_draw = world.random("nodes"), world.random("product")
         limits = NodeLimits() if config.memory_mib is None else NodeLimits.within(round(config.memory_mib * 2**20))
         self._machines = {name: Machine(cluster.configuration, FastKey(name), limits) for name in names}
         self._offsets_us = {name: self._draw.randint(-_LOCAL_SKEW_US // 2, _LOCAL_SKEW_US // 2) for name in names}
@@ -164,7 +164,7 @@ class Simulation:
             stack.callback((patches := Patches()).undo)
             if self.cores is not None:
                 charge_work(patches, self.cores, self.names)
-            stack.callback(replace_machine(patches, self.world, self.network, self._product_draw))
+            stack.callback(replace_machine(patches, self.world, self.network, self.product_draw))
             make, begin = Engine.__init__, Engine.begin
             patches.set(Engine, "__init__", lambda engine, *given, **named: make(self._made(engine), *given, **named))
             patches.set(Engine, "begin", lambda engine: begin(self._named(engine)))

@@ -8,12 +8,13 @@ import traceback
 import warnings
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any, Final
 
 from quorumcache.driver.exact.locks import Hold, Lock
 from sim.mutants.base import Patches
-from sim.product.user.blocking import simulate_blocking_clients
+from sim.product.user.blocking import SimulatedRedirect, simulate_blocking_clients
 from sim.product.user.faults import ClientCall, PlannedFault, aimed_at
 from sim.product.user.injector import INJECTOR, Injector
 from sim.product.user.loop import ProgramLoop
@@ -117,9 +118,12 @@ class Trial:
             injector.note_lock(lock)
             return token
 
-        with following(simulation.loop), simulation.running() as patches:
+        redirect = SimulatedRedirect(simulation)
+        redirect.pause_outboxes()  # This waits for real threads.
+        with ExitStack() as afterwards, following(simulation.loop), simulation.running() as patches:
             patches.set(Lock, "_take", take_and_note)
             simulate_blocking_clients(patches, simulation)
+            afterwards.callback(redirect.begin().end)
             try:
                 listen(simulation, listening)
                 simulation.start()

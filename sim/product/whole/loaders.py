@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
+from quorumcache.driver.runtime.single_flight import Abandoned
 from sim.product.plan import OP_TIME_US, log_uniform
 from sim.product.whole import listings
 from sim.product.whole.model import FOR_EVER, Life, Span, Step
@@ -20,6 +21,55 @@ ACTIONS: Final = Actions()
 
 class _SourceFailed(Exception):
     """A loader fails."""
+
+
+class _Ownership:
+    """Checks when the loader of one call runs, and that its hidden error is counted."""
+
+    def __init__(self, t: Turn, options: dict[str, Any]) -> None:
+        self._t, self._is_background = t, options["background"]
+        self._timeout_s = options["timeout"] or math.inf
+        self._is_running = self._has_left = False
+        #: The client's number of hidden errors at the moment when the loader failed.
+        self._hidden_count: int | None = None
+
+    @contextmanager
+    def calling(self) -> Iterator[None]:
+        t = self._t
+        try:
+            yield
+        except Abandoned:
+            t.expect(False, "a waiter fails because another caller has left")
+            raise
+        except (Exception, asyncio.CancelledError):
+            self._leave()
+            raise
+        self._leave()
+        t.expect(t.client.counts["loader_errors_hidden"] != self._hidden_count, "a hidden error is not counted")
+
+    async def work(self) -> None:
+        """Take a loader's time, and sometimes fail."""
+        t = self._t
+        t.expect(self._is_background or not self._has_left, "a loader begins after its caller has left")
+        self._is_running, work_s = True, log_uniform(t.draw, 0.003, 0.3 if t.flip(0.8) else 2)
+        try:
+            await asyncio.sleep(work_s)
+            if work_s > self._timeout_s:
+                for _ in range(3):  # After a pause, both timers are due, and a cancellation takes turns of the loop.
+                    await asyncio.sleep(0.001)
+                t.expect(False, "a loader runs beyond its timeout")
+        except asyncio.CancelledError:
+            await asyncio.sleep(0.002)  # It rolls its transaction back.
+            raise
+        finally:
+            self._is_running = False
+        if t.flip(0.1):
+            self._hidden_count = t.client.counts["loader_errors_hidden"]
+            raise _SourceFailed
+
+    def _leave(self) -> None:
+        self._has_left = True
+        self._t.expect(self._is_background or not self._is_running, "a loader outlives its caller")
 
 
 def _cached(t: Turn, loader: Callable[[], Awaitable[Any]], ending: str = "", **options: Any) -> Any:
@@ -36,12 +86,13 @@ def _options(t: Turn, life: Life) -> dict[str, Any]:
     return {
         "eagerness": choice((0, 0, 1, 1e6)),
         "stale": choice((0, 0.5)) if life.ttl_s < math.inf else 0,
-        "timeout": choice((None, None, 0.2)),
+        "timeout": choice((None, None, 0.05, 0.2)),
         "cache_timeout": choice((0.1, 2)),
         "on_unavailable": choice(("load", "raise", "raise")),
         "lock": choice((None, None, None, "locks")),
         "lock_ttl": 0.5,
         "keep_none": t.flip(),
+        "background": t.flip(0.4),
     }
 
 
@@ -50,6 +101,7 @@ async def load(t: Turn) -> None:
     """Get a value from the cache or from a loader. A result is never stored over a write that began after its load."""
     key, (ttl, life) = t.key, t.ttl()
     options = _options(t, life)
+    ownership = _Ownership(t, options)
     # The results of this program's loaders, each with its time.
     loaded: list[tuple[bytes | None, Span]] = t.program.kept(("loaded", key), list)
 
@@ -59,9 +111,7 @@ async def load(t: Turn) -> None:
                 key, "a reason to load", lambda old: old is None or (old.content is None and not options["keep_none"])
             )
         content, running = None if t.flip(0.1) else t.content(), Span(t.now_us)
-        await asyncio.sleep(log_uniform(t.draw, 0.003, 0.3 if t.flip(0.8) else 2))
-        if t.flip(0.1):
-            raise _SourceFailed
+        await ownership.work()
         running.end_us = t.now_us
         loaded.append((content, running))
         if content is not None or options["keep_none"]:
@@ -70,7 +120,7 @@ async def load(t: Turn) -> None:
             step.span.start_us, step.is_leased = running.start_us, True
         return content
 
-    with suppress(_SourceFailed):
+    with suppress(_SourceFailed), ownership.calling():
         if t.flip():
             found = await t.client.get_or_set(key.name, loader, ttl, **options)
         else:

@@ -218,15 +218,15 @@ async def test_a_value_is_reloaded_in_the_background_before_it_expires(
     loader.go.clear()
     assert await client.get_or_set("k", loader, ttl=60, eagerness=0) == b"1"
     assert loader.calls == 1
-    assert await client.get_or_set("k", loader, ttl=60, eagerness=1e9) == b"1"
-    assert await client.get_or_set("k", loader, ttl=60, eagerness=1e9) == b"1"
+    assert await client.get_or_set("k", loader, ttl=60, eagerness=1e9, background=True) == b"1"
+    assert await client.get_or_set("k", loader, ttl=60, eagerness=1e9, background=True) == b"1"
     await _until(lambda: loader.calls == 2)
     loader.go.set()
     await _quiet(client)
     assert await client.get("k") == b"2"
     # If a loader fails while the value is still valid, no caller gets the error.
     loader.error = ZeroDivisionError()
-    assert await client.get_or_set("k", loader, ttl=60, eagerness=1e9) == b"2"
+    assert await client.get_or_set("k", loader, ttl=60, eagerness=1e9, background=True) == b"2"
     await _quiet(client)
     assert (loader.calls, await client.get("k")) == (3, b"2")
 
@@ -251,13 +251,8 @@ async def test_a_stale_value_is_returned_if_the_loader_fails_or_is_slow(client: 
     loader.error = None
     loader.go.clear()
     assert await client.get_or_set("k", loader, timeout=0.5, **options) == b"1"
-    # The load continues, and serves the next caller too.
-    calls = loader.calls
-    asking = asyncio.create_task(client.get_or_set("k", loader, **{**options, "ttl": 60}))
-    await asyncio.sleep(0.02)
-    assert loader.calls == calls
-    loader.go.set()
-    assert await asking == b"%d" % calls
+    assert loader.ended == loader.calls
+    assert client.counts["loader_errors_hidden"] == 2
 
 
 async def test_misuse_is_not_hidden_behind_a_stale_value(client: Client) -> None:
@@ -288,10 +283,10 @@ async def test_all_callers_get_the_loaders_error_and_nothing_is_cached(client: C
     assert await client.get_or_set("k", loader, 60) == b"%d" % loader.calls
 
 
-async def test_a_loader_is_cancelled_with_its_last_caller(client: Client) -> None:
+async def test_a_background_loader_of_a_missing_key_is_cancelled_with_its_last_caller(client: Client) -> None:
     loader = Loader()
     loader.go.clear()
-    first, second = (asyncio.create_task(client.get_or_set("k", loader, 60)) for _ in range(2))
+    first, second = (asyncio.create_task(client.get_or_set("k", loader, 60, background=True)) for _ in range(2))
     await _until(lambda: loader.calls)
     first.cancel()
     await asyncio.sleep(0.01)

@@ -99,7 +99,7 @@ async def test_an_early_refresh_and_a_blocking_loader_give_way_too(cluster: Loca
 
     await reader.get_or_set("k", lambda: asyncio.sleep(0.001, b"first"), 60, cache_timeout=30)
     await _settled(reader)
-    assert await reader.get_or_set("k", load, 60, eagerness=1e18, cache_timeout=30) == b"first"
+    assert await reader.get_or_set("k", load, 60, background=True, eagerness=1e18, cache_timeout=30) == b"first"
     await _settled(reader)
     assert await writer.get("k") == b"new"
     loop = asyncio.get_running_loop()

@@ -1,0 +1,210 @@
+"""Users' tests get their own clusters, and leave that of the shell alone."""
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+import sim
+from quorumcache import Misuse, OutcomeUnknown, SyncClient, Unavailable
+from quorumcache.core.config import to_toml
+from quorumcache.files.key_files import write_key_file
+from quorumcache.testing import LocalCluster
+from quorumcache.testing.redirect import Redirect
+from tests.support.agents import LocalAgent
+
+ROOT = Path(__file__).parents[2]
+PLUGIN = "quorumcache.testing.pytest_plugin"
+APP = """
+import os
+from quorumcache import Client, SyncClient
+
+cache, async_cache = SyncClient(serializer="json"), Client(serializer="json")
+worker = SyncClient(agent=os.environ.get("SHOP_AGENT"), serializer="json")
+visits, near, exact = cache.counter("visits"), cache.near(staleness="1h"), worker.namespace("exact")
+outbox = cache.outbox("outbox")
+later = outbox.counter("visits")
+
+@cache.cached(key=lambda value: "price", serializer="annotation", lock="exact")
+def price(value) -> int:
+    return value
+
+@async_cache.cached(key=lambda value: "stock")
+async def stock(value):
+    return value
+
+def work(value):
+    assert [exact.incr("orders") for _ in range(2)] == [1, 2]
+    assert price(value) == value
+    worker.set("price", value)
+    visits.add()
+    later.add()
+    outbox.flush()
+    assert (visits.value(), near.get("price")) == (2, value)
+    later.add()
+"""
+USERS_TESTS = """
+import asyncio, subprocess, sys
+import pytest
+import app
+from quorumcache import Misuse, SyncClient
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.frameworks.django import QuorumCache
+
+private = SyncClient(namespace="private", key="/missing.key", data_keys="/missing.keys")
+backend = QuorumCache("", {})
+
+@pytest.fixture
+def quorumcache_options():
+    return {"tls": False}
+
+@pytest.mark.parametrize("value", [1, 2])
+def test_blocking(quorumcache_sync_client, value):
+    app.work(value)
+    assert quorumcache_sync_client.get("price") == b"%d" % value
+    assert {app.cache.get("price") for _ in range(50)} == {value}
+    assert asyncio.run(app.stock(value)) == value
+    assert backend.add("django", value)
+    app.cache.close()
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("value", [3, 4])
+async def test_async(quorumcache_cluster, value):
+    assert await app.stock(value) == value
+    await asyncio.to_thread(app.work, value)
+    with pytest.raises(Misuse, match="use quorumcache_sync_cluster"):
+        SyncClient().get("price")
+
+def test_subprocess(quorumcache_sync_cluster):
+    subprocess.run([sys.executable, "-c", "import app; app.work(5)"], check=True)
+    assert app.cache.get("price") == 5
+    with pytest.raises(Misuse, match="no namespace 'private'"):
+        private.get("k")
+
+@pytest.mark.parametrize("quorumcache_options", [{"namespaces": [NamespaceInfo("private", encryption="client")]}])
+def test_namespaces(quorumcache_sync_cluster):
+    private.set("k", b"v")
+    assert private.get("k") == b"v"
+
+def test_no_fixture():
+    for cache in (app.cache, app.worker, SyncClient(serializer="json"), backend):
+        with pytest.raises(Misuse, match="quorumcache_sync_cluster"):
+            cache.set("price", 0)
+"""
+
+
+@pytest.fixture
+def no_shell(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in ("QUORUMCACHE_CLUSTER", "QUORUMCACHE_KEY", "SHOP_AGENT"):
+        monkeypatch.delenv(name, raising=False)
+
+
+@pytest.fixture
+def shell(no_shell, tmp_path, monkeypatch):
+    """Name a cluster and its agent in the environment, and check at the end that nobody has written there."""
+    with LocalCluster(tls=False) as cluster:
+        (tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
+        write_key_file(tmp_path / "writer.key", cluster.writers["default"], role="writer")
+        agent = cluster.run(LocalAgent(cluster).start())
+        monkeypatch.setenv("QUORUMCACHE_CLUSTER", str(tmp_path / "cluster.toml"))
+        monkeypatch.setenv("QUORUMCACHE_KEY", str(tmp_path / "writer.key"))
+        monkeypatch.setenv("SHOP_AGENT", str(agent.path))
+        (cache := cluster.sync_client()).set("price", b"42")
+        yield
+        cluster.run(agent.stop())
+        keys = [key for info in cache.configuration.namespaces for key in cache.namespace(info.name).keys("")]
+        assert (keys, cache.get("price")) == (["price"], b"42")
+
+
+def run_pytest(*arguments):
+    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT)}
+    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *arguments]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("where", "workers"), [("shell", 0), ("no_shell", 1)])
+def test_clients_of_modules_follow_the_fixtures(request, where, workers):
+    request.getfixturevalue(where)
+    Path("app.py").write_text(APP)
+    Path("conftest.py").write_text(f"import app\npytest_plugins = [{PLUGIN!r}]")
+    Path("test_app.py").write_text(USERS_TESTS)
+    plugins = ("-p", "pytest_asyncio.plugin", "-p", "xdist.plugin", f"-n{workers}")
+    run_pytest(*plugins, "-Werror", "-oasyncio_default_fixture_loop_scope=function")
+
+
+@pytest.mark.thorough
+def test_the_tests_of_the_fastapi_example_pass(shell):
+    run_pytest(shutil.copytree(ROOT / "examples/fastapi-shop", "example"))
+
+
+@contextmanager
+def redirected():
+    with LocalCluster(tls=False, writers=["default", "other"]) as cluster:
+        redirect = Redirect(cluster.signed, cluster.writers).begin()
+        try:
+            yield cluster
+        finally:
+            redirect.end()
+
+
+@pytest.mark.parametrize("has_shell", [False, True])
+def test_clients_of_modules_follow_the_simulator(no_shell, monkeypatch, has_shell):
+    if has_shell:
+        Path("cluster.toml").write_text(to_toml((stopped := LocalCluster()).signed))
+        write_key_file("writer.key", stopped.writers["default"], role="writer")
+        monkeypatch.setenv("QUORUMCACHE_CLUSTER", "cluster.toml")
+        monkeypatch.setenv("QUORUMCACHE_KEY", "writer.key")
+    exec(APP, app := {})
+    with closing(app["cache"]):
+        sim.check(lambda cluster: app["work"](7), seeds=range(2), faults=0)
+
+
+def test_connected_clients_return_to_their_cluster(shell):
+    exec(APP, app := {})
+    with app["cache"], app["worker"]:
+        assert (app["price"](0), app["near"].get("price")) == (42, 42)
+        before = dict(os.environ)
+        with redirected():
+            app["work"](7)
+        assert (app["price"](0), app["near"].get("price"), app["worker"].get("price")) == (42, 42, 42)
+        assert (app["outbox"].flush().delivered, dict(os.environ)) == (0, before)
+
+
+def test_a_client_keeps_a_named_cluster_and_a_key_of_the_test(shell, tmp_path):
+    with redirected() as cluster, SyncClient(str(tmp_path / "cluster.toml")) as named:
+        assert (named.get("price"), SyncClient().get("price")) == (b"42", None)
+        assert SyncClient(key=cluster.writers["other"]).writer == cluster.writers["other"].public
+
+
+def test_a_client_of_a_module_survives_kills_and_seeds_repeat(no_shell):
+    exec("from quorumcache import Client\ncache = Client(namespace='exact')", app := {})
+
+    async def program(cluster):
+        starts = []
+
+        async def worker():
+            starts.append(1)
+            while True:
+                with suppress(Unavailable, OutcomeUnknown):
+                    await app["cache"].incr("starts")
+                    return await asyncio.sleep(2)
+
+        await asyncio.gather(sim.process(worker), sim.process(worker))
+        return len(starts), (await app["cache"].read("starts")).header
+
+    def run():
+        return sim.check(program, seeds=[0], timeline="at 1 s kill client 1; at 2 s heal")[0]
+
+    assert (first := run())[0] == 3
+    exec("other = Client()", app)
+    assert run() == first
+    with pytest.raises(Misuse, match="which cluster"):
+        asyncio.run(app["cache"].get("starts"))
