@@ -43,7 +43,8 @@ async def product(name: str) -> Product:
 
 
 async def rate_limit(request: Request) -> None:
-    exact, key = cache.namespace("exact"), f"orders:{request.client.host}"
+    host = request.client.host if request.client else "local"  # A Unix socket has no address.
+    exact, key = cache.namespace("exact"), f"orders:{host}"
     if await exact.get(key, 0) >= ORDERS_MAX or await exact.incr(key, ttl="1m") > ORDERS_MAX:
         raise HTTPException(429, "Too many orders")
 

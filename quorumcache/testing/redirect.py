@@ -185,6 +185,7 @@ class Redirect:
         for part in (*parts, connection):
             if isinstance(part, Operations):
                 self._undo.callback(vars(part).update, dict(vars(part)))
+                self._undo.callback(vars(part).clear)
             elif isinstance(part, Dispatcher | NearCache):
                 self._undo.callback(_refit, part)
             self._undo.callback(object.__setattr__, part, "__class__", type(part))

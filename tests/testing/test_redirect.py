@@ -49,7 +49,7 @@ def work(value):
     later.add()
 """
 USERS_TESTS = """
-import asyncio, subprocess, sys
+import asyncio, os, subprocess, sys
 import pytest
 import app
 from quorumcache import Misuse, SyncClient
@@ -57,7 +57,7 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.frameworks.django import QuorumCache
 
 private = SyncClient(namespace="private", key="/missing.key", data_keys="/missing.keys")
-backend = QuorumCache("", {})
+backend, located = QuorumCache("", {}), QuorumCache(os.environ["QUORUMCACHE_CLUSTER"], {})
 
 @pytest.fixture
 def quorumcache_options():
@@ -69,7 +69,7 @@ def test_blocking(quorumcache_sync_client, value):
     assert quorumcache_sync_client.get("price") == b"%d" % value
     assert {app.cache.get("price") for _ in range(50)} == {value}
     assert asyncio.run(app.stock(value)) == value
-    assert backend.add("django", value)
+    assert backend.add("django", value) and located.get("django") == value
     app.cache.close()
 
 @pytest.mark.asyncio
