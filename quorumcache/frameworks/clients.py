@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from quorumcache.client import SyncClient
 from quorumcache.client.connecting import VARIABLES, options_in_environment
+from quorumcache.client.environment import redirect_for
 from quorumcache.errors import Misuse
 from quorumcache.files.founding import writer_key_paths
 from quorumcache.frameworks.entries import Entries
@@ -69,7 +70,8 @@ def _open(options: Mapping[str, Any]) -> Entries:
             "which cluster? Name its directory or file in the cache's settings (LOCATION in Django, the option "
             f"cluster in Flask), or in {VARIABLES['cluster']}"
         )
-    if "key" not in given and "agent" not in given:
+    lacks_key = "key" not in given and "agent" not in given
+    if lacks_key and redirect_for(cluster) is None:
         given["key"] = _only_key_of(cluster)
     return Entries(SyncClient(cluster, **given).namespace(timeout=given.get("timeout"), attempts=attempts), lock)
 

@@ -5,7 +5,6 @@ CACHES = {"default": {"BACKEND": "quorumcache.frameworks.django.QuorumCache", "L
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import math
 import re
@@ -18,6 +17,7 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 
+from quorumcache.client.loaders.run import loader_in_this_loop
 from quorumcache.driver.values.arguments import key_bytes, seconds_of
 from quorumcache.errors import Misuse
 from quorumcache.frameworks.backend import Backend
@@ -121,7 +121,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         ttl = self._ttl(timeout)
         if not callable(default):
             return await super().aget_or_set(key, default, timeout, version)
-        entries, name, loop = self._entries, self._key(key, version), asyncio.get_running_loop()
+        entries, name = self._entries, self._key(key, version)
         with self._guard(is_read=True):
             data = await self._live.wait_for(entries.twin.get(name))
             if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
@@ -136,9 +136,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
         if ttl <= 0 or name in _computing.get():
             return self.serializer.loads(await load())
-        loaded = await entries.wait_for(
-            entries.aget_or_set(name, lambda: asyncio.wrap_future(asyncio.run_coroutine_threadsafe(load(), loop)), ttl)
-        )
+        async with loader_in_this_loop(load) as relayed:
+            loaded = await entries.wait_for(entries.aget_or_set(name, relayed, ttl))
         with self._guard(is_read=True):
             loaded = await self._live.wait_for(entries.twin.get(name, loaded))
         return self.serializer.loads(loaded)

@@ -32,6 +32,7 @@ class TypedSerializer:
     """Uses Pydantic for its models, and msgspec for all other types. Raises Misuse if that knows no such type."""
 
     def __init__(self, kind: Any) -> None:
+        self.kind = kind
         self._name = kind.__name__ if isinstance(kind, type) else str(kind)
         self._encode: Callable[..., bytes]
         self._decode: Callable[[bytes], Any]
