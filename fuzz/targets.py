@@ -13,6 +13,10 @@ from typing import Final
 
 import msgspec
 
+from quorumcache.agent.frames import WorkerFrames
+from quorumcache.agent.requests import Requests
+from quorumcache.core.client.exact.draft import Change, Swap
+from quorumcache.core.client.watch import Subject
 from quorumcache.core.config import (
     Configuration,
     NamespaceInfo,
@@ -23,12 +27,16 @@ from quorumcache.core.config import (
     parse_toml,
     to_toml,
 )
+from quorumcache.core.messages import Position
 from quorumcache.core.messages.epochs import Signed, read_successor
 from quorumcache.core.model import PUT, Malformed, digest_of, encode_header, parse_header, slot_of, slot_parts, stamp_of
 from quorumcache.core.node.node import Node
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.evidence import Equivocation, Proof, SignedHeader, proves
-from quorumcache.errors import ConfigurationError, InvalidProof, KeyFileError
+from quorumcache.driver.namespace.changers import Increment, PutIfAbsent
+from quorumcache.driver.runtime import requests as r
+from quorumcache.driver.worker import messages as w
+from quorumcache.errors import ConfigurationError, InvalidProof, InvalidValue, KeyFileError, PermissionDenied
 from quorumcache.files.evidence import check_evidence, make_evidence
 from quorumcache.files.key_files import key_from
 from quorumcache.files.proof import check_proof
@@ -51,7 +59,13 @@ CONFIGURATION: Final = Configuration(
     admins=(_key("admin").public,),
     admins_needed=1,
     nodes=tuple(NodeInfo(i, f"n{i}", _key(f"n{i}").public, f"127.0.0.1:{7000 + i}") for i in range(4)),
-    namespaces=(NamespaceInfo("test"), NamespaceInfo("maps", type="map"), NamespaceInfo("some", type="siblings")),
+    namespaces=(
+        NamespaceInfo("test"),
+        NamespaceInfo("maps", type="map"),
+        NamespaceInfo("some", type="siblings"),
+        NamespaceInfo("exact", type="exact"),
+        NamespaceInfo("counts", type="counter"),
+    ),
     writers=(WriterInfo("w", _key("w").public),),
 )
 SIGNED: Final = SignedConfiguration(
@@ -185,6 +199,39 @@ def key_files(data: bytes) -> None:
         assert len(secret) < 32 or secret not in told
 
 
+def agent(data: bytes) -> None:
+    """Read a worker's bytes in two pieces as an agent does, with and without a greeting, and check its requests."""
+    for greeting in (b"", w.frame_of(w.Hello("1"))):
+        reader, checks = WorkerFrames(), Requests(CONFIGURATION, {})
+        try:
+            for piece in (greeting, data[: len(data) // 2], data[len(data) // 2 :]):
+                for message, _, _ in reader.take(piece):
+                    if not isinstance(message, w.Hello):
+                        checks.of(message, lambda *_: None)
+        except (w.BadFrame, Malformed, PermissionDenied, InvalidValue):
+            continue
+
+
+def _frames_of_worker(header: bytes) -> list[bytes]:
+    plain, exact, change = slot_of(b"test", b"k"), slot_of(b"exact", b"k"), Change(PUT, b"v")
+    messages = [
+        w.Hello("1"),
+        r.ReadEntry(plain),
+        r.ReadVersions([exact]),
+        r.CommitWrites({exact: b""}, {exact: change}, {exact: 1}),
+        r.AddToCounter(slot_of(b"counts", b"k"), 1, 0),
+        r.ListKeys(b"test", b"k", Position(0), 9, 8),
+        w.Write(slot_of(b"maps", b"k", b"f"), PUT, b"v", 0, 0, b"", b"", False, b"", None),
+        w.ExactWrite(exact, PUT, b"v", 0, 0, b"", None, False, b"", None),
+        w.Exact(exact, [0], Increment(b"1", 0)),
+        w.Exact(exact, [], PutIfAbsent(b"v", 0)),
+        w.ExactSwap(exact, Swap(header, change)),
+        w.CheckCopy(plain, b"", 0, b""),
+        w.Listen(1, w.AskFeeds(b"", Subject(b"test", b"", False), {0: (0, 0)}, 1)),
+    ]
+    return [w.frame_of(message, 1, 1) for message in messages]
+
+
 TARGETS: Final[dict[str, Callable[[bytes], None]]] = {
     "requests": requests,
     "replies": replies,
@@ -196,6 +243,7 @@ TARGETS: Final[dict[str, Callable[[bytes], None]]] = {
     "successors": successors,
     "evidence": evidence,
     "key-files": key_files,
+    "agent": agent,
 }
 
 
@@ -236,6 +284,7 @@ def seeds_of(name: str) -> list[bytes]:
         "requests": [codec.join([codec.encode(message)]) for message in asked],
         "replies": [codec.join([codec.encode(message)]) for message in answered],
         "headers": [header, slot],
+        "agent": _frames_of_worker(header),
         "node-opens": [_OPENING.hello],
         "configuration": [to_toml(SIGNED).encode()],
         "successors": [canonical(CONFIGURATION)],

@@ -223,6 +223,38 @@ groups:
           summary: "The gateway {{ $labels.instance }} does not answer. Start it."
           runbook: docs/operate/operations.md#quorumcachegatewaydown
 
+      - alert: QuorumcacheAgentDown
+        expr: up{job="quorumcache-agent"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The agent {{ $labels.instance }} does not answer. Its workers have no cache."
+          runbook: docs/operate/operations.md#quorumcacheagentdown
+
+      - alert: QuorumcacheOutboxStuck
+        expr: quorumcache_outbox_oldest_seconds > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The outbox {{ $labels.directory }} of {{ $labels.instance }} has changes that are over 5 minutes old."
+          runbook: docs/operate/operations.md#quorumcacheoutboxstuck
+
+      - alert: QuorumcacheOutboxDeadLetters
+        expr: quorumcache_outbox_dead_letters > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The outbox {{ $labels.directory }} of {{ $labels.instance }} has dead letters."
+          runbook: docs/operate/operations.md#quorumcacheoutboxdeadletters
+
+      - alert: QuorumcacheOutboxUnusable
+        expr: quorumcache_outbox_readable == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The outbox {{ $labels.directory }} of {{ $labels.instance }} takes no changes."
+          runbook: docs/operate/operations.md#quorumcacheoutboxunusable
+
       - alert: QuorumcacheClientWithoutQuorum
         expr: quorumcache_client_quorum_margin < 0
         for: 30s

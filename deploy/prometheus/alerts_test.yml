@@ -258,6 +258,36 @@ tests:
           - {labels: '{alertname="QuorumcacheOperationsFail"}', value: 1}
           - {labels: '{alertname="QuorumcacheOperationsSlow"}', value: 1}
 
+  - name: a busy outbox and a restarting agent raise nothing
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'up{job="quorumcache-agent"}', values: 1+0x14 0 1}
+      - {series: 'quorumcache_outbox_oldest_seconds{directory="a"}', values: 3+0x20}
+      - {series: 'quorumcache_outbox_dead_letters{directory="a"}', values: 0+0x20}
+      - {series: 'quorumcache_outbox_readable{directory="b"}', values: 1+0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: []
+
+  - name: a dead agent and its workers' outboxes
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'up{job="quorumcache-agent"}', values: 0+0x20}
+      - {series: 'quorumcache_outbox_oldest_seconds{directory="a"}', values: 0+60x20}
+      - {series: 'quorumcache_outbox_dead_letters{directory="a"}', values: 1+0x20}
+      - {series: 'quorumcache_outbox_readable{directory="b"}', values: 0+0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="QuorumcacheAgentDown"}', value: 1}
+          - {labels: '{alertname="QuorumcacheOutboxStuck"}', value: 1}
+          - {labels: '{alertname="QuorumcacheOutboxDeadLetters"}', value: 1}
+          - {labels: '{alertname="QuorumcacheOutboxUnusable"}', value: 1}
+
   - name: targets without labels
     interval: 1m
     input_series:

@@ -22,3 +22,12 @@ scrape_configs:
   - job_name: quorumcache-gateway
     static_configs:
       - {targets: ["gateway:7412"], labels: {cluster: example}}
+
+  - job_name: quorumcache-agent
+    static_configs:
+      - {targets: ["agent:7413"], labels: {cluster: example}}
+
+  # The metrics of an outbox come from a program that has it open, and serves a PrometheusCollector. Add it here:
+  # - job_name: application
+  #   static_configs:
+  #     - {targets: ["application:8000"], labels: {cluster: example}}

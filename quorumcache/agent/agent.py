@@ -22,6 +22,8 @@ from quorumcache.telemetry.prometheus import Metrics
 BEAT_S_MAX: Final = 1.0
 #: A stopping agent waits so long at least, so that busy workers learn to keep their next requests.
 _DRAIN_POLL_S: Final = 0.1
+#: A worker hangs up after a timeout, and connects again for its next call.
+_UNUSED_S: Final = 1.0
 
 _log: Final = logging.getLogger("quorumcache.agent")
 
@@ -87,6 +89,13 @@ class Agent:
                 except OSError as fault:
                     _log.warning("new workers learn of this epoch only at their first call: %s", fault)
 
+    async def until_unused(self) -> None:
+        """Return when no worker has been connected for `_UNUSED_S`."""
+        unused_s = 0.0
+        while unused_s < _UNUSED_S:
+            await asyncio.sleep(_DRAIN_POLL_S)
+            unused_s = 0.0 if self._sessions else unused_s + _DRAIN_POLL_S
+
     async def stop(self) -> None:
         """Refuse further requests, finish the open operations within op_time, and end all connections."""
         self._shared.problem = STOPPING
@@ -110,5 +119,6 @@ class Agent:
         number("agent_connections_blocked", "Connections that do not read.", sum(x.is_blocked for x in sessions))
         number("agent_requests_open", "Requests without an answer.", sum(len(x.jobs) for x in sessions))
         number("agent_requests_waiting", "Requests that wait for a place.", sum(len(x.backlog) for x in sessions))
+        number("agent_held_bytes", "The buffers of all connections.", sum(x.held_bytes() for x in sessions))
         metrics.by_label("agent_connections_ended_total", "Connections that the agent ended.", "reason", self._events)
         return metrics

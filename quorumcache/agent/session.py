@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final, cast
 
 from quorumcache.agent.feeds import Relay
+from quorumcache.agent.frames import WorkerFrames
 from quorumcache.agent.requests import check_range, require
 from quorumcache.agent.rota import Job
 from quorumcache.agent.shared import Shared
@@ -32,6 +33,10 @@ CONNECTIONS_MAX: Final = 4096
 OPEN_BYTES_MAX: Final = 2 * w.FRAME_BYTES_MAX
 #: While a worker has left so many bytes unread, none of its requests begins.
 UNREAD_BYTES_MAX: Final = 16 << 20
+#: The unfinished frames, open requests and unread answers of all connections. Beyond it, the largest holders go.
+HELD_BYTES_MAX: Final = 512 << 20
+#: About the memory of the objects for a request, or for one key of a transaction.
+_OBJECT_BYTES: Final = 400
 #: Answers need no further `Beat` within this time.
 _BEAT_US_MIN: Final = 20_000
 
@@ -50,7 +55,7 @@ class Session(asyncio.Protocol):
     def __init__(self, shared: Shared, sessions: dict[Session, None]) -> None:
         self.shared, self._engine, self._sessions = shared, shared.engine, sessions
         self._loop = asyncio.get_running_loop()
-        self._frames = w.Frames(w.FRAME_BYTES_MAX)
+        self._frames = WorkerFrames()
         self.jobs: dict[int, Job] = {}
         self.backlog: OrderedDict[Job, None] = OrderedDict()
         self._turns = WorkerTurns(shared.engine, shared.working)
@@ -83,6 +88,7 @@ class Session(asyncio.Protocol):
                     self._take_notice(message, number)
         except Exception as fault:  # noqa: BLE001 - it is logged, and ends only the worker that has caused it
             self.drop(fault)
+        self._hold(len(data))
 
     def pause_writing(self) -> None:
         self.is_blocked = True
@@ -97,6 +103,7 @@ class Session(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._is_over = True
         del self._sessions[self]
+        self._frames.buffer.clear()
         if not self._engine.closed:
             for number in list(self.jobs):
                 self._withdraw(number)
@@ -126,9 +133,27 @@ class Session(asyncio.Protocol):
         elif (self.jobs or self._version != self.shared.version) and not self._transport.get_write_buffer_size():
             self._flush()
 
-    def _greet(self, hello: object) -> None:
-        if not isinstance(hello, w.Hello):
-            raise w.BadFrame("no greeting")
+    def held_bytes(self) -> int:
+        """Return the size of the unfinished frame, the open requests and the unread answers."""
+        if self._is_over:
+            return 0
+        return len(self._frames.buffer) + self._open_bytes + self._transport.get_write_buffer_size()
+
+    def _hold(self, more_bytes: int) -> None:
+        """Keep to `HELD_BYTES_MAX`. Refusing requests would let a few stopped workers starve all others."""
+        shared = self.shared
+        shared.held_bytes += more_bytes
+        if shared.held_bytes <= HELD_BYTES_MAX:
+            return
+        holders = sorted(self._sessions, key=Session.held_bytes)
+        shared.held_bytes = sum(map(Session.held_bytes, holders))
+        while shared.held_bytes > HELD_BYTES_MAX * 15 // 16:  # The gap makes the next count wait.
+            largest = holders.pop()
+            shared.held_bytes -= largest.held_bytes()
+            largest._answers.clear()
+            largest.drop(BufferError(f"it holds the largest part of the agent's {HELD_BYTES_MAX >> 20} MiB"))
+
+    def _greet(self, hello: w.Hello) -> None:
         if refusal := self._refusal_of(hello):
             self.shared.events["refused"] += 1
             self._transport.write(w.frame_of(w.Refusal(refusal)))
@@ -157,7 +182,9 @@ class Session(asyncio.Protocol):
 
     def _take_request(self, message: Any, number: int, sent_us: int) -> None:
         require(number and number not in self.jobs and len(self.jobs) < w.OPEN_MAX, "number")
-        job = self.jobs[number] = Job(self, number, self._frames.last_bytes)
+        objects_bytes = _OBJECT_BYTES * (1 + w.items_count(message))
+        job = self.jobs[number] = Job(self, number, self._frames.last_bytes + objects_bytes)
+        self.shared.held_bytes += objects_bytes
         self._open_bytes += job.size_bytes
         try:
             outcome = self._obstacle(sent_us) or self._begin(job, message)
@@ -295,7 +322,8 @@ class Session(asyncio.Protocol):
             beat = w.Beat(engine.knowledge.cluster_us_at(at_us), share, engine.window.delay_s)
             frames.append(w.frame_of(beat, 0, at_us))
             self._beat_us, self._share = at_us, share
-        self._transport.write(b"".join(frames + answers))
+        self._transport.write(data := b"".join(frames + answers))
+        self._hold(len(data))
 
 
 def _range_of(job: Job) -> StampRange | None:

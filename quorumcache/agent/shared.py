@@ -28,6 +28,8 @@ class Shared:
         self.engine, self.problem, self.events = engine, problem, events
         self._keyring = keyring
         self.rota = Rota(engine)
+        #: All connections together hold at most so many bytes. It only grows, until they are counted again.
+        self.held_bytes = 0
         #: The tickets for work, by slot.
         self.working: Counter[bytes] = Counter()
         if engine.cluster_file is not None:

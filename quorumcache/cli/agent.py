@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -42,6 +42,12 @@ def agent(
     verify: VerifyOption = False,
     compress: Annotated[bool, typer.Option("--compress", help="Compress large messages, if the nodes agree.")] = False,
     timeout: TimeoutOption = 10.0,
+    stop_wait: Annotated[
+        float,
+        typer.Option(
+            min=0, max=3600, help="Seconds to go on after SIGTERM while workers are connected. A second signal ends it."
+        ),
+    ] = 0.0,
     metrics_listen: MetricsListenOption = None,
     log_format: LogFormatOption = "text",
     slow_ms: SlowOption = SLOW_MS_DEFAULT,
@@ -61,7 +67,8 @@ def agent(
         group_id = None if group is None else _group_id(group)
         writer = None if read_only else read_key(key_path(path, key_file))
         options = {"key": writer, "data_keys": read_data(data_keys), "verify": verify, "compress": compress}
-        run_loop(_serve(path, options | {"timeout": timeout}, socket, group_id, watch_stdin, metrics, log_format))
+        options["timeout"] = timeout
+        run_loop(_serve(path, options, socket, group_id, watch_stdin, metrics, log_format, stop_wait))
 
 
 def _group_id(group: str) -> int:
@@ -83,6 +90,7 @@ async def _serve(
     watch_stdin: bool,
     metrics: tuple[str, int] | None,
     log_format: str,
+    stop_wait_s: float,
 ) -> None:
     import asyncio
     import logging
@@ -113,5 +121,13 @@ async def _serve(
         work = asyncio.create_task(running.run())
         work.add_done_callback(lambda _: end.set())
         await end.wait()
+        if stop_wait_s > 0 and not work.done():
+            end.clear()
+            announce(log_format, f"Stopping when the workers have left, in {stop_wait_s:g} s at most")
+            leaving = asyncio.create_task(running.until_unused())
+            leaving.add_done_callback(lambda _: end.set())
+            with suppress(TimeoutError):
+                await asyncio.wait_for(end.wait(), stop_wait_s)
+            leaving.cancel()
         if not work.cancel():
             work.result()

@@ -117,18 +117,28 @@ def _content(path: Path, hint: str, bytes_max: int) -> bytes:
             status = os.fstat(file.fileno())
             if not stat.S_ISREG(status.st_mode):
                 raise KeyFileError(f"{path}: is not a regular file. Name a key file.")
-            mode = stat.S_IMODE(status.st_mode)
-            if _POSIX and mode & 0o077:
-                raise KeyFileError(
-                    f"{path}: its mode {mode:04o} lets other users access a secret. Run: "
-                    f"chmod 600 {shlex.quote(str(path))} "
-                    "(and if others may have read it, make a new one)"
-                )
+            if _POSIX:
+                _check_mode(path, status)
             return file.read(bytes_max + 1)
     except OSError as problem:
         if problem.errno in _NO_FILE:
             raise _not_found(path, hint and f"no such file. {hint}") from None
         raise KeyFileError(f"{path}: cannot be read: {problem.strerror}.") from None
+
+
+def _check_mode(path: Path, status: os.stat_result) -> None:
+    """Raise KeyFileError if others have access. But root may lend a secret to a group, as Kubernetes does."""
+    mode = stat.S_IMODE(status.st_mode)
+    is_lent = status.st_uid == 0 and not os.access(path, os.W_OK)
+    if not mode & (0o037 if is_lent else 0o077):
+        return
+    remedy = f"Run: chmod 600 {shlex.quote(str(path))}"
+    if is_lent:
+        remedy = "Give it mode 0440 and a group of this user: in Kubernetes, `defaultMode: 0440` and an `fsGroup`"
+    raise KeyFileError(
+        f"{path}: its mode {mode:04o} lets other users access a secret. {remedy} (and if others may have read it, make "
+        "a new one). Or put its content into an environment variable, and give env:NAME in place of the path."
+    )
 
 
 def _not_found(path: Path, words: str) -> KeyFileError:

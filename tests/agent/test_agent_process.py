@@ -30,8 +30,8 @@ class Host:
         self.path = directory / "agent.sock"
         self.start()
 
-    def start(self) -> None:
-        command = [sys.executable, "-m", "quorumcache.cli", *OPTIONS.split()]
+    def start(self, *options: str) -> None:
+        command = [sys.executable, "-m", "quorumcache.cli", *OPTIONS.split(), *options]
         self.agent = subprocess.Popen(command, cwd=self.path.parent, stderr=subprocess.PIPE)
         assert any(line.startswith(b"Serving cluster") for line in self.agent.stderr)
 
@@ -126,3 +126,16 @@ def test_a_backend_takes_the_agent_before_the_environment(
         assert [cache.add("n", 1), cache.add("n", 5), cache.inc("n"), cache.delete("n")] == [True, False, 2, True]
     finally:
         close_all()
+
+
+def test_after_sigterm_the_agent_serves_until_its_workers_have_left(host: Host) -> None:
+    host.end(signal.SIGTERM)
+    host.start("--stop-wait", "3600")
+    with SyncClient(agent=host.path) as cache:
+        host.agent.terminate()
+        assert any(line.startswith(b"Stopping when") for line in host.agent.stderr)
+        host.run('cache.set("last", b"words")')
+        assert cache.get("last") == b"words"
+    assert host.agent.wait(60) == 0
+    host.end(signal.SIGTERM)
+    host.start()

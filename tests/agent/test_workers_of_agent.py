@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from quorumcache import Client, ConfigurationError, ConfigurationMismatch, DataKeys, Misuse, OutcomeUnknown, Unavailable
+from quorumcache.agent.frames import WorkerFrames
 from quorumcache.agent.listening import serving
 from quorumcache.core.client.exact.draft import Change
 from quorumcache.core.config import NamespaceInfo
@@ -206,6 +207,44 @@ async def test_bad_frames_end_only_their_connection(agent: LocalAgent) -> None:
         with connected(agent, data):
             await cache.set("k", b"v")
             assert agent.running._events["dropped"] == count
+
+
+@pytest.mark.parametrize(
+    "messages",
+    [
+        [r.ReadEntry(PLAIN)],
+        [w.Hello("1" * 5000)],
+        [w.Hello("1"), w.State(None, False, {}, {}, [])],
+        [w.Hello("1"), r.ReadEntry(bytes(70_000))],
+    ],
+)
+def test_a_frame_of_a_wrong_kind_or_size_is_refused_before_its_end(messages: list[object]) -> None:
+    with pytest.raises(w.BadFrame):
+        list(WorkerFrames().take(b"".join(map(w.frame_of, messages))[:-1]))
+
+
+async def test_a_long_list_is_neither_sent_nor_decoded(agent: LocalAgent) -> None:
+    cache, keys = await agent.worker(namespace="exact"), [b"%d" % number for number in range(w.LIST_ITEMS_MAX + 1)]
+    for request in (r.ReadVersions(keys), r.CommitWrites(dict.fromkeys(keys, b""), {})):
+        with pytest.raises(w.BadFrame, match="length"):
+            list(WorkerFrames().take(hello_of(agent) + w.frame_of(request)))
+        assert "at most 16384" in (await cache._operations.runner.one(request, is_write=False)).detail
+
+
+@pytest.mark.parametrize("holds", ["frames", "answers"])
+async def test_the_largest_holders_go_when_the_buffers_are_full(
+    agent: LocalAgent, monkeypatch: pytest.MonkeyPatch, holds: str
+) -> None:
+    monkeypatch.setattr("quorumcache.agent.session.HELD_BYTES_MAX", 250_000)
+    await (cache := await agent.worker()).set("k", value := bytes(100_000))
+    reads = b"".join(w.frame_of(r.ReadEntry(PLAIN), number, now_us()) for number in range(1, 6))
+    data = hello_of(agent) + (reads if holds == "answers" else w.frame_of(write(PLAIN, value=value), 1, 1)[:-1])
+    own = set(sessions := agent.running._sessions)
+    with connected(agent, data), connected(agent, data), connected(agent, data):
+        await until(lambda: agent.running._events["dropped"])
+        await cache.set("other", b"v")
+        assert sum(session.held_bytes() for session in sessions) <= 250_000
+        assert own <= set(sessions)
 
 
 @pytest.mark.thorough

@@ -23,9 +23,10 @@ from tests.support.monitoring import DEPLOY, alert_rules, get, grafana_queries, 
 DOCS = DEPLOY.parent / "docs"
 
 
-async def test_queries_and_docs_name_the_metrics_that_are_served() -> None:
+async def test_queries_and_docs_name_the_metrics_that_are_served(tmp_path: Path) -> None:
     async with LocalCluster(f=0, tls=False, storage="sqlite") as cluster:
         client = await cluster.client()
+        client.outbox(tmp_path)
         pages = (await get(f"http://{cluster.node(0).info.address}/metrics"))[1]
         pages += HttpGateway(client, host="127.0.0.1", port=0)._metrics().page().decode()
         pages += redis_metrics(RedisGateway(client, Settings())).page().decode()
@@ -35,7 +36,7 @@ async def test_queries_and_docs_name_the_metrics_that_are_served() -> None:
     assert set() < set(re.findall(r"(?<!:)quorumcache_(\w+?)(?:_bucket|_count)?\b", queries)) <= served
     assert set(re.findall(r"\w+:\w+:\w+", queries)) == {rule["record"] for rule in alert_rules() if "record" in rule}
     assert (
-        set(re.findall(r"`((?:node|client|agent|redis|http)_\w+)", (DOCS / "reference/metrics.md").read_text()))
+        set(re.findall(r"`((?:node|client|agent|outbox|redis|http)_\w+)", (DOCS / "reference/metrics.md").read_text()))
         == served
     )
 
@@ -53,6 +54,8 @@ def test_the_services_use_options_that_exist_and_survive_a_power_cut() -> None:
     lines = [service["command"] for service in services if "command" in service]
     lines += [re.findall(r"bin/quorumcache (.*) \$OPTIONS", unit.read_text())[0] for unit in DEPLOY.glob("systemd/*")]
     *_, nodes = yaml.safe_load_all((DEPLOY / "kubernetes/nodes.yaml").read_text())
+    application = yaml.safe_load((DEPLOY / "kubernetes/application.yaml").read_text())["spec"]["template"]["spec"]
+    lines.append(shlex.join(application["initContainers"][0]["args"]))
     for name, *options in [*map(shlex.split, lines), nodes["spec"]["template"]["spec"]["containers"][0]["args"]]:
         context = typer.main.get_command(app).get_command(None, name).make_context(name, options)
         assert not context.args
@@ -130,7 +133,7 @@ def test_an_update_of_kubernetes_stops_pods_only_by_eviction(tmp_path: Path, is_
         "hadolint Dockerfile",
         "docker-compose config --quiet",
         "kustomize build kubernetes",
-        "kubernetes-validate --strict kubernetes/nodes.yaml",
+        "kubernetes-validate --strict kubernetes/nodes.yaml kubernetes/application.yaml",
     ],
 )
 def test_the_linter_accepts_its_files(command: str) -> None:

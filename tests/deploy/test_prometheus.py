@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -22,7 +23,7 @@ from tests.support.monitoring import DEPLOY, alert_rules, get, grafana_queries, 
 
 NODES = ("n0", "n1", "n2", "n3")
 #: These have series only while something is wrong.
-ONLY_IN_TROUBLE = re.compile("problem|complaints|convicted|forward_lag|differing|empty_nodes")
+ONLY_IN_TROUBLE = re.compile("problem|complaints|convicted|forward_lag|differing|empty_nodes|outbox")
 
 
 class Services:
@@ -30,7 +31,7 @@ class Services:
 
     def __init__(self, root: Path, stack: ExitStack) -> None:
         self.root, self.stack, self.processes = root, stack, {}
-        names = (*NODES, "gateway", "redis", "http", "prometheus")
+        names = (*NODES, "gateway", "agent", "redis", "http", "prometheus")
         self.at = at = {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)}
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         self.environment = os.environ | {"PATH": path, "QUORUMCACHE_CLUSTER": "."}
@@ -39,7 +40,9 @@ class Services:
         found = ["sh", DEPLOY / "found.sh", ",".join(at[name] for name in NODES), str(os.getuid())]
         for _ in range(2):  # Each `compose up` runs found.sh, so a second run must work.
             subprocess.run(found, cwd=root, env=self.environment, check=True)
-        for name in (*NODES, "gateway"):
+        (root / "agent").symlink_to("gateway")
+        self.sockets = stack.enter_context(tempfile.TemporaryDirectory())
+        for name in (*NODES, "gateway", "agent"):
             self.start(name)
         self._run("admin", "quorumcache", "http", "--port", at["http"].split(":")[1], "--log-format", "json")
 
@@ -59,6 +62,7 @@ class Services:
     def start(self, name: str) -> None:
         command = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"][name]["command"]
         command = command.replace("0.0.0.0 --port 6379", self.at["redis"].replace(":", " --port "))
+        command = command.replace("/run/quorumcache", self.sockets).replace("10001", str(os.getgid()))
         self._run(name, "quorumcache", *re.sub(r"0\.0\.0\.0:\d+", self.at[name], command).split())
 
     def _run(self, volume: str, *command: str) -> None:
@@ -100,12 +104,12 @@ def services(tmp_path: Path) -> Iterator[Services]:
 @pytest.mark.timeout(400)
 async def test_each_query_has_data_and_dead_nodes_raise_alerts(services: Services) -> None:
     at, secrets = services.at, services.root / "gateway"
-    await until(lambda: len(services.query("up == 1")) == 6 and not services.alerts())
+    await until(lambda: len(services.query("up == 1")) == 7 and not services.alerts())
     urlopen(Request(f"http://{at['http']}/v1/default/k", b"v", method="PUT")).close()  # noqa: ASYNC210
     password = (secrets / "password").read_text().strip()
     with redis.from_url(f"rediss://:{password}@{at['redis']}", ssl_ca_certs=secrets / "tls.crt") as gateway:
         assert gateway.incr("n") == 1
-    for url in (f"https://{at['n0']}", f"http://{at['gateway']}", f"http://{at['http']}"):
+    for url in (f"https://{at['n0']}", *(f"http://{at[name]}" for name in ("gateway", "agent", "http"))):
         page = (await get(f"{url}/metrics"))[1].encode()
         subprocess.run([program("promtool"), "check", "metrics"], input=page, check=True)  # noqa: ASYNC221
         assert services.is_healthy(f"{url}/healthz")

@@ -109,6 +109,29 @@ def test_key_files_have_mode_0600_whatever_the_umask(tmp_path: Path) -> None:
 
 
 @POSIX
+@pytest.mark.parametrize(
+    ("owner", "mode", "advice"),
+    [(0, 0o440, ""), (0, 0o640, ""), (0, 0o644, "defaultMode: 0440.*env:"), (0, 0o660, "0440"), (7, 0o440, "chmod")],
+)
+def test_root_may_lend_a_key_to_a_group_as_in_a_mounted_secret(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: int, mode: int, advice: str
+) -> None:
+    (tmp_path / "..version").mkdir()
+    write_key_file(tmp_path / "..version/a.key", KEY, role="writer")
+    (tmp_path / "..data").symlink_to("..version")
+    (path := tmp_path / "a.key").symlink_to("..data/a.key")
+    path.chmod(mode)
+    fstat = os.fstat
+    monkeypatch.setattr(os, "fstat", lambda file: os.stat_result((*fstat(file)[:4], owner, *fstat(file)[5:])))
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    if advice:
+        with pytest.raises(KeyFileError, match=advice):
+            read_key_file(path)
+    else:
+        assert read_key_file(path).public == KEY.public
+
+
+@POSIX
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o660, 0o644, 0o610, 0o601])
 def test_wider_modes_are_refused_with_the_command_to_run(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "a.key"

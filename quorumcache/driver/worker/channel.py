@@ -121,6 +121,10 @@ class Channel:
     def _hand_over(self, number: int, agent_us: int) -> bytes:
         if (asked := self._unsent.pop(number, None)) is None:
             return b""
+        if (count := w.items_count(asked.message)) > w.LIST_ITEMS_MAX:
+            why = f"a transaction with {count} keys; at most {w.LIST_ITEMS_MAX} are allowed: split it"
+            asked.then(Failed(TOO_LARGE, why))
+            return b""
         try:
             frame = w.frame_of(asked.message, number, agent_us)
         except (TypeError, OverflowError) as fault:

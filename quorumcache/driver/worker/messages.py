@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Annotated, Any, Final, Literal
 
@@ -26,6 +26,8 @@ from quorumcache.driver.runtime import requests as r
 FRAME_BYTES_MAX: Final = 64 << 20
 #: The most requests, tickets and watches of one connection, each.
 OPEN_MAX: Final = 16_384
+#: The longest list in a request. No transaction has more keys.
+LIST_ITEMS_MAX: Final = 16_384
 #: While a worker waits, it hears from its agent so many times in op_time.
 BEATS: Final = 8
 #: The classes that tell the core the kind of a change.
@@ -250,31 +252,42 @@ def frame_of(message: object, number: int = 0, agent_us: int = 0) -> bytes:
     return _HEAD.pack(len(body), _NUMBERS[type(message)], number, agent_us) + body
 
 
+def items_count(request: object) -> int:
+    """Return the length of the longest list in `request`."""
+    if type(request) is r.CommitWrites:
+        return max(len(request.expected), len(request.writes))
+    return len(request.slots) if type(request) is r.ReadVersions else 0
+
+
 @cache
-def _decoder(kind: int) -> msgspec.msgpack.Decoder[Any]:
-    return msgspec.msgpack.Decoder(_KINDS[kind])
+def _decoder(kind: type) -> Callable[[bytearray], Any]:
+    return msgspec.msgpack.Decoder(kind).decode
 
 
 class Frames:
     """Turns the bytes of one connection into messages. `last_bytes` is the size of the last one."""
 
-    def __init__(self, bytes_max: int = 1 << 32) -> None:
-        self._bytes_max = bytes_max
-        self._buffer = bytearray()
+    def __init__(self) -> None:
+        self.buffer = bytearray()
         self.last_bytes = 0
+
+    def decoder_for(self, kind: type, length: int) -> Callable[[bytearray], Any]:
+        """Return the decoder for a frame with this head. Raises BadFrame if the reader takes no such frame."""
+        return _decoder(kind)
 
     def take(self, data: bytes) -> Iterator[tuple[Any, int, int]]:
         """Yield the arguments of `frame_of` for each frame that `data` completes. Raises BadFrame."""
-        buffer = self._buffer
+        buffer = self.buffer
         buffer += data
         while len(buffer) >= _HEAD.size:
             length, kind, number, agent_us = _HEAD.unpack_from(buffer)
-            if length > self._bytes_max or kind >= len(_KINDS):
+            if kind >= len(_KINDS):
                 raise BadFrame(f"a frame of kind {kind} with {length} bytes")
+            decode = self.decoder_for(_KINDS[kind], length)
             if len(buffer) < (end := _HEAD.size + length):
                 return
             try:
-                message = _decoder(kind).decode(buffer[_HEAD.size : end])
+                message = decode(buffer[_HEAD.size : end])
             except (msgspec.DecodeError, ValueError, RecursionError) as fault:
                 raise BadFrame(f"a malformed {_KINDS[kind].__name__}: {fault}") from None
             del buffer[:end]
