@@ -73,6 +73,12 @@ def _outbox_checks_too_early(patches: Patches) -> None:
     patches.wrap(Receipts, "add", lambda keep: lambda self, changes, safe_us: keep(self, changes, 0))
 
 
+@add("outbox, twins: a receipt is not checked before its counter expires", workload="outbox")
+def _outbox_checks_too_late(patches: Patches) -> None:
+    keep = Receipts.add
+    patches.set(Receipts, "add", lambda self, changes, safe_us: keep(self, [(x, 0) for x, _ in changes], safe_us))
+
+
 @add("outbox, rounds: a delivered sibling stays in its row", workload="outbox")
 def _outbox_skips_seal(patches: Patches) -> None:
     patches.set(Tables, "seal", lambda self, change: True)

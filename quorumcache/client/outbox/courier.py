@@ -176,14 +176,14 @@ class Courier:
 
     async def _step(self) -> float | None:
         """Run a round if there is work. Return the pause before the next one, or None if `close` need not wait."""
-        self._listens, is_closing, now_us = True, self._closes_s is not None, self._operations.cluster_us()
+        self._listens, is_closing = True, self._closes_s is not None
         if not await self._end_flushes():
             self._delivery.problem = ""
             if is_closing:
                 await self._check_receipts()
                 return None
-            if not await self.file.call(lambda tables: Receipts(tables).due(now_us, 1)):
-                return self._longer_pause_s(ORPHANS_S_MAX)
+            if (due_s := await self._until_receipt_s()) > 0:
+                return min(self._longer_pause_s(ORPHANS_S_MAX), max(due_s, _FLUSH_PAUSE_S))
         self._listens, began_s = False, time.monotonic()
         self._alarm.clear()
         if (round_ := await self._delivery.run_round()) is None:
@@ -196,11 +196,16 @@ class Courier:
         if self._delivery.is_amid_pass or len(round_.receipts) == ROUND_ROWS_MAX:
             return 0
         spent_s, self._spent_s = self._spent_s, 0.0
-        return 0 if self._is_awaited else min(max(_GATHER_FACTOR * spent_s, GATHER_S_MIN), GATHER_S_MAX)
+        if self._is_awaited:
+            return 0
+        return max(GATHER_S_MIN, min(_GATHER_FACTOR * spent_s, GATHER_S_MAX, await self._until_receipt_s()))
+
+    async def _until_receipt_s(self) -> float:
+        return (await self.file.call(lambda tables: Receipts(tables).next_us()) - self._operations.cluster_us()) / 1e6
 
     async def _check_receipts(self) -> None:
         """Look for replaced adds a last time. The receipts stay, so `close` need not wait through an outage."""
-        if await self.file.call(lambda tables: Receipts(tables).due(math.inf, 1)):
+        if await self._until_receipt_s() < math.inf:
             self._delivery.is_last = True
             with contextlib.suppress(TimeoutError, Unavailable):
                 async with asyncio.timeout(_LAST_ROUND_S_MAX):

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 #: A client keeps the merge rules of so many keys.
 RULES_MAX: Final = 16_384
+_STAND_IN_POLL_S: Final = 1.0
 
 
 class Couriers:
@@ -58,6 +59,23 @@ class Couriers:
         """Do `resume` from a callback of the event loop."""
         for directory, operations in list(self.directories.items()):
             self.of(directory, operations).start()
+
+    async def stand_in(self) -> None:
+        """Deliver over another connection, until the forked client gets its event loop with a call, or is closed."""
+        await asyncio.gather(*(self._stand_in(*each) for each in list(self.directories.items())))
+
+    async def _stand_in(self, directory: str, own: Operations) -> None:
+        if not own.engine.is_copied:
+            return
+        other, connection = Couriers(), type(own.connection)(own.engine.renewed(), own.connection._wait_s_max, 1)
+        other._rules = self._rules
+        try:
+            other.of(directory, Operations(connection, own._keyring, own.settings, own.paging)).start()
+            while own.engine.is_copied and not self._is_closed:  # noqa: ASYNC110 - another thread changes these
+                await asyncio.sleep(_STAND_IN_POLL_S)
+        finally:
+            await other.close()
+            await connection.close()
 
     async def close(self) -> None:
         """Let this process's couriers deliver for a short time, and stop them."""

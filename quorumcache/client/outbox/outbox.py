@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal
 
 from quorumcache.client.collections.handle import of_type
 from quorumcache.client.collections.siblings import Merge
+from quorumcache.client.outbox import forks
 from quorumcache.client.outbox.changes import OutboxLetter, OutboxStatus, Pending
 from quorumcache.client.outbox.couriers import Couriers
 from quorumcache.client.outbox.handles import Inlet, MergeRule, OutboxCounter, OutboxMap, OutboxSet, OutboxSiblings, R
@@ -142,6 +143,7 @@ class Outbox(OutboxKeys[Coroutine[Any, Any, None]]):
     def _begin(self) -> Outbox:
         """Begin to deliver, if an event loop runs. Otherwise the first call does that."""
         self._operations.connection.after_fork = weakref.WeakMethod(self._couriers.start)
+        forks.deliver_in_forks(self._couriers)
         if asyncio._get_running_loop() is not None:
             self._started()
         return self

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import reduce
@@ -13,8 +14,6 @@ from msgspec.structs import replace
 from quorumcache.client.outbox.changes import Pending, Totals, body_of, checked, digest_of, exceeds, plus
 from quorumcache.client.outbox.tables import ROUND_ROWS_MAX, Tables
 
-#: Beyond so many receipts, the oldest are checked and forgotten before their time.
-RECEIPTS_MAX: Final = 65_536
 #: The sends of so long a time are one part of a receipt. A check that fails waits as long.
 _PART_US: Final = 30_000_000
 _REPLACED: Final = "a clone of this file has written the counter just after these adds, and may have replaced them"
@@ -31,6 +30,8 @@ class Receipt(msgspec.Struct, array_like=True):
     next_totals: Totals
     #: Amounts, by the cluster time from which on no twin can replace them.
     parts: dict[int, Totals]
+    #: The cluster time of a further read, just before the counter expires, or 0.
+    last_chance_us: int = 0
 
     @property
     def place(self) -> bytes:
@@ -47,12 +48,14 @@ class Receipts:
     def __init__(self, tables: Tables) -> None:
         self._tables, self._execute = tables, tables.execute
 
-    def due(self, now_us: float, limit: int = ROUND_ROWS_MAX) -> list[Receipt]:
+    def due(self, now_us: float) -> list[Receipt]:
         """Return the receipts whose fields have to be read."""
-        rows = self._execute("SELECT place, due FROM receipts ORDER BY due LIMIT ?", (limit,)).fetchall()
-        excess = self._excess()
-        places = [place for index, (place, due_us) in enumerate(rows) if due_us <= now_us or index < excess]
-        return [receipt for receipt in map(self._at, places) if receipt is not None]
+        rows = self._execute("SELECT place FROM receipts WHERE due <= ? ORDER BY due LIMIT ?", (now_us, ROUND_ROWS_MAX))
+        return [receipt for (place,) in rows.fetchall() if (receipt := self._at(place)) is not None]
+
+    def next_us(self) -> float:
+        """Return the cluster time at which the next receipt is due."""
+        return self._execute("SELECT min(due) FROM receipts").fetchone()[0] or math.inf
 
     def note_sends(self, sends: Sequence[tuple[Pending, Totals]]) -> None:
         """Note the recorded send of each change. The totals are those that its field had before."""
@@ -62,12 +65,12 @@ class Receipts:
                 if (receipt := self._at(fresh.place)) is not None and self._stands(receipt, found):
                     self._save(replace(receipt, totals=found, next_totals=fresh.totals))
 
-    def add(self, changes: Sequence[Pending], safe_us: int) -> None:
-        """Remember the confirmed sends of `changes` until a read after `safe_us`."""
+    def add(self, changes: Sequence[tuple[Pending, int]], safe_us: int) -> None:
+        """Remember the confirmed sends of `changes`, each with its `last_chance_us`, until a read after `safe_us`."""
         due_us = (safe_us // _PART_US + 1) * _PART_US
         with self._apart():
-            for change in changes:
-                receipt = _receipt_for(change)
+            for change, last_chance_us in changes:
+                receipt = replace(_receipt_for(change), last_chance_us=last_chance_us)
                 parts = receipt.parts = (self._at(receipt.place) or receipt).parts
                 parts[due_us] = plus(parts.get(due_us, (0, 0)), receipt.change.amounts)
                 self._save(receipt)
@@ -75,13 +78,12 @@ class Receipts:
     def settle(self, found: dict[bytes, Totals | None], read_us: int) -> None:
         """Judge receipts by the totals that a read found after `read_us`. None stands for a read that has failed."""
         with self._apart():
-            excess = self._excess()
-            for index, (place, totals) in enumerate(found.items()):
+            for place, totals in found.items():
                 if (receipt := self._at(place)) is None or not self._stands(receipt, totals or (0, 0)):
                     continue
-                if index < excess:
-                    receipt.parts = {}
-                elif totals is None:
+                if receipt.last_chance_us <= read_us:
+                    receipt.last_chance_us = 0
+                if totals is None:
                     receipt.parts = {max(read_us + _PART_US, *receipt.parts): reduce(plus, receipt.parts.values())}
                 else:
                     receipt.parts = {due_us: part for due_us, part in receipt.parts.items() if due_us > read_us}
@@ -110,9 +112,6 @@ class Receipts:
         yield
         self._tables.increase("receipt_bytes", sign * (self._tables.file_bytes() - before))
 
-    def _excess(self) -> int:
-        return int(self._execute("SELECT count(*) FROM receipts").fetchone()[0] - RECEIPTS_MAX)
-
     def _at(self, place: bytes) -> Receipt | None:
         if (row := self._execute("SELECT body FROM receipts WHERE place = ?", (place,)).fetchone()) is None:
             return None
@@ -123,7 +122,7 @@ class Receipts:
 
     def _save(self, receipt: Receipt) -> None:
         if receipt.parts:
-            row = receipt.place, min(receipt.parts), body_of(receipt)
+            row = receipt.place, min(*receipt.parts, receipt.last_chance_us or math.inf), body_of(receipt)
             self._execute("INSERT OR REPLACE INTO receipts VALUES (?, ?, ?)", row)
         else:
             self._execute("DELETE FROM receipts WHERE place = ?", (receipt.place,))

@@ -17,7 +17,7 @@ DIGITS: Final = 23
 _KEYS: Final = ("cloned1", "cloned2")
 _DISKS_MAX: Final = 3
 #: The manual promises the dead letter of a replaced add after this time.
-NOTICE_US: Final = 200_000_000
+NOTICE_US: Final = 160_000_000
 
 
 def digit(total: int, place: int) -> int:

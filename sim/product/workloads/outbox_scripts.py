@@ -15,6 +15,7 @@ from sim.product.outbox_files import clone_outbox
 from sim.product.process import Process, current
 from sim.product.workloads.outbox_clones import NOTICE_US
 
+_TTL_S: Final = 10
 _DAY_US: Final = 86_400_000_000
 
 
@@ -84,6 +85,7 @@ class Scripts:
         await self._image("image")
         await self._twins("twins")
         await self._twins("stopped twin", is_stopped=True)
+        await self._twins("twins with a ttl", expires=True)
 
     async def _killed(self, key: str, halt: str, expected: object, days: int = 0, deletes: bool = False) -> None:
         (killed := await self._adding(key, 5, halt=halt)).process.kill()
@@ -115,10 +117,12 @@ class Scripts:
         clones = [await self._adding(key, 1, disk) for disk in await original.run(add_and_clone)]
         await self._judge(key, (102, []), original, *clones)
 
-    async def _twins(self, key: str, is_stopped: bool = False) -> None:
+    async def _twins(self, key: str, is_stopped: bool = False, expires: bool = False) -> None:
         """A twin reads, its original writes, and the twin sends higher totals: soon, or minutes later."""
         await (original := await self._adding(key, 100)).run(Outbox.flush)
         await self._skip(NOTICE_US)
+        if expires:
+            await self._reader.counter(key).expire(_TTL_S)
 
         async def raise_both_totals(outbox: Outbox) -> None:
             await outbox.counter(key).add(2**41)
@@ -127,9 +131,13 @@ class Scripts:
         await (twin := self._start(self._clone(original, with_memory=True), "before")).run(raise_both_totals)
         await original.run(lambda outbox: outbox.counter(key).add(1))
         await original.run(Outbox.flush)
-        await self._skip(NOTICE_US if is_stopped else 40_000_000)
+        await self._skip(0 if expires else NOTICE_US if is_stopped else 40_000_000)
         twin.halt = ""
         await twin.run(Outbox.flush)
+        if expires:
+            await asyncio.sleep(_TTL_S)
+            await self._judge(key, (0, [1]), original, twin)
+            return
         await self._skip(NOTICE_US)
         await self._judge(key, (101, [2**40]) if is_stopped else (100 + 2**40, [1]), original, twin)
 

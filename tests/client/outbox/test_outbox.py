@@ -21,7 +21,7 @@ from quorumcache import Client, DeadlineExceeded, Misuse, QueueFull, SyncClient,
 from quorumcache.cli.app import app
 from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.metrics import client_metrics
-from quorumcache.client.outbox import counters, courier, delivery, file, lives, receipts, tables
+from quorumcache.client.outbox import counters, courier, delivery, file, lives, tables
 from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
 from quorumcache.core.client.outcome import Written
 from quorumcache.core.config import NamespaceInfo, amend
@@ -219,17 +219,14 @@ async def test_a_further_add_takes_one_read_and_one_write(client: Client, tmp_pa
     assert [type(request).__name__ for request in sent] == ["ReadEntry", "WriteSlot"]
 
 
-async def test_receipts_are_bounded_and_take_no_room_of_changes(
-    client: Client, tmp_path: Path, monkeypatch: Any
-) -> None:
-    monkeypatch.setattr(receipts, "RECEIPTS_MAX", 30)
+async def test_receipts_stay_and_take_no_room_of_changes(client: Client, tmp_path: Path) -> None:
     outbox = client.outbox(tmp_path)
     empty = await outbox.status()
     await asyncio.gather(*(outbox.counter(f"{number:0200}").add() for number in range(40)))
     assert (await outbox.flush()).used_bytes < empty.used_bytes + 40 * 250
     await outbox.set_("s").add("a")
     assert not (await outbox.flush()).dead_letters
-    assert outbox._courier().file.run(lambda tables: tables._one("SELECT count(*) FROM receipts")) == 30
+    assert outbox._courier().file.run(lambda tables: tables._one("SELECT count(*) FROM receipts")) == 40
 
 
 async def test_close_delivers_and_logs_the_rest(
@@ -739,7 +736,7 @@ async def test_a_forked_worker_delivers_without_a_call(
 
 
 READING_WORKER = """
-import asyncio, os, pickle, sys
+import asyncio, os, pickle, sys, time
 from quorumcache import Client
 from quorumcache.wire.keys import SigningKey
 
@@ -751,16 +748,21 @@ signed, seed = pickle.load(sys.stdin.buffer)
 cache = Client(signed, key=SigningKey(seed))
 cache.outbox(sys.argv[1])
 if not os.fork():
+    file, end_s = cache.outbox(sys.argv[1])._courier().file, time.time() + 60
+    while sys.argv[2] == "idles" and file.run(lambda tables: tables.has_waiting()):
+        assert time.time() < end_s
+        time.sleep(0.1)
     asyncio.run(asyncio.wait_for(read(), 30))
 """
 
 
-async def test_a_forked_async_worker_that_only_reads_delivers(
-    cluster: LocalCluster, client: Client, tmp_path: Path
+@pytest.mark.parametrize("does", ["reads", "idles"])
+async def test_a_forked_async_worker_that_changes_nothing_delivers(
+    cluster: LocalCluster, client: Client, tmp_path: Path, does: str
 ) -> None:
     await leave_add(cluster, tmp_path, 1)
     given = pickle.dumps((cluster.signed, cluster.writers["default"].seed))
-    command = [sys.executable, "-c", READING_WORKER, tmp_path]
+    command = [sys.executable, "-c", READING_WORKER, tmp_path, does]
     ended = await asyncio.to_thread(subprocess.run, command, input=given, capture_output=True)
     assert await client.counter("n").value() == 1, ended.stderr
 
