@@ -23,7 +23,7 @@ _SHORT: Final = (
     *(w.WaitForTurn, w.Renew, w.Leave, w.EndWatch, w.Withdraw, StampRange, r.RenewNonce),
 )
 _LONG: Final = (r.ReadVersions, r.CommitWrites, w.Write, w.Exact, w.ExactSwap, w.ExactWrite)
-_BYTES_MAX: Final = dict.fromkeys(_SHORT, SHORT_BYTES_MAX) | dict.fromkeys(_LONG, w.FRAME_BYTES_MAX)
+_BYTES_MAX: Final[dict[type, int]] = {x: w.FRAME_BYTES_MAX if x in _LONG else SHORT_BYTES_MAX for x in _SHORT + _LONG}
 _BOUNDED: Final = Meta(max_length=w.LIST_ITEMS_MAX)
 
 

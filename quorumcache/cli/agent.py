@@ -66,8 +66,13 @@ def agent(
         metrics, path = listen_address("--metrics-listen", metrics_listen), cluster_path(cluster)
         group_id = None if group is None else _group_id(group)
         writer = None if read_only else read_key(key_path(path, key_file))
-        options = {"key": writer, "data_keys": read_data(data_keys), "verify": verify, "compress": compress}
-        options["timeout"] = timeout
+        options = {
+            "key": writer,
+            "data_keys": read_data(data_keys),
+            "verify": verify,
+            "compress": compress,
+            "timeout": timeout,
+        }
         run_loop(_serve(path, options, socket, group_id, watch_stdin, metrics, log_format, stop_wait))
 
 
@@ -104,6 +109,7 @@ async def _serve(
     from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 
     end = end_of_service(with_stdin=watch_stdin)
+    log = logging.getLogger("quorumcache.agent")
     collect_seldom()
     async with AsyncExitStack() as stack:
         stack.push_async_callback((client := Client(cluster, **options)).close)
@@ -113,7 +119,7 @@ async def _serve(
             raise CannotListen(f"cannot listen at --socket {socket}: {problem.strerror or problem}") from None
         await stack.enter_async_context(monitored(Monitoring(client, running.metrics), metrics))
         if running.problem:
-            logging.getLogger("quorumcache.agent").warning("calls fail for now: %s", running.problem)
+            log.warning("calls fail for now: %s", running.problem)
         may = "read only" if client.writer is None else "read and write"
         announce(log_format, f"Serving cluster {client.configuration.cluster_id} ({may}) to workers at {socket}")
         freeze_existing_objects()
@@ -123,7 +129,7 @@ async def _serve(
         await end.wait()
         if stop_wait_s > 0 and not work.done():
             end.clear()
-            announce(log_format, f"Stopping when the workers have left, in {stop_wait_s:g} s at most")
+            log.warning("stopping when the workers have left, in %g s at most", stop_wait_s)
             leaving = asyncio.create_task(running.until_unused())
             leaving.add_done_callback(lambda _: end.set())
             with suppress(TimeoutError):

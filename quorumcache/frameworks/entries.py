@@ -25,9 +25,11 @@ from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, heade
 from quorumcache.driver.exact.compare_and_set import change_value
 from quorumcache.driver.exact.turn import Turn
 from quorumcache.driver.listing import delete_listed
+from quorumcache.driver.namespace.encoding import is_stand_in
 from quorumcache.driver.namespace.lease import Lease, header_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
+from quorumcache.driver.runtime.late import late
 from quorumcache.driver.runtime.line import deleting, unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values import envelope
@@ -97,21 +99,29 @@ class Entries:
     Its async methods belong in the client's event loop: give them to `run` or `wait_for`.
     """
 
+    lock_keys: LockKeys = late()
+    _locks: Operations | None = late()
+
     def __init__(self, client: SyncClient, lock: str | None) -> None:
         """`lock`: the exact namespace for atomic changes in a plain one. The default is the first. Raises Misuse."""
         self.client = client
         self.twin = client._twin
         self.is_closed = False
-        self._operations = operations = self.twin._operations
-        operations.slot(b"key")  # Refuse a namespace of counters, sets or maps at once.
+        self._operations, self._lock_name = self.twin._operations, lock
+        self._claims: Claims | None = None
+        self.outage = Outage(self._operations)
+        with suppress(Unavailable):
+            self._bind()
+
+    def _bind(self) -> None:
+        operations, lock = self._operations, self._lock_name
+        operations.slot_or_stand_in(b"key")  # Refuse a namespace of counters, sets or maps at once.
         configuration = operations.configuration
         lock = lock or next((info.name for info in configuration.namespaces if info.type == EXACT), None)
         if lock is not None:
             check_lock(operations, lock, claim_s(operations))
         self._locks = None if lock is None else operations.with_settings(name=lock)
         self.lock_keys = LockKeys(operations, self._locks)
-        self._claims: Claims | None = None
-        self.outage = Outage(operations)
 
     def check_nodes(self) -> None:
         """Raise NodesSilent during an outage."""
@@ -231,7 +241,7 @@ class Entries:
     def _loading(self, ttl: float) -> tuple[Policy, tuple[None, bytes] | None]:
         """Return the policy for a loader, and during an outage a miss that stands for its read."""
         operations = self._operations
-        if self.outage.is_on:
+        if self.outage.is_on or not operations.knows_cluster:
             operations.connection.loader_limit.note_outage()
             return _LOADING._replace(ttl=ttl, store=_store_nothing), (None, b"")
         needs_claim = self._locks is not None and not operations.is_exact and not operations.is_primary
@@ -304,6 +314,8 @@ class Entries:
     async def _store_loaded(self, lease: Lease, values: dict[bytes, tuple[bytes, int]]) -> None:
         """Store a loader's result if the key certainly has no value. A lease alone may win against a change."""
         ((slot, (data, expires_at_us)),), is_tried = values.items(), False
+        if is_stand_in(slot):
+            return
 
         def if_missing(header: bytes, stored: bytes) -> Change | None:
             return None if is_tried or self._is_value(header, stored) else Change(PUT, data, expires_at_us)

@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from quorumcache.client.outbox import courier, file, forks  # noqa: F401 - only loaded modules get simulated clocks
+from quorumcache.client.outbox import courier, couriers, file  # noqa: F401 - only loaded modules get simulated clocks
 from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
 from quorumcache.client.sqlite_thread import SqliteThread
 from sim.mutants.base import Patches
@@ -38,6 +38,6 @@ def simulate_outboxes(patches: Patches, on_death: Callable[[], list[Callable[[],
     patches.set(SqliteThread, "_begin", lambda thread: False)
     patches.set(OutboxFile, "__init__", make_mortal)
     patches.set(OutboxFile, "_transact", transact_quickly)
-    patches.set(forks, "deliver_in_forks", lambda *_: None)  # A real fork must not wake simulated clients.
+    patches.set(couriers, "FOR_FORKS", {})  # A real fork must not wake simulated clients.
     patches.set(file, "home_of", lambda path: path)
     patches.set(file, "_release_copies", lambda: None)  # The other processes' files are no copies from a fork.

@@ -12,6 +12,7 @@ from quorumcache.client.outbox import lives
 from quorumcache.client.outbox.changes import Pending, Run
 from quorumcache.client.outbox.counters import CounterDelivery, _tag
 from quorumcache.client.outbox.handles import OutboxSiblings
+from quorumcache.client.outbox.outbox import Outbox
 from quorumcache.client.outbox.receipts import Receipts
 from quorumcache.client.outbox.rounds import Round
 from quorumcache.client.outbox.tables import Tables
@@ -97,3 +98,8 @@ def _outbox_loses_later_changes(patches: Patches) -> None:
 @add("outbox, the file: a sibling replaces the waiting one", workload="outbox")
 def _outbox_skips_merge(patches: Patches) -> None:
     patches.set(OutboxSiblings, "_combine", lambda self, earlier, later: later.data)
+
+
+@add("outbox, the file: an early change gets its place after a later one", workload="outbox")
+def _outbox_places_too_late(patches: Patches) -> None:
+    patches.set(Outbox, "_deposit", lambda self, rows, merge: lambda file: file.accept(rows, self._bytes_max, merge))

@@ -17,11 +17,17 @@ from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.files.data_keys import write_data_keys
 from quorumcache.files.key_files import write_key_file
 from quorumcache.frameworks.clients import close_all
+from quorumcache.frameworks.django import QuorumCache as DjangoCache
 from quorumcache.frameworks.flask import QuorumCache
 from quorumcache.testing import LocalCluster
+from tests.support.monitoring import until
 
 pytestmark = pytest.mark.real_time
-SPACES = [NamespaceInfo("exact", type="exact"), NamespaceInfo("hidden", encryption="client", hide_keys=True)]
+SPACES = [
+    NamespaceInfo("exact", type="exact"),
+    NamespaceInfo("counts", type="counter"),
+    NamespaceInfo("hidden", encryption="client", hide_keys=True),
+]
 OPTIONS = f"agent --cluster . --key writer.key --data-keys data.keys --socket agent.sock --group {os.getgid()}"
 
 
@@ -133,9 +139,33 @@ def test_after_sigterm_the_agent_serves_until_its_workers_have_left(host: Host) 
     host.start("--stop-wait", "3600")
     with SyncClient(agent=host.path) as cache:
         host.agent.terminate()
-        assert any(line.startswith(b"Stopping when") for line in host.agent.stderr)
+        assert any(b"stopping when" in line for line in host.agent.stderr)
         host.run('cache.set("last", b"words")')
         assert cache.get("last") == b"words"
     assert host.agent.wait(60) == 0
     host.end(signal.SIGTERM)
     host.start()
+
+
+@pytest.mark.parametrize("namespace", [None, "hidden"])
+def test_blocking_programs_start_before_their_agent(host: Host, namespace: str | None, tmp_path: Path) -> None:
+    path = host.path.with_name(f"run-{namespace}") / host.path.name
+    django = DjangoCache("", {"OPTIONS": {"AGENT": path, "NAMESPACE": namespace, "IGNORE_EXCEPTIONS": True}})
+    flask, cache = QuorumCache(agent=path, namespace=namespace), SyncClient(agent=path, namespace=namespace)
+    page = cache.cached(key="page", ttl=60)(lambda: b"loaded")
+    try:
+        django.set("early", 1)
+        assert (django.get("early"), django.add("early", 1), django.delete("early")) == (None, False, False)
+        assert django.get_or_set("early", lambda: 2) == asyncio.run(django.aget_or_set("early", lambda: 2)) == 2
+        assert page() == b"loaded"
+        (outbox := cache.outbox(tmp_path)).counter(f"early {namespace}").add()
+        with pytest.raises(Unavailable):
+            flask.get("early")
+        path.parent.symlink_to(host.path.parent)
+        assert outbox.flush(60).delivered == 1
+        asyncio.run(until(lambda: django.add("early", 3)))
+        assert (django.incr("early"), page()) == (4, b"loaded")
+        asyncio.run(until(lambda: cache.get("page")))
+    finally:
+        cache.close()
+        close_all()

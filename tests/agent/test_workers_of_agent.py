@@ -286,7 +286,7 @@ async def test_a_worker_learns_why_it_is_refused(agent: LocalAgent, monkeypatch:
     with pytest.raises(Misuse, match="leave out cluster"):
         Client(agent.cluster.signed, agent=agent.path)
     with pytest.raises(Unavailable, match="no agent has run at"):
-        Client(agent=agent.path.with_name("typo"))
+        await Client.connect(agent=agent.path.with_name("typo"), timeout=0.2)
     monkeypatch.setattr("quorumcache.driver.worker.view.VERSION", "9.9")
     with pytest.raises(ConfigurationMismatch, match=f"runs quorumcache {VERSION}, and this program 9.9"):
         await agent.worker()

@@ -14,6 +14,10 @@ from msgspec.structs import replace
 Totals = tuple[int, int]
 Cause = Literal["refused", "undecided", "too old", "damaged"]
 
+#: Begins the namespace of a change whose client does not know the cluster yet. No name has this character.
+EARLY: Final = "?"
+#: Begins the places of such changes, so that they sort after all hashes.
+EARLY_PLACE: Final = b"\xff" * 16
 _CHECKSUM_BYTES: Final = 4
 
 
@@ -86,7 +90,8 @@ class Pending(msgspec.Struct, array_like=True):
     @property
     def place(self) -> bytes:
         """A hash that is equal for changes that are combined."""
-        return digest_of(self.target, self.life or self.name)
+        place = digest_of(self.target, self.life or self.name)
+        return EARLY_PLACE + place if self.target.namespace.startswith(EARLY) else place
 
     def after(self, earlier: Pending, last_read: int = 0) -> Pending:
         """Return this change combined with an earlier one of its place. Rounds have read calls up to `last_read`."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary
 
 from quorumcache.client.outbox.changes import Target
 from quorumcache.client.outbox.handles import MergeRule
@@ -18,6 +20,10 @@ if TYPE_CHECKING:
 #: A client keeps the merge rules of so many keys.
 RULES_MAX: Final = 16_384
 _STAND_IN_POLL_S: Final = 1.0
+
+InLoop = Callable[[Coroutine[Any, Any, None]], None]
+#: The couriers that a forked process resumes, each with the way to its client's event loop, if the client blocks.
+FOR_FORKS: Final[WeakKeyDictionary[Couriers, InLoop | None]] = WeakKeyDictionary()
 
 
 class Couriers:
@@ -51,6 +57,10 @@ class Couriers:
         if len(self._rules) > RULES_MAX:
             self._rules.popitem(last=False)
 
+    def follow_forks(self, in_loop: InLoop | None = None) -> None:
+        """Let forked processes deliver without a call."""
+        FOR_FORKS[self] = in_loop or FOR_FORKS.get(self)
+
     async def resume(self) -> None:
         """Deliver all directories in this process and event loop."""
         self.start()
@@ -62,11 +72,10 @@ class Couriers:
 
     async def stand_in(self) -> None:
         """Deliver over another connection, until the forked client gets its event loop with a call, or is closed."""
-        await asyncio.gather(*(self._stand_in(*each) for each in list(self.directories.items())))
+        unused = [(directory, own) for directory, own in list(self.directories.items()) if own.engine.is_copied]
+        await asyncio.gather(*(self._stand_in(*each) for each in unused))
 
     async def _stand_in(self, directory: str, own: Operations) -> None:
-        if not own.engine.is_copied:
-            return
         other, connection = Couriers(), type(own.connection)(own.engine.renewed(), own.connection._wait_s_max, 1)
         other._rules = self._rules
         try:

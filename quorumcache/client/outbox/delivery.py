@@ -10,8 +10,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorumcache.client.outbox.changes import Pending, Target
+from quorumcache.client.outbox.changes import EARLY, Pending, Target
 from quorumcache.client.outbox.counters import CounterDelivery, check_receipts
+from quorumcache.client.outbox.early import placed
 from quorumcache.client.outbox.file import HeldUp, OutboxFile
 from quorumcache.client.outbox.handles import MergeRule
 from quorumcache.client.outbox.members import deliver_members, deliver_siblings
@@ -111,6 +112,7 @@ class Delivery:
 
     def _read(self, tables: Tables, cluster_us: int) -> Round:
         tables.bind(self._operations.configuration.cluster_id)
+        tables.place_early(self._operations.configuration)
         return Round(self._file, tables, self._after, cluster_us, self.is_last)
 
     def _begin_pass(self, round_: Round) -> None:
@@ -146,9 +148,15 @@ class Delivery:
 
     async def _deliver_key(self, round_: Round, parcels: list[Parcel]) -> None:
         if (target := parcels[0].change.target).type == "siblings":
-            await deliver_siblings(round_, parcels, self._rules.get(target))
+            await deliver_siblings(round_, parcels, self._rule_of(target))
         else:
             await deliver_members(round_, parcels)
+
+    def _rule_of(self, target: Target) -> MergeRule | None:
+        configuration = self._operations.configuration
+        early = (target._replace(namespace=EARLY + name) for name in ("", *(x.name for x in configuration.namespaces)))
+        rules = (self._rules.get(each) for each in early if placed(each, configuration) == target)
+        return self._rules.get(target) or next(filter(None, rules), None)
 
     def _judge(self, round_: Round) -> None:
         """Let the keys that have failed pause, and bury the changes whose refusal is permanent."""

@@ -14,8 +14,9 @@ from quorumcache.client.collections.siblings import Merge, Sibling, Values
 from quorumcache.client.outbox.changes import Pending, Target
 from quorumcache.client.outbox.lives import salted
 from quorumcache.client.outbox.tables import Combine
+from quorumcache.driver.namespace.encoding import checked_key
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.values.arguments import Duration, Key, integer_of, key_bytes
+from quorumcache.driver.values.arguments import Duration, Key, integer_of
 from quorumcache.driver.values.serializers import Serializer
 from quorumcache.errors import Misuse
 
@@ -34,6 +35,7 @@ class Inlet(NamedTuple, Generic[R]):
     """The part of an outbox that its handles use."""
 
     operations: Operations
+    namespace: str
     max_age_s: float
     store: Callable[[Sequence[Pending], Combine | None], R]
 
@@ -43,25 +45,30 @@ class OutboxHandle(Generic[R]):
 
     type: ClassVar[str]
 
-    def __init__(self, inlet: Inlet[R], key: Key, ttl: Duration | None) -> None:
+    def __init__(self, inlet_for: Callable[[str], Inlet[R]], key: Key, ttl: Duration | None) -> None:
         """Internal: use `Outbox.counter`, `set_`, `map_` or `siblings`."""
-        operations = inlet.operations
-        operations.base_slot(key)  # Raises InvalidKey.
-        self._inlet = inlet
-        self._target = Target(self.type, operations.namespace, bytes(key_bytes(key)))
-        self._ttl = ttl
+        inlet_for(self.type)  # Raises Misuse if the cluster has no such namespace.
+        self._inlet_for, self._key, self._ttl = inlet_for, checked_key(key), ttl
+
+    @property
+    def _inlet(self) -> Inlet[R]:
+        return self._inlet_for(self.type)
+
+    @property
+    def _target(self) -> Target:
+        return Target(self.type, self._inlet.namespace, self._key)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self._target.key!r}>"
+        return f"<{type(self).__name__} {self._key!r}>"
 
     def _change(self, items: Mapping[Name, bytes | None], ttl: Duration | None = None) -> R:
         if len(items) > FIELDS_IN_CALL_MAX:
             raise Misuse(f"{len(items)} fields in one call; at most {FIELDS_IN_CALL_MAX} are allowed: split it")
         key_ttl_s = math.inf if None in items.values() else self._lifetime_s(self._ttl)  # A removal creates no key.
         ttl_s = math.inf if ttl in (None, math.inf) else self._lifetime_s(ttl)
-        until_s = time.time() + self._inlet.max_age_s
+        target, until_s = self._target, time.time() + self._inlet.max_age_s
         named = {name_bytes(name, self.type): data for name, data in items.items()}
-        changes = [Pending(self._target, key_ttl_s, (0, 0), *item, ttl_s, until_s) for item in named.items()]
+        changes = [Pending(target, key_ttl_s, (0, 0), *item, ttl_s, until_s) for item in named.items()]
         return self._inlet.store(changes, None)
 
     def _lifetime_s(self, ttl: Duration | None) -> float:
@@ -120,9 +127,9 @@ class OutboxSiblings(OutboxHandle[R]):
 
     type: ClassVar[str] = "siblings"
 
-    def __init__(self, inlet: Inlet[R], key: Key, ttl: Duration | None, merge: Merge) -> None:
+    def __init__(self, inlet_for: Callable[[str], Inlet[R]], key: Key, ttl: Duration | None, merge: Merge) -> None:
         """Internal: use `Outbox.siblings`."""
-        super().__init__(inlet, key, ttl)
+        super().__init__(inlet_for, key, ttl)
         if inspect.iscoroutinefunction(merge) or not callable(merge):
             raise Misuse("an outbox needs a merge rule: a function that takes a list of values, and is not async")
         self._merge = merge

@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal
 
 from quorumcache.client.collections.handle import of_type
 from quorumcache.client.collections.siblings import Merge
-from quorumcache.client.outbox import forks
-from quorumcache.client.outbox.changes import OutboxLetter, OutboxStatus, Pending
+from quorumcache.client.outbox.changes import EARLY, OutboxLetter, OutboxStatus, Pending
 from quorumcache.client.outbox.couriers import Couriers
 from quorumcache.client.outbox.handles import Inlet, MergeRule, OutboxCounter, OutboxMap, OutboxSet, OutboxSiblings, R
 from quorumcache.client.outbox.tables import Combine, Tables
@@ -38,26 +37,28 @@ class OutboxKeys(ABC, Generic[R]):
 
     def counter(self, key: Key, *, ttl: Duration | None = None) -> OutboxCounter[R]:
         """Return the counter with this key. The namespace and `ttl` work as in `Client.counter`."""
-        return OutboxCounter(self._inlet("counter"), key, ttl)
+        return OutboxCounter(self._inlet, key, ttl)
 
     def set_(self, key: Key, *, ttl: Duration | None = None) -> OutboxSet[R]:
         """Return the set with this key."""
-        return OutboxSet(self._inlet("set"), key, ttl)
+        return OutboxSet(self._inlet, key, ttl)
 
     def map_(self, key: Key, *, ttl: Duration | None = None) -> OutboxMap[R]:
         """Return the map with this key."""
-        return OutboxMap(self._inlet("map"), key, ttl)
+        return OutboxMap(self._inlet, key, ttl)
 
     def siblings(self, key: Key, *, merge: Merge, ttl: Duration | None = None) -> OutboxSiblings[R]:
         """Return the siblings with this key. `merge` runs in any thread, while the file is locked, so keep it quick."""
-        handle = OutboxSiblings(self._inlet("siblings"), key, ttl, merge)
+        handle = OutboxSiblings(self._inlet, key, ttl, merge)
         self._couriers.keep_rule(handle._target, MergeRule(merge, self._operations.serializer))
         return handle
 
     def _inlet(self, kind: str) -> Inlet[R]:
         if kind not in self._by_type:
+            if not (own := self._operations).knows_cluster:
+                return Inlet(own, EARLY + own.namespace, self._max_age_s, self._store)
             self._by_type[kind] = of_type(self._operations, kind)
-        return Inlet(self._by_type[kind], self._max_age_s, self._store)
+        return Inlet(self._by_type[kind], self._by_type[kind].namespace, self._max_age_s, self._store)
 
     @abstractmethod
     def _store(self, changes: Sequence[Pending], combine: Combine | None) -> R:
@@ -135,15 +136,16 @@ class Outbox(OutboxKeys[Coroutine[Any, Any, None]]):
         return await self._started().file.call(lambda tables: tables.drop(chosen), syncs=True)
 
     def _open(self) -> None:
-        if self._operations.writer is None:
+        knows_cluster = self._operations.knows_cluster
+        if knows_cluster and self._operations.writer is None:
             raise Misuse("an outbox needs a client with a writer's key")
-        self._courier().file.check(self._operations.configuration.cluster_id)
+        self._courier().file.check(self._operations.configuration.cluster_id if knows_cluster else None)
         self._couriers.directories[self._directory] = self._operations
 
     def _begin(self) -> Outbox:
         """Begin to deliver, if an event loop runs. Otherwise the first call does that."""
         self._operations.connection.after_fork = weakref.WeakMethod(self._couriers.start)
-        forks.deliver_in_forks(self._couriers)
+        self._couriers.follow_forks()
         if asyncio._get_running_loop() is not None:
             self._started()
         return self
@@ -156,7 +158,12 @@ class Outbox(OutboxKeys[Coroutine[Any, Any, None]]):
         return courier
 
     def _deposit(self, changes: Sequence[Pending], combine: Combine | None) -> Callable[[Tables], None]:
-        return lambda tables: tables.accept(changes, self._bytes_max, combine)
+        def work(tables: Tables) -> None:
+            if self._operations.knows_cluster:
+                tables.place_early(self._operations.configuration)
+            tables.accept(changes, self._bytes_max, combine)
+
+        return work
 
     async def _store(self, changes: Sequence[Pending], combine: Combine | None) -> None:
         courier = self._started()

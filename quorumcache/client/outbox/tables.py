@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from quorumcache.client.outbox.changes import (
+    EARLY_PLACE,
     Cause,
     OutboxLetter,
     OutboxStatus,
@@ -21,7 +22,9 @@ from quorumcache.client.outbox.changes import (
     change_in,
     digest_of,
 )
+from quorumcache.client.outbox.early import placed
 from quorumcache.client.outbox.lives import LIVES_MAX, PERIOD_S, fresh_bytes
+from quorumcache.core.config import Configuration
 from quorumcache.core.types.counter import TOTAL_MAX
 from quorumcache.errors import Misuse, QueueFull
 
@@ -163,13 +166,37 @@ class Tables:
         """Store all `changes`, whose places differ, or none. Raises QueueFull, and the errors of `combine`."""
         facts = self.execute("SELECT last, last_read, CASE WHEN brief_until NOT NULL THEN life END FROM about")
         last, last_read, life = facts.fetchone()
-        now_s, rows, growth = time.time(), [], 0
+        now_s, numbered = time.time(), []
         for given in changes:
             last += 1
             change = replace(given, first=last, last=last, since_s=now_s, creator=last, later_creator=None)
             if change.target.type == "counter":
                 change.life = life = life or self._name_life(now_s)
-            elif change.data is None and (buried := self._buried_at(change.place)) is not None:
+            numbered.append(change)
+        self._put(numbered, last_read, bytes_max, combine)
+        self.note("last", last)
+
+    def place_early(self, configuration: Configuration) -> None:
+        """Give early changes their namespaces. Call this before a round and a later change, to keep their order."""
+        if not (rows := self.execute("SELECT number, body FROM waiting WHERE place > ?", (EARLY_PLACE,)).fetchall()):
+            return
+        self.bind(configuration.cluster_id)
+        changes, last_read = [each for row in rows if (each := self._checked(*row))], self.fact("last_read")
+        self.execute("DELETE FROM waiting WHERE place > ?", (EARLY_PLACE,))
+        for change in sorted(changes, key=lambda each: each.last):
+            change.target = placed(change.target, configuration)
+            if change.target.type == "siblings":
+                change.name = b"early %d" % change.first  # No merge rule is at hand, so the value gets its own place.
+            try:
+                self._put([change], last_read, math.inf)
+            except QueueFull as error:
+                self.bury(replace(change, life=b""), "refused", str(error))
+
+    def _put(self, changes: list[Pending], last_read: int, bytes_max: float, combine: Combine | None = None) -> None:
+        rows, growth = [], 0
+        for change in changes:
+            is_removal = change.data is None and change.target.type != "counter"
+            if is_removal and (buried := self._buried_at(change.place)) is not None:
                 change = change.undoing(buried)
             if (earlier := self._at(place := change.place)) is None:
                 growth += _ROW_BYTES + len(body_of(change))
@@ -192,9 +219,8 @@ class Tables:
             if has_row:
                 self._update(place, change)
             else:
-                row = change.last, place, change.first, change.since_s, change.count, body_of(change)
+                row = change.creator, place, change.first, change.since_s, change.count, body_of(change)
                 self.execute("INSERT INTO waiting VALUES (?, ?, ?, ?, ?, ?)", row)
-        self.note("last", last)
 
     def page(self, after: int) -> tuple[list[Pending], int]:
         """Return the changes for one round, in their order, and the `after` of the next page. That is 0 at the end."""

@@ -42,7 +42,8 @@ class AgentKeeper(Keeper):
 
     def driver_for(self, main: BaseEngine) -> AgentDriver | None:
         assert isinstance(main, WorkerEngine)
-        if self._is_closed or main.lacks_agent or not hasattr(select, "poll"):
+        has_agent = main.knowledge.is_described and not main.lacks_agent
+        if self._is_closed or not has_agent or not hasattr(select, "poll"):
             return None
         if self.driver is None or self.driver.is_retired or self.driver.engine is not main:
             self.driver = AgentDriver(self._connection, main)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from quorumcache.client.outbox import forks
 from quorumcache.client.outbox.changes import Pending
 from quorumcache.client.outbox.outbox import Outbox, OutboxKeys
 from quorumcache.client.outbox.tables import Combine
+from quorumcache.client.sync.forks import follow_uwsgi
 from quorumcache.client.sync.uwsgi import is_uwsgi_master
 from quorumcache.client.sync.wrappers import Run, blocking, documented_as
 
@@ -24,7 +24,8 @@ class SyncOutbox(OutboxKeys[None]):
         """Internal: use `SyncClient.outbox`."""
         self._twin, self._run_in_loop = outbox, run
         super().__init__(outbox._operations, outbox._couriers, outbox._max_age_s)
-        forks.deliver_in_forks(outbox._couriers, run)
+        outbox._couriers.follow_forks(run)
+        follow_uwsgi()
         self._started()
 
     def __repr__(self) -> str:

@@ -28,7 +28,11 @@ class AgentAddress(os.PathLike[str]):
         if not isinstance(path, str | os.PathLike) or not os.fspath(path) or "\0" in os.fspath(path):
             raise Misuse(f"agent={path!r:.80} is not the path of a socket")
         self.path = Path(path).expanduser().absolute()  # The process may change its directory.
-        self.description_path = Path(f"{os.path.realpath(self.path)}.json")
+
+    @property
+    def description_path(self) -> Path:
+        """The file beside the socket. A link to that may appear later."""
+        return Path(f"{os.path.realpath(self.path)}.json")
 
     def __fspath__(self) -> str:
         return str(self.path)
@@ -40,8 +44,8 @@ class AgentAddress(os.PathLike[str]):
                 return msgspec.json.decode(file.read(_DESCRIPTION_BYTES_MAX), type=Description)
         except (FileNotFoundError, NotADirectoryError):
             raise Unavailable(
-                f"no agent has run at {self.path}, because {self.description_path.name} is not beside it. Check the "
-                "path, and start the agent before this program: quorumcache agent --socket PATH"
+                f"nothing was sent: no agent has run at {self.path}, because {self.description_path.name} is not "
+                "beside it. Check the path, and start the agent: quorumcache agent --socket PATH"
             ) from None
         except OSError as fault:
             raise ConfigurationError(f"{self.description_path}: {fault.strerror}: {_NO_ACCESS}") from None

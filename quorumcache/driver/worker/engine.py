@@ -30,6 +30,7 @@ from quorumcache.driver.worker.translation import message_of, outcome_of
 from quorumcache.driver.worker.turns import Places
 from quorumcache.driver.worker.view import AgentView
 from quorumcache.driver.worker.watches import Watches
+from quorumcache.errors import Unavailable
 
 #: How often the agent hears how far the lease of a slow fill has moved.
 _RANGE_EVERY_S: Final = 0.05
@@ -45,7 +46,9 @@ class WorkerEngine(BaseEngine):
 
     def __init__(self, view: AgentView) -> None:
         super().__init__()
-        self.knowledge, view.tickets = view, Tickets(view.configuration.op_time_us)
+        self.knowledge = view
+        if view.is_described:
+            view.tickets = Tickets(view.configuration.op_time_us)
         #: The open changes of each exact slot. All but one of them need no place.
         self._changes: Counter[bytes] = Counter()
         self._changes_count = 0
@@ -198,9 +201,18 @@ class AgentConnection(Connection):
 
     async def _open(self, is_patient: bool, _flight: SharedCall[None]) -> None:
         engine, view = self.engine, self.engine.knowledge
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + self._wait_s_max
+        while not view.is_described:
+            try:
+                view._bind()
+            except Unavailable:
+                if not is_patient or loop.time() + RECONNECT_PAUSE_S >= end_s:
+                    raise
+                await asyncio.sleep(RECONNECT_PAUSE_S)
         if not engine.has_begun:
             Context().run(engine.begin)
-        channel, end_s = engine.channel, engine.loop.time() + self._wait_s_max
+        channel = engine.channel
         while True:
             await asyncio.wait([channel.connect()], timeout=end_s - engine.loop.time())
             problem = view.state.problem if channel.is_up else channel.problem or view.address.unreachable(OSError())

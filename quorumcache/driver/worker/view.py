@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import logging
 import time
 from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
@@ -16,13 +17,15 @@ from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.config.files import parse_toml
 from quorumcache.core.proofs.evidence import DoubleGrant, Equivocation
 from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.runtime.late import late
 from quorumcache.driver.worker import messages as w
 from quorumcache.driver.worker.address import AgentAddress
-from quorumcache.errors import Misuse
+from quorumcache.errors import Misuse, Unavailable
 from quorumcache.files.data_keys import DataKeys
 from quorumcache.version import VERSION
 
 _parsed: Final = lru_cache(maxsize=256)(parse_toml)
+_log: Final = logging.getLogger("quorumcache.client")
 
 
 class AgentClock:
@@ -47,19 +50,43 @@ class AgentView:
 
     is_releasing = False
     #: The tickets of the present engine.
-    tickets: Tickets
+    tickets: Tickets = late()
+    configuration: Configuration = late()
+    hello: bytes = late()
+    writer: bytes | None = late()
+    verifies: bool = late()
+    encrypted: list[str] = late()
+    data_keys: dict[str, DataKeys] = late()
+    _epoch: w.Epoch = late()
+    _kinds: WriteQueue = late()
 
     def __init__(self, address: AgentAddress, verify: bool) -> None:
-        """Raises Unavailable and ConfigurationError."""
-        self.address = address
-        self._epoch = w.Epoch(address.description(), [], [], {})
-        self.configuration = _parsed(self._epoch.description.cluster).configuration
-        self._take_epoch(self._epoch)
-        self.hello = w.frame_of(w.Hello(VERSION, self.configuration.cluster_id, verify))
-        self.state = w.State(None, False, {node.name: "not connected yet" for node in self.configuration.nodes}, {}, [])
+        """Raises ConfigurationError."""
+        self.address, self._wants_verify = address, verify
+        self.state = w.State(None, False, {"agent": "it has not started"}, {}, [])
         self._names = itertools.count()
         self._offset_us = time.time_ns() // 1000 - now_us()
         self._last_us = self._heard_us = 0
+        try:
+            self._bind()
+        except Unavailable:
+            _log.warning("no agent has run at %s yet, so this client has no cache until one starts", address.path)
+
+    def _bind(self) -> None:
+        epoch = w.Epoch(self.address.description(), [], [], {})
+        configuration = _parsed(epoch.description.cluster).configuration
+        hello = w.frame_of(w.Hello(VERSION, configuration.cluster_id, self._wants_verify))
+        first = _facts_of(epoch, configuration) | {"tickets": Tickets(configuration.op_time_us), "hello": hello}
+        state = w.State(None, False, {node.name: "not connected yet" for node in configuration.nodes}, {}, [])
+        for name, value in first.items():
+            vars(self).setdefault(name, value)  # Another thread may have met the agent meanwhile.
+        if not self._heard_us:
+            self.state = state
+
+    @property
+    def is_described(self) -> bool:
+        """Whether the agent's description has been read."""
+        return "hello" in vars(self)
 
     def take(self, news: list[w.Epoch | w.State], beat: w.Beat, sent_us: int) -> None:
         """Take a beat and the `news` before it, unless another connection has brought later ones."""
@@ -76,12 +103,9 @@ class AgentView:
         news.clear()
 
     def _take_epoch(self, epoch: w.Epoch) -> None:
-        description = epoch.description
-        if (configuration := _parsed(description.cluster).configuration).digest != self.configuration.digest:
-            self.configuration = configuration
-        self._epoch, self._kinds = epoch, WriteQueue(self.configuration, None, None)
-        self.writer, self.verifies, self.encrypted = description.writer, description.verifies, description.encrypted
-        self.data_keys = {name: DataKeys(keys, names=names) for name, (keys, names) in epoch.data_keys.items()}
+        if (configuration := _parsed(epoch.description.cluster).configuration).digest == self.configuration.digest:
+            configuration = self.configuration
+        vars(self).update(_facts_of(epoch, configuration))
 
     @property
     def has_met_agent(self) -> bool:
@@ -136,3 +160,16 @@ class AgentView:
 
     def make_room_with(self, on_full: Callable[[bytes, int, int], bool]) -> None:
         raise Misuse("a Redis gateway needs its own sessions: give its client a cluster and a key, and no agent")
+
+
+def _facts_of(epoch: w.Epoch, configuration: Configuration) -> dict[str, object]:
+    """Return the attributes of an `AgentView` that follow from `epoch`."""
+    return {
+        "configuration": configuration,
+        "writer": epoch.description.writer,
+        "verifies": epoch.description.verifies,
+        "encrypted": epoch.description.encrypted,
+        "data_keys": {name: DataKeys(keys, names=names) for name, (keys, names) in epoch.data_keys.items()},
+        "_epoch": epoch,
+        "_kinds": WriteQueue(configuration, None, None),
+    }

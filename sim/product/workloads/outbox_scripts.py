@@ -82,6 +82,7 @@ class Scripts:
         await self._killed("killed for two weeks", "before", (5, []), days=14)
         await self._killed("killed for 46 days", "before", (0, [5]), days=46)
         await self._calls_during_round("overlap")
+        await self._early("early")
         await self._image("image")
         await self._twins("twins")
         await self._twins("stopped twin", is_stopped=True)
@@ -106,6 +107,21 @@ class Scripts:
         await program.run(lambda outbox: change(outbox, 20, 1))
         await self._judge(key, (921, []), program)
         self._compare(key, await siblings.value(), 20)
+
+    async def _early(self, key: str) -> None:
+        """A worker dies before its agent has started. The next one changes one of its members again."""
+        disk, process = self._stage.directory(), self._stage.process("script")
+
+        async def change() -> None:
+            outbox = Client(agent=disk / "agent.sock").outbox(disk)
+            await outbox.counter(key).add(5)
+            await outbox.set_(key).add("kept", "removed")
+
+        await self._stage.run_in(process, change)
+        process.kill()
+        await (program := self._start(disk)).run(lambda outbox: outbox.set_(key).remove("removed"))
+        await self._judge(key, (5, []), program)
+        self._compare(key, sorted(await self._reader.set_(key).members()), ["kept"])
 
     async def _image(self, key: str) -> None:
         original = self._start()

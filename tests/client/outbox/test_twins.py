@@ -99,6 +99,13 @@ async def test_twins_that_part_before_their_first_add_need_no_dead_letter(client
     assert await client.counter("n").value() == 2
 
 
+async def test_the_receipt_of_a_new_counter_is_due_before_its_end(client: Client, tmp_path: Path) -> None:
+    await (outbox := client.outbox(tmp_path)).counter("n", ttl=60).add()
+    await outbox.flush()
+    due_us = await outbox._courier().file.call(lambda tables: Receipts(tables).next_us())
+    assert client._operations.left_s(due_us) < await client.counter("n").ttl()
+
+
 async def later_letters(client: Client, disk: Path) -> list[tuple[str, int]]:
     """Return the dead letters after a round for which all receipts are due."""
     outbox, due, settle = client.outbox(disk), Receipts.due, Receipts.settle

@@ -1,0 +1,34 @@
+"""Attributes that depend on the cluster, which a worker knows only once its agent has started."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from quorumcache.errors import Unavailable
+
+
+class _Late:
+    def __init__(self, meanwhile: object) -> None:
+        self._meanwhile = meanwhile
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, instance: Any, owner: type | None = None) -> Any:
+        if instance is None:
+            return self
+        try:
+            instance._bind()
+        except Unavailable:
+            if self._meanwhile is None:
+                raise
+            return self._meanwhile
+        return vars(instance)[self._name]
+
+
+def late(meanwhile: object = None) -> Any:
+    """Declare an attribute that the object's `_bind()` sets. Any thread may call that, also more than once.
+
+    Reading the unset attribute calls `_bind`. If that raises Unavailable, so does the read, or it gives `meanwhile`.
+    """
+    return _Late(meanwhile)
