@@ -158,8 +158,7 @@ class Client(Generic[V]):
         - `cluster`: the cluster's TOML file or directory, or its signed configuration. Without it, the client takes
           `QUORUMCACHE_CLUSTER` from the environment, and then also the other variables that the commands read.
         - `key`: a writer's key file, or the key. Without a key, the client only reads.
-        - `agent`: the socket of `quorumcache agent`, in place of `cluster` and `key`. Raises Unavailable if no agent
-          has ever run there.
+        - `agent`: the socket of `quorumcache agent`, in place of `cluster` and `key`. The agent may start later.
         - `namespace`: where the keys are. The default is the cluster's first namespace.
         - `serializer`: "bytes", "str", "json", "msgpack", "pickle", an object with `dumps` and `loads`, or the type of
           the values, such as a dataclass.
@@ -256,6 +255,8 @@ class Client(Generic[V]):
     def __repr__(self) -> str:
         if not hasattr(self, "_operations"):  # A traceback may show a client whose arguments were refused.
             return super().__repr__()
+        if not self._operations.knows_cluster:
+            return "<Client of an agent that has not started>"
         configuration, writer = self.configuration, self.writer
         who = "read only" if writer is None else f"writer {configuration.rights_table.name_of(writer)}"
         return f"<Client of cluster {configuration.cluster_id}, namespace {self.namespace_name}, {who}>"

@@ -79,7 +79,7 @@ class NearCache:
             raise Misuse("with endless staleness, a near cache would never see other clients' writes: give it a limit")
         self._client = client
         self._operations = operations = client._operations
-        self._configuration = operations.configuration
+        self._configuration = operations.configuration if operations.knows_cluster else None
         self._staleness_s = staleness_s
         self._entries_max = integer_of(entries_max, "entries_max", 1)
         self._bytes_max = integer_of(bytes_max, "bytes_max", 1)

@@ -12,6 +12,7 @@ from quorumcache.client.outbox import lives
 from quorumcache.client.outbox.changes import Pending, Run
 from quorumcache.client.outbox.counters import CounterDelivery, _tag
 from quorumcache.client.outbox.handles import OutboxSiblings
+from quorumcache.client.outbox.outbox import Outbox
 from quorumcache.client.outbox.receipts import Receipts
 from quorumcache.client.outbox.rounds import Round
 from quorumcache.client.outbox.tables import Tables
@@ -73,6 +74,12 @@ def _outbox_checks_too_early(patches: Patches) -> None:
     patches.wrap(Receipts, "add", lambda keep: lambda self, changes, safe_us: keep(self, changes, 0))
 
 
+@add("outbox, twins: a receipt is not checked before its counter expires", workload="outbox")
+def _outbox_checks_too_late(patches: Patches) -> None:
+    keep = Receipts.add
+    patches.set(Receipts, "add", lambda self, changes, safe_us: keep(self, [(x, 0) for x, _ in changes], safe_us))
+
+
 @add("outbox, rounds: a delivered sibling stays in its row", workload="outbox")
 def _outbox_skips_seal(patches: Patches) -> None:
     patches.set(Tables, "seal", lambda self, change: True)
@@ -91,3 +98,8 @@ def _outbox_loses_later_changes(patches: Patches) -> None:
 @add("outbox, the file: a sibling replaces the waiting one", workload="outbox")
 def _outbox_skips_merge(patches: Patches) -> None:
     patches.set(OutboxSiblings, "_combine", lambda self, earlier, later: later.data)
+
+
+@add("outbox, the file: an early change gets its place after a later one", workload="outbox")
+def _outbox_places_too_late(patches: Patches) -> None:
+    patches.set(Outbox, "_deposit", lambda self, rows, merge: lambda file: file.accept(rows, self._bytes_max, merge))

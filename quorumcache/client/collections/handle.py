@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, ClassVar, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -28,10 +29,11 @@ from quorumcache.core.types.ranges import COUNT, Range
 from quorumcache.driver.listing import NO_FIELD
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.runtime.late import late
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import check_all_written, check_written
 from quorumcache.driver.values.arguments import Duration, Key, integer_of, seconds_of
-from quorumcache.errors import InvalidKey, Misuse
+from quorumcache.errors import InvalidKey, Misuse, Unavailable
 
 Name = str | bytes
 #: One write of a field: its slot, PUT or DELETE, the value, and the type's own metadata or a function that makes it.
@@ -71,15 +73,18 @@ class Handle:
     """
 
     type: ClassVar[str]
+    _base: bytes = late()
 
     def __init__(self, operations: Operations, key: Key, ttl: Duration | None) -> None:
         """Internal: use `Client.counter`, `set_`, `map_` or `siblings`."""
-        self._operations = operations = of_type(operations, self.type)
-        self._key = key
-        self._ttl = ttl
-        self._base = operations.base_slot(key)
-        if ttl is not None:
-            operations.lifetime_us(ttl)  # Raises now, not at the first write.
+        self._operations, self._key, self._ttl = of_type(operations, self.type), key, ttl
+        with suppress(Unavailable):
+            self._bind()
+
+    def _bind(self) -> None:
+        self._base = self._operations.base_slot(self._key)
+        if self._ttl is not None:
+            self._operations.lifetime_us(self._ttl)  # Raises now, not at the first write.
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._key!r}>"
@@ -286,11 +291,6 @@ def of_type(operations: Operations, kind: str) -> Operations:
 
     Otherwise it is the first such namespace, so that adding another one changes nothing. Raises Misuse.
     """
-    if operations.type == kind:
+    if operations.knows_cluster and operations.type == kind:
         return operations
-    if (name := operations.configuration.first_of_type.get(kind)) is not None:
-        return operations.with_settings(name=name)
-    raise Misuse(
-        f"the namespace {operations.namespace!r} is of type {operations.type}, and the cluster has none of type "
-        f"{kind}: have its administrators add one"
-    )
+    return operations.with_settings(kind=kind)

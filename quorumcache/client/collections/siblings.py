@@ -99,7 +99,10 @@ class SiblingsHandle(Handle):
         if merge is not None and not callable(merge):
             raise Misuse(f"merge has to be a function that takes a list of values, not a {type(merge).__name__}")
         self._merge = merge
-        self._key_tag = blake2b(self._base, digest_size=KEY_TAG_BYTES).digest()
+
+    @property
+    def _key_tag(self) -> bytes:
+        return blake2b(self._base, digest_size=KEY_TAG_BYTES).digest()
 
     async def value(self, default: Any = None) -> Any:
         """Return the merged value, or `default` if the key has none. This writes nothing, so it needs no key."""

@@ -22,6 +22,7 @@ from quorumcache.client.loaders.run import BlockingLoader, LoaderRun
 from quorumcache.client.loaders.run import Loader as Loader
 from quorumcache.client.loaders.time_limits import is_time_limit
 from quorumcache.core.client.outcome import Found
+from quorumcache.driver.namespace.encoding import is_stand_in
 from quorumcache.driver.namespace.lease import Lease, header_of, time_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.single_flight import Abandoned, SharedCall
@@ -68,9 +69,9 @@ class Policy(NamedTuple):
             raise Misuse("stale=... needs a ttl, because a value without a ttl never expires")
         operations.lifetime_us(ttl)
         operations.lifetime_us(None if ttl is None else ttl + self.stale)
-        if self.lock is not None:
+        if self.lock is not None and operations.knows_cluster:
             check_lock(operations, self.lock, self.lock_ttl)
-        if operations.writer is None:
+        if operations.knows_cluster and operations.writer is None:
             raise Misuse("this client has no writer's key, so it cannot store loaded values: give it key=...")
         return self._replace(ttl=ttl)
 
@@ -137,7 +138,7 @@ async def get_or_set(
     `read`: the result of `read_cached`, if the caller has just called that.
     """
     check_loader(loader)
-    slot = operations.slot(key)
+    slot = operations.slot_or_stand_in(key)
     caller = _Caller(operations, slot, loader, policy)
     cached: Cached | None = None
     try:
@@ -244,6 +245,9 @@ async def read_cached(operations: Operations, slot: bytes, policy: Policy) -> tu
     """Return the cached value of `slot`, or None for a miss or an outage, and the header that the read found."""
     try:
         async with operations.limit(policy.cache_timeout):
+            if is_stand_in(slot):
+                await operations.open()
+                raise Unavailable("nothing was sent, because the agent has only just started: try again")
             outcome = await operations.read(slot)
         outcome = await operations.whole(slot, outcome)
         if type(outcome) is not Found:

@@ -12,6 +12,7 @@ from hashlib import blake2b
 from typing import Final, TypeVar
 
 from quorumcache.driver.exact.locks import Lock
+from quorumcache.driver.namespace.encoding import is_stand_in
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.errors import Misuse, OutcomeUnknown, QuorumCacheError, Unavailable
 
@@ -37,6 +38,8 @@ async def lock_or_value(
 
     Both are None if the cluster cannot grant the lock, or if its holder takes longer than `ttl` seconds.
     """
+    if is_stand_in(slot):
+        return None, None
     loop = asyncio.get_running_loop()
     end_s, pause_s = loop.time() + ttl, VALUE_POLL_S
     key = b"making " + blake2b(slot, digest_size=16).hexdigest().encode()

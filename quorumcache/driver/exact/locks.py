@@ -148,7 +148,7 @@ class Lock:
         self._hold = Hold(None)
         #: Follows the random number in the value of the key.
         self._label = b""
-        skew_s = 2 * operations.configuration.max_skew_us / 1e6
+        skew_s = 2 * operations.configuration.max_skew_us / 1e6 if operations.knows_cluster else 0
         if ttl_s <= skew_s:
             raise InvalidValue(
                 f"a lock for {ttl_s:g} s is too short: its ttl has to be longer than {skew_s:g} s, because the "

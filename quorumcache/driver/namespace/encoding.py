@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from typing import Any, Final, NamedTuple
 
@@ -23,6 +24,7 @@ from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.namespace.paging import Joined, is_root
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.connection import Connection
+from quorumcache.driver.runtime.late import late
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import Duration, Key, key_bytes, seconds_of
 from quorumcache.driver.values.encryption import Encryption, encryption_for
@@ -30,7 +32,7 @@ from quorumcache.driver.values.envelope import STALE_VALUE, Stale
 from quorumcache.driver.values.keyring import Keyring
 from quorumcache.driver.values.serializers import SerializerSource, serializer_of
 from quorumcache.driver.values.typed import TypedSerializer
-from quorumcache.errors import InvalidKey, InvalidValue, Misuse
+from quorumcache.errors import InvalidKey, InvalidValue, Misuse, Unavailable
 
 #: The longest time to live whose end fits into a header, for any write before the year 10,000.
 LIFETIME_US_MAX: Final = TIME_US_MAX - 253_402_300_800_000_000
@@ -46,10 +48,23 @@ class Settings(NamedTuple):
     timeout: Duration | None = None
     attempts: int = 1
     trace: Trace | None = None
+    #: If the namespace `name` has another type, the first one of this type takes its place.
+    kind: str | None = None
 
 
 class Encoding:
     """The keys, values and times of one namespace. It needs `connection` only for the configuration and the time."""
+
+    namespace: str = late("")
+    type: str = late()
+    is_exact: bool = late()
+    is_primary: bool = late()
+    is_encrypted: bool = late()
+    hides_keys: bool = late()
+    _prefix: bytes = late()
+    _encryption: Encryption | None = late()
+    _seal: Callable[[bytes, bytes, bytes], bytes] | None = late()
+    _entry_bytes_max: int = late()
 
     def __init__(
         self, connection: Connection, keyring: Keyring | None, settings: Settings, unpaged_bytes_max: int
@@ -59,18 +74,43 @@ class Encoding:
         self.connection = connection
         self.settings = settings
         self._unpaged_bytes_max = unpaged_bytes_max
-        info = _namespace_in(self.configuration, settings.name)
+        self._keyring = keyring
+        self.serializer = serializer_of(settings.serializer)
+        self._limited_by: Configuration | None = None
+        self._ttl_s_max = 0
+        self._value_bytes_max = self._own_bytes_max = VALUE_BYTES_MAX
+        if settings.name is not None and settings.kind is None:
+            self.namespace = settings.name
+        with suppress(Unavailable):
+            self._bind()
+
+    def _bind(self) -> None:
+        info = _namespace_in(self.configuration, self.settings.name)
+        if (kind := self.settings.kind or info.type) != info.type:
+            if (name := self.configuration.first_of_type.get(kind)) is None:
+                raise Misuse(
+                    f"the namespace {info.name!r} is of type {info.type}, and the cluster has none of type "
+                    f"{kind}: have its administrators add one"
+                )
+            info = _namespace_in(self.configuration, name)
         self.namespace = info.name
         self.type = info.type
         self.is_exact = info.type == EXACT
         self.is_primary = info.mode == "primary"
         self._prefix = bytes((len(info.name.encode()),)) + info.name.encode()
-        self.serializer = serializer_of(settings.serializer)
-        self._encryption = encryption_for(self.configuration, info.name, keyring)
+        self._encryption = encryption_for(self.configuration, info.name, self._keyring)
         self._seal = self._encryption.seal if self._encryption is not None else None
         self.is_encrypted = self._encryption is not None
         self.hides_keys = self._encryption is not None and self._encryption.hides_keys
         self._read_limits()
+
+    @property
+    def knows_cluster(self) -> bool:
+        """False until the client's agent has started. All that needs the configuration raises Unavailable till then."""
+        try:
+            return self.configuration is not None
+        except Unavailable:
+            return False
 
     @property
     def configuration(self) -> Configuration:
@@ -92,6 +132,13 @@ class Encoding:
                 f"client.{FIELD_TYPES[self.type].handle_method}(key), or a namespace of registers"
             )
         return self.base_slot(key)
+
+    def slot_or_stand_in(self, key: Key) -> bytes:
+        """Do `slot`. If that needs an agent which is away, return a name under which loaders can share their run."""
+        try:
+            return self.slot(key)
+        except Unavailable:
+            return b"\0%b\0%b" % (self.namespace.encode(), checked_key(key))
 
     def plain_slots(self, keys: list[bytes]) -> list[bytes]:
         """Do `slot` for each of `keys`, but faster. The caller has checked their lengths."""
@@ -121,7 +168,7 @@ class Encoding:
         data = key if type(key) is bytes else key_bytes(key)
         length = len(data)
         if not 0 < length <= KEY_BYTES_MAX:
-            raise InvalidKey(f"a key of {length} bytes; keys have 1 to {KEY_BYTES_MAX} bytes")
+            checked_key(data)
         if self._encryption is not None:
             data = self._encryption.name_of(data)
             length = len(data)
@@ -191,16 +238,21 @@ class Encoding:
     @property
     def value_bytes_max(self) -> int:
         """The size limit of a serialized value in the current epoch."""
-        if self._limited_by is not self.connection.engine.configuration:
-            self._read_limits()
+        self._follow_limits()
         return self._value_bytes_max
 
     @property
     def own_bytes_max(self) -> int:
         """The same as `value_bytes_max`, or the limit of this client's writer if that is lower."""
-        if self._limited_by is not self.connection.engine.configuration:
-            self._read_limits()
+        self._follow_limits()
         return self._own_bytes_max
+
+    def _follow_limits(self) -> None:
+        try:
+            if self._limited_by is not self.connection.engine.configuration:
+                self._read_limits()
+        except Unavailable:
+            return  # Loaders and outboxes go on with the widest limits.
 
     def _read_limits(self) -> None:
         """Take the namespace's limits from the configuration of the current epoch. There, 0 means no limit."""
@@ -239,8 +291,7 @@ class Encoding:
         if ttl is None:
             ttl = self.settings.ttl
         ttl_s = math.inf if ttl is None else seconds_of(ttl, "ttl")
-        if self._limited_by is not self.connection.engine.configuration:
-            self._read_limits()
+        self._follow_limits()
         limit = self._ttl_s_max
         if limit and ttl_s > limit:
             given = "no ttl" if ttl_s == math.inf else f"a ttl of {ttl_s:g} s"
@@ -263,6 +314,18 @@ class Encoding:
     def cluster_us(self) -> int:
         """Return the cluster time in microseconds since 1970."""
         return self.connection.engine.knowledge.cluster_us()
+
+
+def checked_key(key: Key) -> bytes:
+    """Return the bytes of `key`. Raises InvalidKey."""
+    if not 0 < len(data := key_bytes(key)) <= KEY_BYTES_MAX:
+        raise InvalidKey(f"a key of {len(data)} bytes; keys have 1 to {KEY_BYTES_MAX} bytes")
+    return bytes(data)
+
+
+def is_stand_in(slot: bytes) -> bool:
+    """Return whether a result of `slot_or_stand_in` is no slot, and must not be sent."""
+    return not slot[0]
 
 
 @cache

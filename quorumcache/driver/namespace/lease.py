@@ -16,6 +16,7 @@ from typing import Final, Self
 from quorumcache.core.client.outcome import Failed, Found, Missed, Outcome, Written
 from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.model import header_time
+from quorumcache.driver.namespace.encoding import is_stand_in
 from quorumcache.driver.namespace.operations import Fill, Operations
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.requests import (
@@ -52,14 +53,15 @@ class Lease:
     def __init__(self, operations: Operations, seen: Mapping[bytes, bytes], since_us: int | None = None) -> None:
         """`since_us`: the cluster time from which on writes end the lease. The default is the present."""
         self._operations = operations
-        configuration = operations.configuration
-        self._skew_us = configuration.max_skew_us
-        # For so long after a write began, a read finds its entry or a later one (§7, age; §17).
-        self._memory_us = configuration.op_time_us if operations.is_exact else self._skew_us
+        self._skew_us = self._memory_us = 0
+        if operations.knows_cluster:
+            self._skew_us = operations.configuration.max_skew_us
+            # For so long after a write began, a read finds its entry or a later one (§7, age; §17).
+            self._memory_us = operations.configuration.op_time_us if operations.is_exact else self._skew_us
         # All writes that were complete at this time have shown in the reads.
         self._checked_us = operations.cluster_us() if since_us is None else since_us
         # Without a connection, cluster time is only a guess.
-        self._seen = dict(seen) if operations.engine.is_open else {}
+        self._seen = dict(seen) if operations.engine.is_open and not any(map(is_stand_in, seen)) else {}
         self._stamp_ranges: dict[bytes, StampRange] = {}
         for slot, header in self._seen.items():
             earliest_us = max(self._checked_us - self._skew_us, time_of(header) + 1)

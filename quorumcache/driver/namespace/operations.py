@@ -65,10 +65,14 @@ class Operations(Encoding):
         self.paging = paging
         #: For the operations of a blocking driver: those of the event loop.
         self._main: Operations | None = None
-        self._keyring = keyring
 
         timeout_s = None if settings.timeout is None else seconds_of(settings.timeout, "timeout")
         self._run_with(DirectRunner(connection, timeout_s))
+
+    def _bind(self) -> None:
+        super()._bind()
+        if hasattr(self, "runner"):  # Its traces may lack the namespace's name.
+            self._run_with(self._direct)
 
     def _run_with(self, direct: DirectRunner) -> None:
         settings = self.settings
@@ -93,7 +97,9 @@ class Operations(Encoding):
     def with_settings(self, **changes: Any) -> Operations:
         """Return operations over the same connection, with other `Settings`. None leaves a setting as it is."""
         given = {name: value for name, value in changes.items() if value is not None}
-        own: dict[str, Any] = {"name": self.namespace, "serializer": self.serializer}
+        own: dict[str, Any] = {"serializer": self.serializer}
+        if self.namespace or "name" in given:
+            own |= {"name": self.namespace, "kind": None}
         other = Operations(self.connection, self._keyring, self.settings._replace(**own | given), self.paging)
         if "ttl" in given:  # An inherited ttl may be too long for this namespace, but reads do not need it.
             other.lifetime_us(None)
