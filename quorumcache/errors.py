@@ -16,7 +16,7 @@
         QueueFull              too many writes already wait
         TransactionConflict    another client changed the transaction's keys
       CannotOpen               this client's data keys do not decrypt the value
-      OutcomeUnknown           a write may take effect, even later: repeat it only if that does no harm
+      OutcomeUnknown           a write may take effect, even later: retry it only if that does no harm
       StoreFailed              the database behind the cache failed: a write may or may not have happened
         ChangesFailed          the database works, but failed to make these changes
       PeerMisbehaved           a node sent what no correct node sends: `node` names it

@@ -23,7 +23,7 @@ EXIT_INTERRUPTED: Final = 130
 
 EPILOG: Final = (
     "Exit codes: 0 done, 1 no such key, 2 misuse (change the call), 3 unavailable (nothing happened: try again), "
-    "4 outcome unknown (repeat only a harmless write), 5 permission denied, 6 a node misbehaved, "
+    "4 outcome unknown (retry only a harmless write), 5 permission denied, 6 a node misbehaved, "
     "7 an invalid proof or backup, 8 another error."
 )
 
@@ -69,7 +69,7 @@ _TABLE: Final[tuple[tuple[type[errors.QuorumCacheError], int, str, str], ...]] =
         errors.OutcomeUnknown,
         EXIT_UNKNOWN,
         "Outcome unknown",
-        "The write may take effect, even after a read has missed it. Repeat it only if writing twice does no harm.",
+        "The write may take effect, even after a read has missed it. Retry it only if writing twice does no harm.",
     ),
     (
         errors.PeerMisbehaved,

@@ -123,7 +123,7 @@ def gateway(
     script_timeout: Annotated[
         float,
         typer.Option(
-            metavar="SECONDS", help="End a Lua script after this much processor time. All clients wait for a script."
+            metavar="SECONDS", help="End a Lua script after this much CPU time. All clients wait for a script."
         ),
     ] = 2.0,
     strict: Annotated[

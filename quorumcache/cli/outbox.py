@@ -23,7 +23,7 @@ def outbox(
     retry: Annotated[
         str | None,
         typer.Option(
-            metavar="NUMBERS", help="Repeat these dead letters, such as 3,4. 'all' leaves out the undecided ones."
+            metavar="NUMBERS", help="Retry these dead letters, such as 3,4. 'all' leaves out the undecided ones."
         ),
     ] = None,
     drop: Annotated[str | None, typer.Option(metavar="NUMBERS", help="Delete these dead letters, or 'all'.")] = None,

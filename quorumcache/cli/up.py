@@ -86,7 +86,7 @@ def up(
         str,
         typer.Option(
             metavar="process|power",
-            help="With --storage sqlite: 'process' keeps entries if a node's process ends. "
+            help="With --storage sqlite: 'process' keeps entries if a node's process crashes. "
             "'power' also keeps them after a power cut.",
         ),
     ] = "power",

@@ -294,7 +294,7 @@ class Entries:
         if is_written and not claim.is_held:
             raise OutcomeUnknown(
                 "the change took longer than its claim lasts, so another change may replace it. "
-                "Repeat it only if that does no harm"
+                "Retry it only if that does no harm"
             )
         lives_s = self._operations.left_s(made.expires_at_us) or 0
         claim.is_released_by_value = is_written and made.kind == PUT and lives_s > claim_s(self._operations)

@@ -19,7 +19,7 @@ CLOSED_AFTER_SENDING: Final = Failed(UNKNOWN, "the write was sent but not confir
 
 _ADVICE: Final = {
     UNAVAILABLE: "It is safe to try again",
-    UNKNOWN: "The write may have taken effect, or may still do so. Repeat it only if that does no harm",
+    UNKNOWN: "The write may have taken effect, or may still do so. Retry it only if that does no harm",
     MISMATCH: "Check that the client has the cluster's current configuration",
 }
 # Each of these texts follows the name of a node.

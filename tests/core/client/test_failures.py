@@ -26,7 +26,7 @@ def test_each_code_has_words_of_its_own() -> None:
     ("lost", "start", "end"),
     [
         (m.Prepare, "nothing was written: ", ". It is safe to try again"),
-        (m.Commit, "the write was sent but not confirmed: ", ". Repeat it only if that does no harm"),
+        (m.Commit, "the write was sent but not confirmed: ", ". Retry it only if that does no harm"),
     ],
 )
 def test_a_failed_write_says_what_to_do(lost: type[m.Request], start: str, end: str, is_field: bool) -> None:
