@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from quorumcache.core import messages as m
@@ -10,6 +10,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import Certificate, Header, Malformed, header_expires_at, header_is_delete
 from quorumcache.core.node import commit, misbehaviour, prepare
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.eviction import Policy
 from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.promises import Promises
@@ -71,6 +72,14 @@ def _no_floor_on_expiry(patches: Patches) -> None:
 @add("7: nodes evict only old entries", fast=True)
 def _evict_young(patches: Patches) -> None:
     patches.set(Slots, "_may_evict", lambda self, slot, now_us: not self.shard(slot).recovering)
+
+
+@add("7, floor 4: a node evicts cold keys first", features=("evict",), keys=12)
+def _popular_key_evicted(patches: Patches) -> None:
+    def most_used_first(self: Policy) -> Iterator[bytes]:
+        return iter([x.key for x in sorted(self.queued(), key=lambda place: -place.uses) if x.is_here])
+
+    patches.set(Policy, "victims", most_used_first)
 
 
 @add("7: a recovering shard evicts nothing", features_add=("evict", "wipe"), keys=4, shards=1)

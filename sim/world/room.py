@@ -12,6 +12,7 @@ from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import epoch_state
 from sim.world.clock import World
+from sim.world.keys_in_use import noting_wrong_evictions
 from sim.world.nodes import NodeProcess
 from sim.world.reformed import is_honest
 
@@ -28,6 +29,8 @@ class Room:
         self._nodes = nodes
         #: Whether no node of the run gets more than half full.
         self.is_ample = False
+        #: The keys that a correct node has evicted although they were not cold.
+        self.wrongly_evicted: list[bytes] = []
         self._refused_us: dict[bytes, int] = {}
         #: The highest floor that a node has set to make room, and the keys for which another time holds.
         self._floors_us: dict[_Area, int] = {}
@@ -52,8 +55,13 @@ class Room:
     @contextmanager
     def watched(self) -> Iterator[None]:
         """Watch the core until the block ends. No message shows these events."""
-        give_up, has_caught_up = Slots.give_up, Instances.has_caught_up
+        give_up, has_caught_up, free_memory = Slots.give_up, Instances.has_caught_up, Slots.make_room
         carry, make_fit = vars(membership)["carry"], epoch_state._make_fit
+
+        def choosing(slots: Slots, slot: bytes, cost: int, now_us: int) -> bool:
+            wrong = [] if any(each is slots for each in self._of_liars()) else self.wrongly_evicted
+            with noting_wrong_evictions(wrong, slots, slot, cost, now_us):
+                return free_memory(slots, slot, cost, now_us)
 
         def watching(make_room: _MakeRoom) -> _MakeRoom:
             def making_room(slots: Slots, slot: bytes, cost: int, now_us: int) -> bool:
@@ -91,9 +99,7 @@ class Room:
             return result
 
         with (
-            patch.multiple(
-                Slots, make_room=watching(Slots.make_room), make_stored_room=watching(Slots.make_stored_room)
-            ),
+            patch.multiple(Slots, make_room=watching(choosing), make_stored_room=watching(Slots.make_stored_room)),
             patch.object(membership, "carry", carrying),
             patch.object(Slots, "give_up", giving_up),
             patch.object(Instances, "has_caught_up", catching_up),

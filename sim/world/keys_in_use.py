@@ -1,0 +1,41 @@
+"""Finds evictions that a lack of room does not excuse, because the node had colder keys (§7, floor 4)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from quorumcache.core.node.store.slots import Slots, needs_reaping
+
+#: A key with so many uses is in use. It has to stay while unused keys take one in `_COLD_PART` parts of the node.
+_USES_MIN: Final = 2
+_COLD_PART: Final = 4
+
+
+@contextmanager
+def noting_wrong_evictions(wrong: list[bytes], slots: Slots, slot: bytes, cost: int, now_us: int) -> Iterator[None]:
+    """Add to `wrong` the merged data and keys in use that go while the node frees `cost` bytes of memory for `slot`."""
+    memory = slots.memory
+    has_other_rules = memory.has_quotas or slots.departure is not None or any(x.recovering for x in slots.shards)
+    if has_other_rules or memory.fits(slot, cost):
+        yield
+        return
+    uses = {key: place.uses for key, place in memory.places.items() if _is_candidate(slots, key, now_us)}
+    uses.pop(slot, None)
+    is_merged_within_half = 2 * (memory.merged_bytes + cost) <= memory.bytes_max
+    yield
+    cold = [key for key in uses if uses[key] <= 0 and key in memory.places and slots.type_of(key) is None]
+    keeps_cold_keys = _COLD_PART * sum(memory.places[key].cost for key in cold) >= memory.bytes_max
+    for key in (key for key in uses if key not in slots.current):
+        is_in_use = keeps_cold_keys and uses[key] >= _USES_MIN
+        if is_in_use if slots.type_of(key) is None else is_merged_within_half:
+            wrong.append(key)
+
+
+def _is_candidate(slots: Slots, key: bytes, now_us: int) -> bool:
+    """Return whether the node may evict `key`, and has no other reason to drop it."""
+    held = slots.current.get(key)
+    if held is None or slots.instances.of(key) or key in slots.memory.pool_of(key).overdue:
+        return False
+    return not needs_reaping(held.header) and slots.newest_us(key) < now_us - slots.age_us
