@@ -135,7 +135,7 @@ class Item:
     - `replaced`: the header that the proposal replaces. Empty if the slot is absent.
     - `may_be_locked`: whether a node may have locked the proposal.
     - `certified`: the proposal with its certificate, if it was decided in an earlier epoch.
-    - `has_dropped`: whether the client gave up an earlier proposal only because of what nodes have forgotten.
+    - `has_dropped`: whether the client gave up an earlier proposal only because nodes have forgotten entries.
     - `began_us`: when the item left the queue.
     - `due_us`: the end of the first caller's op_time. `end_us` is later if the item has waited in line.
     - `is_secret`: whether no node can know the salted value of `proposal`. Nobody can lock such a header.

@@ -57,6 +57,8 @@ from quorumcache.core.types.checkpoints import (
 from quorumcache.core.types.map import NamedFields
 from quorumcache.core.types.ranges import range_of
 
+#: After an absence, missing exact entries delay readiness until none was repaired for this many op_time.
+_RETURN_TIMES: Final = 24
 #: Cost of a key with fields beside the entries of its base and fields.
 KEY_OVERHEAD_BYTES: Final = 700
 #: No packed entry costs more than this beside its value and its certificate.
@@ -113,6 +115,8 @@ class Slots(Promises):
         self.away_us = 0
         #: The latest time at which it was still recovering, or catching up on those writes, or 0.
         self.behind_us = 0
+        #: After an absence: when the node last found that it lacks an exact entry, and when it last repaired one.
+        self._lacked_us = self._repaired_us = 0
         self.reaped_count = 0
         #: The base slots of the keys that have a `Wear`, and of some that no longer do.
         self.worn: dict[bytes, None] = {}
@@ -435,16 +439,32 @@ class Slots(Promises):
         uses.append((memory.bytes_used, memory.bytes_max))
         uses += [] if values is None else [(values.stored_bytes, values.stored_bytes_max)]
         # A node that was away has room for a moment, once it has dropped the keys that a gateway has evicted.
-        has_evicted = self.evicted_count or self.instances.settled_count
+        has_evicted = self.evicted_count or self.has_lacked_exact
         return bool(has_evicted) or any(4 * used > 3 * most for used, most in uses)
 
     def lags_in(self, shard: Shard) -> bool:
         """Return whether the node has yet to compare `shard` with 2f peers, after it was away."""
-        return shard.caught_up_us < self.away_us - self.promise_age_us
+        return shard.caught_up_us < max(self.away_us, self._lacked_us) - self.promise_age_us
 
     def note_exact_lack(self, now_us: int) -> None:
         """Note that a comparison has left an exact entry missing. The node lags until it has compared again."""
-        self.away_us = now_us
+        if self._is_returning(now_us):
+            self._lacked_us = now_us
+
+    def note_exact_repair(self, now_us: int) -> None:
+        """Note that the node has taken an exact entry from a peer, or has dropped an obsolete value."""
+        if self._is_returning(now_us):
+            self._repaired_us = now_us
+
+    def _is_returning(self, now_us: int) -> bool:
+        """Return whether the node was away, and makes progress since. At a full quota, nodes can differ for ever."""
+        end_us = max(self.away_us, self._repaired_us) + _RETURN_TIMES * self.configuration.op_time_us
+        return bool(self.away_us) and now_us < end_us
+
+    @property
+    def has_lacked_exact(self) -> bool:
+        """Whether the node has found, since it was last away, that it or its peers were full of exact entries."""
+        return self._lacked_us > self.away_us
 
     def note_misses(self, used: Iterable[bytes]) -> None:
         """Count a client's use of those keys that are absent, and may have been evicted (§8, rule 13)."""
@@ -699,6 +719,7 @@ class Slots(Promises):
         self.evicted_count, self.reaped_count = old.evicted_count, old.reaped_count
         self.merged_evicted_count, self.misses = old.merged_evicted_count, old.misses
         self.away_us, self.behind_us = old.away_us, old.behind_us
+        self._lacked_us, self._repaired_us = old._lacked_us, old._repaired_us
         self.dropped_promises_count = old.dropped_promises_count
         is_same = self.memory.take_over(old.memory)
         self.graveyard.take_over(old.graveyard, is_counted=is_same)

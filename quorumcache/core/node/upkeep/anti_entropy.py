@@ -384,8 +384,8 @@ class AntiEntropy:
 
         It still misses writes until clients have connected again.
         """
-        instances, now_us = self.node.slots.instances, self._heard_us
-        are_peers_full = bool(instances.settled_count) or instances.is_short_of_room(now_us)
+        slots, now_us = self.node.slots, self._heard_us
+        are_peers_full = slots.has_lacked_exact or slots.instances.is_short_of_room(now_us)
         return are_peers_full and self.used.is_learning(now_us)
 
     def _take_names(self, request: m.ShardList, reply: m.ShardListReply, now_us: int) -> None:
@@ -546,6 +546,8 @@ class AntiEntropy:
         if node.configuration.is_exact(header.slot):
             if code == m.COMMIT_FULL:
                 node.slots.note_exact_lack(now_us)
+            elif before is None and header.slot in node.slots.current:
+                node.slots.note_exact_repair(now_us)
         elif is_not_taken:
             number = node.configuration.shard_of(header.slot)  # The node has not caught up on this shard.
             self._listed.pop(number, None)

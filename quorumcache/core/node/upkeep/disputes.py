@@ -14,6 +14,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.node import exact
 from quorumcache.core.node.fences import NO_FENCE
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.instances import ended_at_us
 from quorumcache.core.node.upkeep.entries_beside_locks import EntriesBesideLocks, take_below_floor
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry
@@ -97,8 +98,6 @@ class Disputes(Question):
                 wanted.setdefault(holders[turn % len(holders)], []).append((slot, digest))
             elif may_be_held_beside_locks(answers, q):
                 further.append(EntriesBesideLocks(node, slot))
-        if wanted:
-            node.slots.note_exact_lack(now_us)  # A fetch may fail, and the queue may have refused further slots.
         for holder, digests in wanted.items():
             for at in range(0, len(digests), Fetch.slots_max):
                 further.append(Fetch(node, holder, dict(digests[at : at + Fetch.slots_max])))
@@ -125,10 +124,13 @@ class Disputes(Question):
             instances.note_split(slot, held.digest)
             if instances.given_up.get(slot) != held.digest:
                 return  # A liar and a node that missed the entry would give the same answers.
-        slots.note_exact_lack(now_us)  # It lacks the deletion.
+        if is_live := ended_at_us(held) > now_us:
+            slots.note_exact_lack(now_us)  # It lacks the deletion.
         is_due = instances.due_us(slot) < now_us and instances.has_caught_up(slot, now_us)
         keeps_all = slots.frozen or slots.shard(slot).recovering
         if is_due and not keeps_all:
             instances.forget(slot, now_us)
             slots.drop(slot)
             instances.settled_count += 1
+            if is_live:
+                slots.note_exact_repair(now_us)

@@ -37,9 +37,11 @@ def take_below_floor(node: Node, header: Header, entry: Entry, lock: m.Locked | 
     is_live = not has_ended and not any(map(node.configuration.is_revoked, writers))
     if not (is_untouched and is_unlocked and is_live):
         return
+    node.slots.note_exact_lack(now_us)  # Room may be short, and the queue may have refused further slots.
     has_room = lock is None or instances.make_room(slot, now_us, lock)
     if has_room and exact.put_entry(node, instances, header, held_of(node, header, entry), now_us):
         instances.settled_count += 1
+        node.slots.note_exact_repair(now_us)
         if lock is not None:
             instances.put(slot, Instance(max(instances.get(slot).promised, lock.ballot), b"", lock))
 

@@ -638,3 +638,31 @@ def test_a_node_is_not_ready_while_it_has_no_room_for_a_missed_entry(is_below_fl
     assert A in group.holders()
     assert not group.machines[A].lagging_count
     assert not group.machines[A].used.is_learning(group.now_us)
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_a_node_gets_ready_although_an_entry_never_finds_room(has_restarted: bool) -> None:
+    group = Group()
+    memory = group.nodes[A].slots.memory
+    memory.charge_exact(lock_slot(), memory.bytes_max)
+    assert group.change(put(b"too much"))
+    if has_restarted:
+        group.reboot(A)
+    group.live(170 if has_restarted else 20)
+    assert A not in group.holders()
+    assert not group.machines[A].lagging_count
+    assert not group.machines[A].used.is_learning(group.now_us)
+
+
+def test_a_tombstone_that_the_peers_have_forgotten_does_not_make_a_node_full() -> None:
+    group = Group()
+    assert group.change(put(b"v"))
+    assert group.change(delete())
+    group.live(15)
+    group.down = {A}
+    group.raise_floors()
+    group.reboot(A)
+    assert group.holders() == {A}
+    group.live(30)
+    assert not group.holders()
+    assert not group.nodes[A].slots.is_evicting
