@@ -85,11 +85,12 @@ class CachedFunction(Generic[P, R]):
         self._keys = keys
         self._bound = bound
         self._results = results or ResultConverter(operations.serializer)
+        self._is_async = inspect.iscoroutinefunction(keys.function)
 
     @property
     def is_async(self) -> bool:
         """Whether the function itself is async."""
-        return inspect.iscoroutinefunction(self._keys.function)
+        return self._is_async
 
     def __repr__(self) -> str:
         return f"<cached function {self._keys.name}>"
@@ -112,12 +113,12 @@ class CachedFunction(Generic[P, R]):
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Return the result, from the cache or else from the function. Raises as `Client.get_or_set` does."""
         function = self._loader_for(args, kwargs)
-        loader = function if self.is_async else BlockingLoader(function)
+        loader = function if self._is_async else BlockingLoader(function)
         value: R = await get_or_set(self._operations, self.key_of(*args, **kwargs), loader, self.policy)
         return value
 
     def _loader_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Callable[[], Any]:
-        call = self._results.call_async if self.is_async else self._results.call
+        call = self._results.call_async if self._is_async else self._results.call
         return functools.partial(call, functools.partial(self.__wrapped__, *args, **kwargs))
 
     # `inspect.iscoroutinefunction` accepts any object with these attributes, as it does for Cython's functions.

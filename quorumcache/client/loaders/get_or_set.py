@@ -139,17 +139,20 @@ async def get_or_set(
     """
     check_loader(loader)
     slot = operations.slot_or_stand_in(key)
-    caller = _Caller(operations, slot, loader, policy)
+    caller: _Caller | None = None
     cached: Cached | None = None
     try:
         async with asyncio.timeout(policy.timeout) as deadline:
             cached, seen = read or await read_cached(operations, slot, policy)
-            if cached is not None and not (cached.is_due and caller.has_to_wait(cached, seen)):
+            if cached is not None and not cached.is_due:
+                return cached.value
+            caller = _Caller(operations, slot, loader, policy)
+            if cached is not None and not caller.has_to_wait(cached, seen):
                 return cached.value
             return await caller.fresh_value(seen)
     except Exception as error:
         is_late = isinstance(error, TimeoutError) and deadline.expired()
-        if cached is not None and caller.call is not None and _may_hide(error):
+        if cached is not None and caller and caller.call and _may_hide(error):
             hidden = DeadlineExceeded(f"the loader took longer than {policy.timeout:g} s") if is_late else error
             operations.connection.loader_limit.note_hidden(caller.call, hidden)
             return cached.value

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from concurrent.futures import Executor, Future
@@ -141,10 +142,12 @@ async def loader_in_this_loop(loader: Callable[[], Awaitable[Any]]) -> AsyncIter
 
 async def _outlast(parts: list[asyncio.Future[Any]], cancel_again: Callable[[], object]) -> None:
     """Wait until the parts of a cancelled loader have ended. A further cancellation is raised only afterwards."""
-    cancelled = None
+    cancelled, anyio = None, sys.modules.get("anyio")
     while running := _unfinished(parts):
         try:
-            await asyncio.wait(running)
+            # anyio cancels again in each turn of the loop. That would break the loader's cleanup, and waste CPU time.
+            with nullcontext() if anyio is None else anyio.CancelScope(shield=True):
+                await asyncio.wait(running)
         except asyncio.CancelledError as error:
             cancelled = error
             cancel_again()

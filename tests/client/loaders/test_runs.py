@@ -7,6 +7,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import anyio
 import pytest
 
 import sim
@@ -59,6 +60,21 @@ async def test_if_the_caller_leaves_its_loader_ends_first_and_one_of_500_waiters
     assert await asyncio.gather(*others) == [500] * 500
     assert events[:5] == ["load 0", "load 500", "rollback 0", "close 0", "rollback 500"]
     assert first.cancelled()
+
+
+async def test_a_cancel_scope_of_anyio_lets_the_loader_clean_up(client):
+    steps = []
+
+    async def load():
+        scope.cancel()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            steps.extend([await asyncio.sleep(0, step) for step in range(20)])
+
+    with anyio.CancelScope() as scope:
+        await client.get_or_set("k", load)
+    assert (len(steps), scope.cancelled_caught) == (20, True)
 
 
 @simulated
