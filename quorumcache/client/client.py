@@ -9,6 +9,7 @@ import copy
 import os
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
@@ -19,7 +20,7 @@ from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import Merge, SiblingsHandle
 from quorumcache.client.collections.watches import watch_of
-from quorumcache.client.connecting import from_environment, load_cluster, to_agent, to_nodes
+from quorumcache.client.connecting import connection_for
 from quorumcache.client.environment import (
     FOLLOWERS,
     Follower,
@@ -56,11 +57,10 @@ from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.driver.runtime.outcomes import check_all_written, check_written, values_of
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of
 from quorumcache.driver.values.envelope import STALE_VALUE
-from quorumcache.driver.values.keyring import DataKeysSource, secrets_of
+from quorumcache.driver.values.keyring import DataKeysSource
 from quorumcache.driver.values.serializers import Serializer, SerializerSource
 from quorumcache.errors import (
     ConfigurationError,
-    KeyFileError,
     Misuse,
     Unavailable,
 )
@@ -181,20 +181,15 @@ class Client(Generic[V]):
             place = cluster if agent is None else agent
             if agent is not None and (compress or any(each is not None for each in (cluster, key, data_keys))):
                 raise Misuse("with an agent, leave out cluster, key, data_keys and compress: they are its options")
+            follower = Follower(limits, verify, key if isinstance(key, SigningKey) else None)
             if (redirect := redirect_for(place)) is not None:
                 connection, keyring = redirect.new_connection()
-            elif agent is None:
-                if cluster is None:
-                    cluster, key, data_keys, verify = from_environment(key, data_keys, verify)
-                signed, file = load_cluster(cluster)
-                writer, keyring, problem = secrets_of(key, data_keys)
-                if problem:
-                    raise KeyFileError(problem)
-                connection = to_nodes(signed, file, writer, limits, compress=compress, verifies=verify)
+                follower.connect = partial(connection_for, cluster, agent, key, data_keys, limits, compress, verify)
             else:
-                connection, keyring = to_agent(agent, limits, verifies=verify)
+                connection, keyring = connection_for(cluster, agent, key, data_keys, limits, compress, verify)
+                follower.keyring = keyring
             if redirect is not None or is_in_environment(place):
-                FOLLOWERS[connection] = Follower(limits, verify, key if isinstance(key, SigningKey) else None)
+                FOLLOWERS[connection] = follower
         finally:
             del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
         if call_timeout is not None:

@@ -10,12 +10,12 @@ from typing import Any, Final
 
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.values.keyring import Keyring
+from quorumcache.driver.values.keyring import Keyring, secrets_of
 from quorumcache.driver.worker.address import AgentAddress
 from quorumcache.driver.worker.engine import AgentConnection, WorkerEngine
 from quorumcache.driver.worker.keyring import AgentKeyring
 from quorumcache.driver.worker.view import AgentView
-from quorumcache.errors import ConfigurationError, Misuse
+from quorumcache.errors import ConfigurationError, KeyFileError, Misuse
 from quorumcache.files.founding import cluster_file_of, read_cluster_file, writer_key_paths
 from quorumcache.wire.keys import SigningKey, verify
 
@@ -43,6 +43,30 @@ def from_environment(key: Any, data_keys: Any, verifies: bool) -> tuple[str, Any
     if "key" not in given and len(found := writer_key_paths(Path(given["cluster"]))) == 1:
         given["key"] = found[0]
     return given["cluster"], key or given.get("key"), data_keys or given.get("data_keys"), verifies or given["verify"]
+
+
+def connection_for(
+    cluster: str | os.PathLike[str] | SignedConfiguration | None,
+    agent: str | os.PathLike[str] | None,
+    key: Any,
+    data_keys: Any,
+    limits: tuple[float, int],
+    compress: bool,
+    verifies: bool,
+) -> tuple[Connection, Keyring | None]:
+    """Return the connection for these arguments of `Client`, and its data keys. Raises as `Client` does."""
+    if agent is not None:
+        return to_agent(agent, limits, verifies=verifies)
+    try:
+        if cluster is None:
+            cluster, key, data_keys, verifies = from_environment(key, data_keys, verifies)
+        signed, file = load_cluster(cluster)
+        writer, keyring, problem = secrets_of(key, data_keys)
+    finally:
+        del key, data_keys  # Keep them out of the traceback.
+    if problem:
+        raise KeyFileError(problem)
+    return to_nodes(signed, file, writer, limits, compress=compress, verifies=verifies), keyring
 
 
 def load_cluster(

@@ -5,9 +5,11 @@ quorumcache/testing/redirect.py does that. Outside tests, this module only keeps
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import traceback
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from importlib import import_module
 from typing import Final, Protocol
@@ -20,6 +22,7 @@ from quorumcache.wire.keys import SigningKey
 
 #: A test sets this for its subprocesses. It has the shell's paths of clusters and agents, one on each line.
 HIDDEN_VARIABLE: Final = "QUORUMCACHE_HIDDEN_BY_TEST"
+_log: Final = logging.getLogger("quorumcache.client")
 
 
 @dataclass
@@ -29,12 +32,17 @@ class Follower:
     limits: tuple[float, int]
     verifies: bool
     key: SigningKey | None
+    #: The data keys outside tests.
+    keyring: Keyring | None = field(default=None, repr=False)
+    #: For a client that was made under a redirect: returns its connection and data keys outside tests.
+    connect: Callable[[], tuple[Connection, Keyring | None]] | None = field(default=None, repr=False)
     parts: WeakSet[object] = field(default_factory=WeakSet)
 
 
 class Redirector(Protocol):
-    """The part of `Redirect` that clients call."""
+    """The part of `Redirect` that clients and the plugin for pytest call."""
 
+    def set_variables(self) -> None: ...
     def covers(self, place: object) -> bool: ...
     def new_connection(self) -> tuple[Connection, Keyring | None]: ...
     def adopt(self, connection: Connection, part: object) -> None: ...
@@ -74,11 +82,17 @@ def expect_namespace(connection: Connection, name: str | None) -> None:
 
 
 def _is_imported_for_tests() -> bool:
-    """Return whether a module is being run by a program with pytest or the simulator. No cluster exists that early."""
+    """Return whether a module is being run by pytest, or beside the simulator. No cluster exists that early."""
     if "pytest" not in sys.modules and "sim.runner" not in sys.modules:
         return False
     frames = [
         (each.f_globals.get("__name__", ""), each.f_code.co_name) for each, _ in traceback.walk_stack(sys._getframe())
     ]
     callers = [name for module, name in frames if module.partition(".")[0] not in ("quorumcache", "typing")]
-    return callers[:1] == ["<module>"] or "exec_module" in callers
+    if callers[:1] != ["<module>"] and "exec_module" not in callers:
+        return False
+    if any(module.startswith("_pytest.") for module, _ in frames):
+        return True
+    if has_simulator := "sim.runner" in sys.modules:
+        _log.warning("%s is not set, so this client works only under sim.check", VARIABLES["cluster"])
+    return has_simulator

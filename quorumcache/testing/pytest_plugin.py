@@ -1,6 +1,6 @@
 """pytest fixtures. Put `pytest_plugins = ["quorumcache.testing.pytest_plugin"]` into conftest.py.
 
-Clients that take their cluster from the environment get that of the test's fixture, and otherwise none.
+In a test with one of these fixtures, clients that take their cluster from the environment get the fixture's.
 The async fixtures need pytest-asyncio. The plugin warns if a lying node of any `LocalCluster` told no lie.
 The word PYTEST_DONT_REWRITE allows an import of this module before pytest loads it.
 """
@@ -11,17 +11,15 @@ import asyncio
 import warnings
 from collections.abc import AsyncIterator, Iterator
 from importlib.util import find_spec
-from typing import Any, Final
+from typing import Any
 
 import pytest
 
 from quorumcache.client import Client
+from quorumcache.client.environment import REDIRECTS
 from quorumcache.client.sync.client import SyncClient
 from quorumcache.testing.local import LIAR_JUDGES, LocalCluster
 from quorumcache.testing.redirect import Redirect
-
-_KEEP: Final = "quorumcache_keep_environment"
-_IS_GUARDED: Final = pytest.StashKey[bool]()
 
 
 class NoLieWarning(UserWarning):
@@ -39,28 +37,6 @@ def warn_if_no_lie(node: int, behaviour: str, told: int) -> None:
         )
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Declare the plugin's setting."""
-    parser.addini(_KEEP, "let tests without a quorumcache fixture use the shell's cluster", "bool", default=False)
-
-
-def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Hide the shell's cluster from conftest.py too. pytest calls this only if `-p` loads the plugin."""
-    _guard(early_config)
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_sessionstart(session: pytest.Session) -> None:
-    """Hide the shell's cluster before the tests are imported."""
-    _guard(session.config)
-
-
-def _guard(config: pytest.Config) -> None:
-    if not config.getini(_KEEP) and _IS_GUARDED not in config.stash:
-        config.stash[_IS_GUARDED] = True
-        config.add_cleanup(Redirect().begin().end)
-
-
 def pytest_configure() -> None:
     """Begin to judge the lying nodes of all clusters."""
     LIAR_JUDGES.append(warn_if_no_lie)
@@ -69,6 +45,21 @@ def pytest_configure() -> None:
 def pytest_unconfigure() -> None:
     """Undo `pytest_configure`."""
     LIAR_JUDGES.remove(warn_if_no_lie)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_call() -> None:
+    """Also hide a cluster that a later fixture has put into the environment."""
+    for redirect in REDIRECTS[1:]:  # The first one is outside tests.
+        redirect.set_variables()
+
+
+@pytest.fixture(autouse=True)
+def _quorumcache_first(request: pytest.FixtureRequest) -> None:
+    """Start the test's cluster before its other fixtures. Their setup and cleanup would reach the shell's cluster."""
+    for name in request.fixturenames:
+        if name in ("quorumcache_sync_cluster", "quorumcache_cluster"):
+            request.getfixturevalue(name)
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
+import re
 import secrets
 import shutil
 import sys
@@ -23,10 +24,10 @@ from typing import Any, Final, NoReturn, Self, cast
 from weakref import WeakKeyDictionary
 
 from quorumcache.client.connecting import VARIABLES, load_cluster
-from quorumcache.client.environment import FOLLOWERS, HIDDEN_VARIABLE, REDIRECTS
+from quorumcache.client.environment import FOLLOWERS, HIDDEN_VARIABLE, REDIRECTS, is_in_environment
 from quorumcache.client.near_cache import NearCache
 from quorumcache.client.outbox.courier import Courier
-from quorumcache.client.outbox.couriers import Couriers
+from quorumcache.client.outbox.couriers import Couriers, InLoop
 from quorumcache.client.sync.dispatcher import Dispatcher
 from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, SignedConfiguration, WriterInfo, to_toml
@@ -37,7 +38,7 @@ from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine
 from quorumcache.driver.runtime.node_connection import NodeConnection
 from quorumcache.driver.values.keyring import Keyring
-from quorumcache.errors import Misuse
+from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.files.data_keys import DataKeys, write_data_keys
 from quorumcache.files.founding import CLUSTER_FILE, KEYS_DIRECTORY, NAMESPACES
 from quorumcache.files.key_files import read_key_file, write_key_file
@@ -49,11 +50,12 @@ CLOSE_S_MAX: Final = 30.0
 _PREFIX: Final = "quorumcache-test-"
 #: The value of the cluster's variable while no cluster has files. Commands show it in their errors.
 _NO_FILE: Final = f"{_PREFIX}without-a-cluster-fixture"
+#: Finds the paths that redirects make. A real cluster's path may contain `_PREFIX` too.
+_OWN_PATH: Final = re.compile(rf"{_PREFIX}[0-9a-f]{{16}}\b|{_NO_FILE}")
 #: Clients find it there. In a variable, it would also reach the commands that name another cluster.
 _KEY_FILE: Final = Path(KEYS_DIRECTORY, "writer-default.key")
 _NO_CLUSTER: Final = (
-    "which cluster? In tests, this client has one only under sim.check, and under the fixtures "
-    f"quorumcache_sync_cluster and quorumcache_cluster. Elsewhere, set {VARIABLES['cluster']} before it is made"
+    "this client works only under sim.check and the fixtures quorumcache_sync_cluster and quorumcache_cluster"
 )
 _NO_KEY: Final = SigningKey(bytes(32))
 #: They protect only the data of tests.
@@ -61,7 +63,7 @@ _DATA_KEYS: Final = DataKeys([bytes(32)], names=bytes(32))
 
 
 class Redirect:
-    """Leads clients to the cluster `signed` between `begin` and `end`. Without a cluster, their calls raise Misuse."""
+    """Leads clients to the cluster `signed` between `begin` and `end`. The one without a cluster is outside tests."""
 
     def __init__(
         self,
@@ -79,6 +81,7 @@ class Redirect:
         self._targets: WeakKeyDictionary[_Proxy, dict[object, Any]] = WeakKeyDictionary()
         #: The clients that a test has made. If it drops one without closing it, `end` does that.
         self._kept: list[object] = []
+        self._files: dict[str, str] = {}
         self._undo = ExitStack()
         self._is_for_a_test = False
 
@@ -92,12 +95,10 @@ class Redirect:
     def begin(self) -> Self:
         """Redirect the existing clients, those that are made later, and those of subprocesses."""
         self.pause_outboxes()
-        self._is_for_a_test = self._signed is not None
-        self._places |= _current()._places | {text for name, text in os.environ.items() if name != VARIABLES["cluster"]}
-        if self._signed is None:
-            self._places.add(os.environ.get(VARIABLES["cluster"], ""))
+        self._is_for_a_test = True
         self._undo.callback(shutil.rmtree, self._directory, ignore_errors=True)
-        self._set_variables()
+        self._files = self._write_files()
+        self.set_variables()
         _close_backends()
         for connection, follower in list(FOLLOWERS.items()):
             if not isinstance(connection, _Proxy):
@@ -111,6 +112,8 @@ class Redirect:
         try:
             self._close_clients()
         finally:
+            for couriers in (each for each in self._all_targets() if isinstance(each, Couriers)):
+                couriers.directories.clear()  # A later fork must not deliver them.
             REDIRECTS.remove(self)
             self._undo.close()
             self._targets.clear()
@@ -121,13 +124,13 @@ class Redirect:
 
     def covers(self, place: object) -> bool:
         """Return whether a client with this argument `cluster` or `agent` is redirected."""
+        if self._is_for_a_test and is_in_environment(place):
+            return True
         if place is None:
-            if self._is_for_a_test:
-                return True
-            place = os.environ.get(VARIABLES["cluster"])  # A test without a fixture may name a cluster of its own.
+            place = os.environ.get(VARIABLES["cluster"])
         if type(place) is not str or not place:
             return False
-        return place in self._places or _PREFIX in place
+        return place in self._places or _OWN_PATH.search(place) is not None
 
     def new_connection(self) -> tuple[Connection, Keyring | None]:
         """Return a connection that follows all redirects, and its data keys."""
@@ -142,7 +145,7 @@ class Redirect:
 
     def expect_namespace(self, connection: Connection, name: str) -> None:
         """Let a client without a cluster accept the namespace. It counts as exact, because that allows all calls."""
-        if self._signed is None and isinstance(connection, _Proxy):
+        if _lacks_cluster(connection):
             known = connection.engine.configuration.namespaces
             if all(info.name != name for info in known):
                 connection.engine = _placeholder((*known, NamespaceInfo(name, EXACT)))
@@ -161,10 +164,16 @@ class Redirect:
         if type(proxy) is _ThreadProxy:
             return self._new_thread()
         if type(proxy) is _CouriersProxy:
-            return _TemporaryCouriers(self._directory)
-        if self._signed is None:
-            return _NoConnection(_placeholder(), _NO_CLUSTER)
+            return (_OutsideCouriers if self._signed is None else _TemporaryCouriers)(self._directory)
         follower = FOLLOWERS[cast("Connection", proxy)]
+        if self._signed is None:
+            if follower.connect is None or self._places:  # A subprocess of sim.check has places to stay away from.
+                return _NoConnection(_placeholder(), _NO_CLUSTER)
+            try:
+                connection, follower.keyring = follower.connect()
+            except QuorumCacheError as error:
+                return _NoConnection(_placeholder(), f"{_NO_CLUSTER}: {error}")
+            return connection
         key = follower.key
         if key is None or not self._signed.configuration.is_client(key.public):
             key = self._key
@@ -182,33 +191,30 @@ class Redirect:
 
     def _take_over(self, connection: Connection, parts: list[object]) -> None:
         """Redirect a client of a real cluster until `end`."""
+        self._undo.callback(_refit_parts, connection)
         for part in (*parts, connection):
-            if isinstance(part, Operations):
-                self._undo.callback(vars(part).update, dict(vars(part)))
-                self._undo.callback(vars(part).clear)
-            elif isinstance(part, Dispatcher | NearCache):
-                self._undo.callback(_refit, part)
             self._undo.callback(object.__setattr__, part, "__class__", type(part))
             _make_proxy(part)
 
     def _refit_all(self) -> None:
-        for connection, follower in list(FOLLOWERS.items()):
-            for part in list(follower.parts) if isinstance(connection, _Proxy) else ():
-                _refit(part)
+        for connection in list(FOLLOWERS):
+            if isinstance(connection, _Proxy):
+                _refit_parts(connection)
 
-    def _set_variables(self) -> None:
+    def set_variables(self) -> None:
+        """Give subprocesses this cluster, in place of those that the environment names at the moment."""
+        self._places |= {*_current()._places, *os.environ.values()}
         hidden = "\n".join(sorted(filter(_leads_to_a_cluster, self._places)))
         wanted: dict[str, str | None] = {VARIABLES["cluster"]: _NO_FILE, HIDDEN_VARIABLE: hidden}
-        if files := self._write_files():
-            wanted |= {name: files.get(option) for option, name in VARIABLES.items()}
+        if self._files:
+            wanted |= {name: self._files.get(option) for option, name in VARIABLES.items()}
         for name, text in wanted.items():
             self._undo.callback(_set_variable, name, os.environ.get(name))
             _set_variable(name, text)
 
     def _write_files(self) -> dict[str, str]:
         """Write the cluster's files for subprocesses, and return their paths by option."""
-        if self._signed is None:
-            return {}
+        assert self._signed is not None
         self._directory.mkdir(mode=0o700)
         files = {"cluster": self._directory / CLUSTER_FILE}
         files["cluster"].write_text(to_toml(self._signed), encoding="utf-8")
@@ -260,19 +266,29 @@ def _make_proxy(part: object) -> None:
         object.__setattr__(part, "__class__", _ThreadProxy)
 
 
-def _refit(part: object) -> None:
-    """Let `part` forget all that it knows of the previous cluster."""
-    if isinstance(part, Dispatcher):
-        part.drop_drivers()
-    elif isinstance(part, NearCache):
-        part.clear()
-    elif isinstance(part, Operations):
-        try:
-            vars(part).update(vars(Operations(part.connection, _KEYRING, part.settings, LargeValues())))
-        except Misuse as error:  # This cluster lacks the namespace. Only a test that uses it has to fail.
-            if _current()._signed is not None:
-                advice = "Give `namespaces` to sim.check, or to the fixture quorumcache_options"
-                part._run_with(DirectRunner(_NoConnection(_placeholder(), f"{error}. {advice}"), None))
+def _lacks_cluster(connection: Connection) -> bool:
+    return isinstance(connection, _Proxy) and isinstance(_current().target_of(connection), _NoConnection)
+
+
+def _refit_parts(connection: Connection) -> None:
+    """Let the objects of a client forget all that they know of the previous cluster."""
+    for part in list(FOLLOWERS[connection].parts):
+        if isinstance(part, Dispatcher):
+            part.drop_drivers()
+        elif isinstance(part, NearCache):
+            part.clear()
+        elif isinstance(part, Operations) and not _lacks_cluster(connection):
+            _refit(part)
+
+
+def _refit(part: Operations) -> None:
+    is_redirected = isinstance(part.connection, _Proxy) and _current()._signed is not None
+    keyring = _KEYRING if is_redirected else FOLLOWERS[part.connection].keyring
+    try:
+        part.__dict__ = vars(Operations(part.connection, keyring, part.settings, LargeValues()))
+    except QuorumCacheError as error:  # This cluster lacks the namespace. Only a test that uses it has to fail.
+        advice = ". Give `namespaces` to sim.check, or to the fixture quorumcache_options" if is_redirected else ""
+        part._run_with(DirectRunner(_NoConnection(_placeholder(), f"{error}{advice}"), None))
 
 
 class _NoConnection(NodeConnection):
@@ -307,13 +323,35 @@ class _TemporaryCouriers(Couriers):
         self._made: set[str] = set()
 
     def of(self, directory: str, operations: Operations) -> Courier:
-        name = blake2b(os.fsencode(directory), digest_size=8).hexdigest()
-        courier = super().of(str(self._root / name), operations)
-        if name not in self._made:
+        courier = super().of(self._path_of(directory, operations), operations)
+        if directory not in self._made:
             self._root.mkdir(mode=0o700, exist_ok=True)
-            courier.file.check(operations.configuration.cluster_id)
-            self._made.add(name)
+            courier.file.check(operations.configuration.cluster_id if operations.knows_cluster else None)
+            self._made.add(directory)
         return courier
+
+    def _path_of(self, directory: str, operations: Operations) -> str:
+        return str(self._root / blake2b(os.fsencode(directory), digest_size=8).hexdigest())
+
+
+class _OutsideCouriers(_TemporaryCouriers):
+    """Serves outside tests. Outboxes use their own directories, or take no changes if the client has no cluster."""
+
+    def of(self, directory: str, operations: Operations) -> Courier:
+        courier = super().of(directory, operations)
+        if _lacks_cluster(operations.connection):
+            vars(courier.intake).update(store=_refuse, store_blocking=_refuse)
+        return courier
+
+    def follow_forks(self, in_loop: InLoop | None = None) -> None:
+        """Do nothing, because a fork in a test would deliver real changes to the test's cluster."""
+
+    def _path_of(self, directory: str, operations: Operations) -> str:
+        return super()._path_of(directory, operations) if _lacks_cluster(operations.connection) else directory
+
+
+def _refuse(*_: object) -> NoReturn:
+    raise Misuse(f"{_NO_CLUSTER}. Elsewhere, set {VARIABLES['cluster']} before it is made")
 
 
 class _TestKeyring(Keyring):
@@ -391,7 +429,7 @@ def _set_variable(name: str, text: str | None) -> None:
 def _first_redirect() -> Redirect:
     """Return the redirect outside all tests. In a subprocess of a test, it leads to that test's cluster."""
     file = Path(os.environ.get(VARIABLES["cluster"], ""))
-    if not file.parent.name.startswith(_PREFIX):
+    if not _OWN_PATH.fullmatch(file.parent.name):
         atexit.register(shutil.rmtree, (redirect := Redirect())._directory, ignore_errors=True)
         return redirect
     redirect = Redirect(load_cluster(file)[0], {"default": read_key_file(file.parent / _KEY_FILE, role="writer")})

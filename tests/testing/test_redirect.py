@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
@@ -13,12 +14,14 @@ import pytest
 import sim
 from quorumcache import Misuse, OutcomeUnknown, SyncClient, Unavailable
 from quorumcache.core.config import to_toml
+from quorumcache.driver.runtime.node_connection import NodeConnection
 from quorumcache.files.key_files import write_key_file
 from quorumcache.testing import LocalCluster
 from quorumcache.testing.redirect import Redirect
 from tests.support.agents import LocalAgent
 
 ROOT = Path(__file__).parents[2]
+PATH = {"PYTHONPATH": str(ROOT)}
 PLUGIN = "quorumcache.testing.pytest_plugin"
 APP = """
 import os
@@ -56,8 +59,9 @@ from quorumcache import Misuse, SyncClient
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.frameworks.django import QuorumCache
 
-private = SyncClient(namespace="private", key="/missing.key", data_keys="/missing.keys")
-backend, located = QuorumCache("", {}), QuorumCache(os.environ["QUORUMCACHE_CLUSTER"], {})
+SHELL = os.environ.get("QUORUMCACHE_CLUSTER", "")
+private = None if SHELL else SyncClient(namespace="private", key="/missing.key", data_keys="/missing.keys")
+backend, located = QuorumCache("", {}), QuorumCache(SHELL, {})
 
 @pytest.fixture
 def quorumcache_options():
@@ -80,21 +84,53 @@ async def test_async(quorumcache_cluster, value):
     with pytest.raises(Misuse, match="use quorumcache_sync_cluster"):
         SyncClient().get("price")
 
-def test_subprocess(quorumcache_sync_cluster):
+@pytest.fixture
+def dotenv(monkeypatch):
+    monkeypatch.setenv("QUORUMCACHE_CLUSTER", SHELL)
+
+def test_subprocess(dotenv, quorumcache_sync_cluster):
     subprocess.run([sys.executable, "-c", "import app; app.work(5)"], check=True)
     assert app.cache.get("price") == 5
     with pytest.raises(Misuse, match="no namespace 'private'"):
-        private.get("k")
+        (private or SyncClient(namespace="private")).get("k")
 
+@pytest.mark.skipif(bool(SHELL), reason="that cluster lacks the namespace")
 @pytest.mark.parametrize("quorumcache_options", [{"namespaces": [NamespaceInfo("private", encryption="client")]}])
 def test_namespaces(quorumcache_sync_cluster):
     private.set("k", b"v")
     assert private.get("k") == b"v"
 
 def test_no_fixture():
-    for cache in (app.cache, app.worker, SyncClient(serializer="json"), backend):
-        with pytest.raises(Misuse, match="quorumcache_sync_cluster"):
-            cache.set("price", 0)
+    if SHELL:
+        with app.cache, app.worker, SyncClient(serializer="json") as fresh:
+            assert [cache.get("price") for cache in (app.cache, app.worker, fresh)] == [42] * 3
+        return
+    for call in (SyncClient, app.visits.add, app.later.add, lambda: backend.get("k")):
+        with pytest.raises(Misuse, match="QUORUMCACHE_CLUSTER"):
+            call()
+"""
+CONFTEST = f"""
+import pytest
+import app
+pytest_plugins = [{PLUGIN!r}]
+
+@pytest.fixture(autouse=True)
+def _clean(request):
+    yield
+    if "quorumcache_sync_cluster" in request.fixturenames:
+        app.worker.delete("price")
+"""
+FORK = """
+import os, time
+from quorumcache import Client
+
+file = (outbox := Client().outbox("outbox"))._courier().file
+outbox._store = lambda *change: file.run(outbox._deposit(*change))
+outbox.counter("n").add()
+if not os.fork():
+    file, end_s = outbox._courier().file, time.time() + 30
+    while file.run(lambda tables: tables.has_waiting()) and time.time() < end_s:
+        time.sleep(0.1)
 """
 
 
@@ -123,7 +159,7 @@ def shell(no_shell, tmp_path, monkeypatch):
 
 
 def run_pytest(*arguments):
-    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT)}
+    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"} | PATH
     command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *arguments]
     done = subprocess.run(command, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -134,7 +170,7 @@ def run_pytest(*arguments):
 def test_clients_of_modules_follow_the_fixtures(request, where, workers):
     request.getfixturevalue(where)
     Path("app.py").write_text(APP)
-    Path("conftest.py").write_text(f"import app\npytest_plugins = [{PLUGIN!r}]")
+    Path("conftest.py").write_text(CONFTEST)
     Path("test_app.py").write_text(USERS_TESTS)
     plugins = ("-p", "pytest_asyncio.plugin", "-p", "xdist.plugin", f"-n{workers}")
     run_pytest(*plugins, "-Werror", "-oasyncio_default_fixture_loop_scope=function")
@@ -178,8 +214,48 @@ def test_connected_clients_return_to_their_cluster(shell):
         assert (app["outbox"].flush().delivered, dict(os.environ)) == (0, before)
 
 
+def test_a_module_that_a_test_has_imported_uses_the_shell_afterwards(shell):
+    with redirected():
+        exec(APP, app := {})
+        app["work"](7)
+    assert not Path("outbox").exists()
+    with app["cache"], app["worker"]:
+        assert {app[name].get("price") for name in ("cache", "near", "worker") for _ in range(50)} == {42}
+        assert (app["outbox"].flush().delivered, Path("outbox").exists()) == (0, True)
+
+
+def test_the_data_keys_of_a_test_do_not_outlast_it(shell):
+    with SyncClient() as cache:
+        with redirected():
+            exact = cache.namespace("exact")
+        assert exact._twin._operations._keyring is cache._twin._operations._keyring is None
+
+
+def test_a_real_cluster_may_be_named_like_a_test(shell):
+    with SyncClient(shutil.copy("cluster.toml", "quorumcache-test-1.toml")) as cache:
+        assert type(cache._twin._operations.connection) is NodeConnection
+
+
+@pytest.mark.thorough
+def test_an_idle_fork_delivers_the_temporary_outbox(no_shell):
+    with redirected() as cluster:
+        done = subprocess.run([sys.executable, "-c", FORK], env=os.environ | PATH, capture_output=True)
+        assert (cluster.sync_client().counter("n").value(), Path("outbox").exists()) == (1, False), done.stderr
+
+
+@pytest.mark.parametrize("has_simulator", [False, True])
+def test_a_program_that_only_imports_test_tools_hears_of_a_missing_cluster(
+    no_shell, monkeypatch, caplog, has_simulator
+):
+    if not has_simulator:
+        monkeypatch.delitem(sys.modules, "sim.runner")
+    with ThreadPoolExecutor() as outside_pytest:
+        error = outside_pytest.submit(exec, "from quorumcache import Client; Client()", {}).exception()
+    assert "only under sim.check" in caplog.text if has_simulator else isinstance(error, Misuse)
+
+
 def test_a_client_keeps_a_named_cluster_and_a_key_of_the_test(shell, tmp_path):
-    with redirected() as cluster, SyncClient(str(tmp_path / "cluster.toml")) as named:
+    with redirected() as cluster, SyncClient(tmp_path / "cluster.toml") as named:
         assert (named.get("price"), SyncClient().get("price")) == (b"42", None)
         assert SyncClient(key=cluster.writers["other"]).writer == cluster.writers["other"].public
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final
@@ -76,8 +77,8 @@ class Couriers:
         await asyncio.gather(*(self._stand_in(*each) for each in unused))
 
     async def _stand_in(self, directory: str, own: Operations) -> None:
-        other, connection = Couriers(), type(own.connection)(own.engine.renewed(), own.connection._wait_s_max, 1)
-        other._rules = self._rules
+        other, connection = copy.copy(self), own.connection.another()
+        other._couriers, other.directories = {}, {}  # The copy keeps the merge rules, and a test's place for outboxes.
         try:
             other.of(directory, Operations(connection, own._keyring, own.settings, own.paging)).start()
             while own.engine.is_copied and not self._is_closed:  # noqa: ASYNC110 - another thread changes these

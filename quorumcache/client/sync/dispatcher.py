@@ -10,7 +10,7 @@ import asyncio
 import copy
 import math
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from quorumcache.client.client import Client
 from quorumcache.client.environment import note_part
@@ -20,7 +20,7 @@ from quorumcache.client.sync.runner import Driver, Interrupted, Keeper, client_o
 from quorumcache.client.sync.wrappers import Run
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.process import this_process
-from quorumcache.driver.worker.engine import AgentConnection
+from quorumcache.driver.worker.engine import AgentConnection, WorkerEngine
 
 T = TypeVar("T")
 
@@ -60,8 +60,8 @@ class Dispatcher:
             keeper.close()
 
     def _new_keeper(self) -> Keeper:
-        if isinstance(self._connection, AgentConnection):
-            return AgentKeeper(self._connection)
+        if isinstance(self._connection.engine, WorkerEngine):  # A test's proxy hides the class of the connection.
+            return AgentKeeper(cast("AgentConnection", self._connection))
         from quorumcache.client.sync.keeper import NodeKeeper  # A worker must not load the network code.
 
         return NodeKeeper()

@@ -125,6 +125,10 @@ class Connection:
         elif not engine.closed:
             engine.abandon()
 
+    def another(self) -> Connection:
+        """Return a further connection to the same cluster or agent. It is not open yet."""
+        return type(self)(self.engine.renewed(), self._wait_s_max, self._outage_loaders_max)
+
     def __reduce__(self) -> NoReturn:
         raise Misuse(
             "a client cannot be pickled, because it holds a secret key and sessions: make one in the other process, "
