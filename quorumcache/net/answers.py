@@ -124,9 +124,13 @@ class Answers:
 
     def begin(self) -> None:
         """Start a group of answers. Call this only when it is the session's turn."""
-        self._parts, self._handled, self._late, self._unsigned, self._size = [], [], [], [], 0
+        if self._handled:  # The previous group has broken off.
+            self._forget()
         self._began_ns = time.perf_counter_ns()
         self._to_sign = self._handler.gather()
+
+    def _forget(self) -> None:
+        self._parts, self._handled, self._late, self._unsigned, self._size = [], [], [], [], 0
 
     def add(self, request: Request, reply: Reply | None) -> None:
         """Add a request and its reply. The reply is None if there is none."""
@@ -184,8 +188,11 @@ class Answers:
         if stored is not True and (parts or stored is False):
             parts = await self._when_stored(stored, parts)
         self._count_durations()
+        self._forget()  # An idle or slow session must not keep megabytes of requests and replies.
         if parts:
-            frame = self._channel.sealer.seal(codec.join(parts))
+            frame = codec.join(parts)
+            del parts
+            frame = self._channel.sealer.seal(frame)
             await (self._send_bytes(frame) if self._wrap is None and len(frame) < _SHORT_BYTES else self._send(frame))
         return stored is not False
 

@@ -19,6 +19,7 @@ from aiohttp.http import HttpProcessingError
 from aiohttp.http_exceptions import BadStatusLine, InvalidURLError, LineTooLong
 
 from quorumcache.net import accept_line, tls
+from quorumcache.net.paced_writes import PacedWrites
 from quorumcache.net.slow_clients import SlowPeers
 
 BACKLOG: Final = 512
@@ -62,6 +63,7 @@ class Connection(web.RequestHandler):
         "_on_lost",
         "_slow",
         "_wire",
+        "_writes",
         "client",
         "is_unwanted",
         "on_event",
@@ -77,6 +79,7 @@ class Connection(web.RequestHandler):
         self._slow = slow
         self._on_lost = on_lost
         self._wire: asyncio.Transport | None = None
+        self._writes: PacedWrites | None = None
         self.received_bytes = self.unread_bytes = 0
         #: Set to close a connection that is still in its TLS handshake, and so has no transport yet.
         self.is_unwanted = False
@@ -89,13 +92,16 @@ class Connection(web.RequestHandler):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Keep the transport here, because aiohttp forgets it while replies may still be unsent.
         self._wire = cast(asyncio.Transport, transport)
+        self._writes = PacedWrites(self._wire)
         self._wire.set_write_buffer_limits(high=REPLIES_BYTES_LEAST)
         super().connection_made(transport)
         if self.is_unwanted:
             self.abort()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self._wire = None
+        if self._writes is not None:
+            self._writes.discard()
+        self._wire = self._writes = None
         self._slow.remove(self)
         self._on_lost(self)
         super().connection_lost(exc)
@@ -111,14 +117,24 @@ class Connection(web.RequestHandler):
         if self.on_event is not None:
             self.on_event()
 
+    def pace(self, websocket: web.WebSocketResponse) -> None:
+        """Let the prepared `websocket` send large messages in pieces. aiohttp has no public way to do this."""
+        if websocket._writer is not None and self._writes is not None:
+            websocket._writer.transport = cast(asyncio.Transport, self._writes)
+
     def pause_writing(self) -> None:
-        super().pause_writing()
-        if self._wire is not None:
-            self._slow.add(self, self._wire.get_write_buffer_size())
+        if (writes := self._writes) is not None:
+            writes.is_paused = True
+            if not self.writing_paused:
+                super().pause_writing()
+                self._slow.add(self, writes.unsent_bytes)
 
     def resume_writing(self) -> None:
-        self._slow.remove(self)
-        super().resume_writing()
+        if (writes := self._writes) is not None:
+            writes.resume()
+            if self.writing_paused and not writes.is_paused:
+                self._slow.remove(self)
+                super().resume_writing()
 
     def abort(self) -> None:
         """Close the connection at once. Replies that were not read are lost."""

@@ -288,6 +288,7 @@ class NodeServer:
         connection = request.protocol
         assert isinstance(connection, Connection)
         connection.on_large = self._bound_unread
+        connection.pace(websocket)
 
         def give_up() -> None:
             if request.transport is not None:
@@ -516,6 +517,7 @@ class NodeServer:
                 message = await receive()
                 if message.type is binary:
                     await answer(message.data)
+                    del message  # It may have megabytes, and the session may be idle for long.
                     continue
                 connection.unread_bytes = 0
                 if large:

@@ -25,6 +25,7 @@ async def test_the_private_attributes_of_aiohttp_keep_their_meaning() -> None:
         await websocket.send_bytes(b"x")
         assert await websocket.receive_bytes() == b"x"
         assert heard
+        assert served._writer.transport is served._req.transport
         assert not served._reader._buffer
     served._exception = error = OSError()
     assert served.exception() is error
