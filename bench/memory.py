@@ -27,7 +27,6 @@ from typing import Any, Final
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 import aiohttp
-import msgspec
 
 from bench.cluster import arguments, run_loop, running_cluster, write_json
 from bench.core import KEYS, Parties
@@ -205,10 +204,7 @@ def parts() -> dict[str, float]:
     slots = parties.nodes[0].slots
     held, places = list(slots.current.values()), slots.memory.places
     batches = list({id(each.batch): each.batch for each in held}.values())
-    certificates = [each.certificate for each in batches]
-    grants = [grant for each in certificates for grant in each.grants]
-    fields = [part for each in (*batches, *certificates, *grants) for part in msgspec.structs.astuple(each)]
-    signed = [part for part in fields if part and not isinstance(part, int)]
+    signed = [part for each in batches for part in (each.signed, each.leaves)]
     objects = {
         "value and salt": [each.salted for each in held],
         "signed header": [each.header for each in held],
@@ -216,8 +212,8 @@ def parts() -> dict[str, float]:
         "key, for lookups": list(slots.current),
         "record that links these": held,
         "place in the order of eviction": [*places.values(), *(place.cost for place in places.values())],
-        "three hash tables": [slots.current, places, *(shard.slots for shard in slots.shards)],
-        "share of the batch's certificate and leaves": [*batches, *grants, *signed],
+        "two hash tables and the index": [slots.current, places, *(list(shard.slots) for shard in slots.shards)],
+        "share of the batch's certificate and leaves": [*batches, *signed],
     }
     figures = {name: sum(-(-sys.getsizeof(x) // 16) * 16 for x in some) / KEYS for name, some in objects.items()}
     figures["sum"] = sum(figures.values())

@@ -140,11 +140,11 @@ def upper_bytes(count: int) -> int:
     return size
 
 
-def path_in(leaves: bytes, upper: bytes, position: int) -> bytes:
+def path_in(leaves: bytes, upper: bytes | bytearray, position: int) -> bytes:
     """Return the same as `path_of`, with at most 6 hashes. `upper` is the result of `upper_of(leaves)`."""
     block = position >> _UPPER_HEIGHT
     level, at = leaves[block * _BLOCK : (block + 1) * _BLOCK], position & ((1 << _UPPER_HEIGHT) - 1)
-    path = []
+    path: list[bytes | bytearray] = []
     for height in range(_UPPER_HEIGHT):
         if height:
             level, at = _next_level(level), at >> 1

@@ -331,7 +331,8 @@ class RunningNode:
         await asyncio.gather(*(asker.told(TELL_S_MAX) for asker in self._tell_of_changes(all_=True)))
         await self.server.stop()
         self.stored()
-        self.lifecycle.save_order()
+        if background is not None:
+            self.lifecycle.save_order()
         self.storage.close()
         self._locks.close()
 

@@ -76,7 +76,7 @@ def status_of(
         "reaped": slots.reaped_count,
         "shards": len(served),
         "shards_recovering": sum(s.recovering for s in served),
-        "shards_behind": sum(map(slots.lags_in, served)) if is_catching_up else 0,
+        "shards_behind": repair.lagging_count if repair is not None and is_catching_up else 0,
         "behind": lifecycle.why_behind(now_us),
         "shards_silent": sum(s.number in unsure for s in served),
         "keys_blocked": len(blocked),

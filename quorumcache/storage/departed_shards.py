@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from quorumcache.core.config import Configuration
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.batch import Batch
 
 
 class DepartedEntries:

@@ -7,26 +7,30 @@ rewritten only if some of its promises end while others stay open.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Sequence
+from functools import lru_cache
 from typing import Any, Final
 from zlib import crc32
 
 import msgspec
 
 from quorumcache.core.model import Certificate, digest_of, header_slot, header_value_hash, parse_header, value_hash_of
-from quorumcache.core.node.store.held import Held, Instance, Promise
+from quorumcache.core.node.store.held import PACKED, Held, Instance, Promise, Proofs, packed_batch
 from quorumcache.core.node.store.instances import NONE
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.batch import Batch
 from quorumcache.storage.interface import Identity
 from quorumcache.storage.progress import Progress
 from quorumcache.storage.shard_rows import stored_shard
 
-#: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`granted_together`).
+#: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`_OWN_STAMPS`).
 #: In format 3, exact entries may be packed (`Held.packed`). Format 4 has checkpoints of keys with fields, separate
 #: floors for plain and exact entries, lapsed locks, and the horizon. `upgrade` converts older databases.
 DATABASE_FORMAT: Final = 4
+#: The ballot of a batch of format 2 whose entries have their stamps as ballots. An entry's path has the writer's proof,
+#: and from byte `position` on the tail of the grants' proofs.
+_OWN_STAMPS: Final = b"*"
 #: Queries for values are padded to one of these sizes, so that only a few statements have to be prepared.
 _VALUES_COUNTS: Final = (1, 8, 64, 512)
 _SUM_MASK: Final = (1 << 63) - 1
@@ -244,7 +248,7 @@ class Change:
             held.row = row = self._row() if before is None else before.row
             self._fresh.append(held)
             header, salted, path, position = held.header, held.salted, held.path, held.position
-            if path is None and batch.tree is not None:
+            if path is None and not batch.leaves:
                 path = batch.path_of(position)
             assert salted, "a value stays in memory until it is written"
             crc = _entry_crc(row, batch_row, position, header, salted, path)
@@ -464,17 +468,45 @@ def read_batches(database: sqlite3.Connection) -> Iterator[tuple[int, Batch]]:
     for row, raw, leaves, counts, crc in _checked(database, query, (bytes, bytes, bytes)):
         if crc != _crc((row,), raw, leaves, counts):
             raise Damaged(f"batch {row} is not what was written")
-        yield row, Batch(_certificate_of(raw), leaves, counts, row=row)
+        yield row, Batch.of(_certificate_of(raw), leaves, counts, row=row)
 
 
-def read_entries(database: sqlite3.Connection, batches: Mapping[int, Batch]) -> Iterator[tuple[bytes, Held]]:
-    """Yield each entry with its slot. Raises Damaged."""
+def read_entries(database: sqlite3.Connection, batches: dict[int, Batch]) -> Iterator[tuple[bytes, Held]]:
+    """Yield each entry with its slot. Raises Damaged.
+
+    Exact entries of formats 1 and 2 are packed, only in memory. This replaces their `batches`.
+    """
+    unpacked = {row: batch for row, batch in batches.items() if batch.origin.ballot not in (b"", PACKED)}
+    batches.update({row: _stand_in_for(batch) for row, batch in unpacked.items()})
     query = "SELECT id, header, salted, path, batch, position, crc FROM entries"
     for row, header, salted, path, batch_row, position, crc in _checked(database, query, (bytes, bytes, None)):
         batch = batches.get(batch_row)
         if batch is None or crc != _entry_crc(row, batch_row, position, header, salted, path):
             raise Damaged(f"entry {row} is not what was written")
-        yield header_slot(header), Held(digest_of(header), header, salted, batch, position, path, row)
+        held = Held(digest_of(header), header, salted, batch, position, path, row)
+        if batch_row in unpacked:
+            held.position, held.path = _packed_path(held, unpacked[batch_row])
+        yield header_slot(header), held
+
+
+def _stand_in_for(stored: Batch) -> Batch:
+    """Return a batch for packed entries with the row of `stored`. Its count of 0 keeps new entries from sharing it."""
+    common = _common_batch(stored.origin.configuration, stored.origin.group)
+    return msgspec.structs.replace(common, count=0, row=stored.row)
+
+
+@lru_cache(maxsize=1024)
+def _common_batch(configuration: bytes, group: bytes) -> Batch:
+    return packed_batch(configuration, group, lambda _: None)
+
+
+def _packed_path(held: Held, stored: Batch) -> tuple[int, bytes | None]:
+    """Return the position and the path that `held` has if it is packed."""
+    if stored.origin.ballot == _OWN_STAMPS:
+        path = held.path or b""
+        return 0, Proofs(path[: held.position], stored.certificate.grants, path[held.position :]).packed()
+    packed = msgspec.structs.replace(held, batch=stored).packed(lambda _: held.batch)
+    return packed.position, packed.path
 
 
 def read_values(database: sqlite3.Connection, entries: Sequence[Held]) -> list[bytes]:

@@ -18,7 +18,7 @@ import shutil
 import sqlite3
 import time
 from codecs import BOM_UTF8
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any, Final
@@ -278,8 +278,7 @@ class SqliteStorage:
         count = total = 0
         entries = rows.read_entries(database, batches)
         limits, void = rows.read_limits(database), list[Held]()
-        # A key's base has to come before its fields, and it has the lowest slot.
-        for slot, held in sorted(entries, key=lambda entry: entry[0]) if slots.types else entries:
+        for slot, held in _bases_first(entries, slots):
             count += 1
             total += rows.term(held.digest)
             if limits and held.row < limits.get(slots.configuration.shard_of(slot), 0):
@@ -288,10 +287,9 @@ class SqliteStorage:
                 continue
             if slot in slots.current:
                 raise Damaged("a slot occurs twice")
-            values = slots.values
-            if values is not None and slots.memory.bytes_used > slots.memory.bytes_max and values.may_leave(held):
-                held.salted = b""  # The value was checked, and stays only on disk.
             slots.put_back(slot, held)
+            if slots.values is not None and slots.memory.bytes_used > slots.memory.bytes_max:
+                slots.values.cool_excess()
             if slot not in slots.current:
                 raise Damaged("a field without its key")
             self._next_row = max(self._next_row, held.row + 1)
@@ -698,3 +696,16 @@ def _check_header(path: Path) -> None:
         file.seek(_WRITE_VERSION_AT)
         if file.read(1) > b"\x02":
             raise Damaged("its header forbids writing")
+
+
+def _bases_first(entries: Iterable[tuple[bytes, Held]], slots: Slots) -> Iterator[tuple[bytes, Held]]:
+    """Yield `entries`, but those fields last whose base `slots` lacks so far. All values at once may not fit."""
+    early = []
+    for slot, held in entries:
+        if (place := slots.place_of(slot)) == slot or place in slots.current:
+            yield slot, held
+        else:
+            if slots.values is not None and slots.values.may_leave(held):
+                held.salted = b""  # The value was checked, and stays only on disk.
+            early.append((slot, held))
+    yield from early

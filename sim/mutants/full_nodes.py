@@ -9,6 +9,7 @@ from quorumcache.core.node.store import memory, order
 from quorumcache.core.node.store.evicted import EvictedKeys
 from quorumcache.core.node.store.eviction import Policy
 from quorumcache.core.node.store.floors import NodeFloors
+from quorumcache.core.node.store.reap_queue import ReapQueue
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import used_keys
 from quorumcache.core.node.upkeep.catch_up import CatchUp
@@ -98,3 +99,8 @@ def _order_not_restored(patches: Patches) -> None:
 @add("eviction: a full node is ready only when it has the keys in use")
 def _full_node_ready_at_once(patches: Patches) -> None:
     patches.set(Lifecycle, "why_behind", lambda self, now_us: "")
+
+
+@add("7: each deleted or expiring key is reaped, so a cleaning drops only void plans")
+def _cleaning_drops_live_plans(patches: Patches) -> None:
+    patches.wrap(ReapQueue, "add", lambda real: lambda self, plan, current: real(self, plan, {}))

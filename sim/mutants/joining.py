@@ -8,6 +8,7 @@ from quorumcache.core.client import full_read
 from quorumcache.core.model import parse_header
 from quorumcache.core.node import read
 from quorumcache.core.node.store.comparisons import Comparisons
+from quorumcache.core.node.store.index import SlotIndex
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import epoch_state, exact_recovery
@@ -70,7 +71,7 @@ def _reports_before_the_hand_over(patches: Patches) -> None:
         def mutant(self: Any, stays: Any) -> None:
             put_back(self, stays)
             for shard in self._old.shards:
-                shard.slots = {slot: None for slot in shard.slots if slot in self._departure.current}
+                shard.slots = SlotIndex(slot for slot in shard.slots if slot in self._departure.current)
 
         return mutant
 

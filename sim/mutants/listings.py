@@ -7,6 +7,7 @@ from typing import Any
 from quorumcache.core.client.listing import ScanPart
 from quorumcache.core.client.outcome import Listed
 from quorumcache.core.client.tally import WON
+from quorumcache.core.node.store.index import SlotIndex
 from sim.mutants.base import Catalogue, Patches
 
 catalogue = Catalogue()
@@ -49,3 +50,8 @@ def _listing_of_one_node(patches: Patches) -> None:
         return mutant
 
     patches.wrap(ScanPart, "receive", make)
+
+
+@add("4, scan: the index of a shard finds all keys with a prefix")
+def _listing_misses_last_match(patches: Patches) -> None:
+    patches.wrap(SlotIndex, "starting_with", lambda real: lambda self, head, prefix: real(self, head, prefix)[:-1])

@@ -59,6 +59,13 @@ async def test_the_order_of_eviction_outlasts_a_restart(is_killed: bool) -> None
         assert (await cluster.status(0))["order_restored"]
 
 
+async def test_a_node_that_does_not_run_saves_no_order() -> None:
+    async with small_cluster(storage="sqlite") as cluster:
+        await (node := cluster.node(0)).stop()
+        node.lifecycle.save_order = lambda: pytest.fail("the order was saved")
+        await node.stop()
+
+
 async def test_a_node_starts_and_stops_although_its_order_cannot_be_read_or_written() -> None:
     async with small_cluster(storage="sqlite") as cluster:
         await log_in(await cluster.client())
@@ -112,7 +119,7 @@ async def test_pages_push_out_no_cart_and_no_counter(storage: str, size: int) ->
 async def test_the_status_says_that_merged_data_is_evicted() -> None:
     async with small_cluster() as cluster:
         client = await cluster.client()
-        for number in range(60):
+        for number in range(100):
             await client.counter(f"k{number}").add()
             await asyncio.sleep(0.01)
         health = judge(cluster.configuration, await survey(cluster.configuration, timeout_s=2))

@@ -11,6 +11,7 @@ import pytest
 from quorumcache.ops import readiness
 from sim.mutants import TESTED, applied
 from tests.core.node.store import test_paths as paths
+from tests.core.node.store import test_reap_queue as reaping
 from tests.core.node.upkeep import test_catch_up as catch_up
 from tests.core.node.upkeep import test_forgetting as forgetting
 from tests.core.node.upkeep import test_full_nodes as full
@@ -71,6 +72,7 @@ CATCHERS: list[tuple[str, Callable[..., Any], list[Any]]] = [
     ("guess-never-refuted", full.test_an_unused_fetched_key_lasts_until_the_pool_is_replaced, []),
     ("guess-never-refuted", full.test_only_an_unused_guess_that_a_correct_peer_lacks_goes_first, [[0, 2], False]),
     ("peers-refute-used-keys", full.test_only_an_unused_guess_that_a_correct_peer_lacks_goes_first, [[0, 2], True]),
+    ("cleaning-drops-live-plans", reaping.test_plans_come_in_order_while_the_queue_is_cleaned, []),
     ("reserve-sees-no-use", full.test_all_nodes_count_the_reads_that_ask_only_q_of_them, []),
     ("order-not-restored", cache.test_the_order_of_eviction_outlasts_a_restart, [False]),
     ("full-node-ready-at-once", cache.test_a_full_node_is_ready_only_after_it_has_watched_the_use_of_keys, []),

@@ -11,11 +11,13 @@ import random
 import tempfile
 import tracemalloc
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from quorumcache.core import merkle
+from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import (
     Certificate,
     Grant,
@@ -30,7 +32,7 @@ from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.batch import Batch
 from quorumcache.storage import Identity, SqliteStorage
 from tests.support.cluster import START_US, configuration_of
 
@@ -47,19 +49,19 @@ def new_slots(*, values_leave: bool = False) -> Slots:
     return slots
 
 
-def put(slots: Slots, number: int, size: int, *, alone: bool) -> None:
+def put(slots: Slots, number: int, size: int, *, alone: bool, value_bytes: int = 128) -> None:
     """Store a batch of new objects. With `alone`, each entry has its own path, as if it had arrived alone."""
     draw = _random.randbytes
     headers = []
     for i in range(size):
         slot = slot_of(b"test", b"key-%08d" % (number * size + i))
-        salted = draw(144)
+        salted = draw(16 + value_bytes)
         stamp = stamp_of(START_US + number, draw(32), 1)
-        headers.append((encode_header(slot, stamp, 0, value_hash_of(salted), 128, 0), salted))
+        headers.append((encode_header(slot, stamp, 0, value_hash_of(salted), value_bytes, 0), salted))
     leaves = b"".join([digest_of(header) for header, _ in headers])
     grants = tuple(Grant(i, draw((size + 7) // 8), draw(64)) for i in range(3))
-    certificate = Certificate(draw(32), draw(16), draw(32), size, draw(32), draw(64), grants)
-    batch = Batch(certificate, b"" if alone else leaves, b"")
+    certificate = Certificate(bytes(32), bytes(16), draw(32), size, bytes(32), draw(64), grants)
+    batch = Batch.of(certificate, b"" if alone else leaves, b"")
     for position, (header, salted) in enumerate(headers):
         path = merkle.path_of(leaves, position) if alone else None
         assert slots.store(header_slot(header), Held(digest_of(header), header, salted, batch, position, path), 0)
@@ -73,6 +75,9 @@ def grown_of(make: Callable[[], Slots]) -> tuple[float, float]:
     try:
         before, _ = tracemalloc.get_traced_memory()
         slots = make()
+        for table in (slots.current, slots.memory.places):  # The tables of a full node grow, because keys come and go.
+            for slot in list(table):
+                table[slot] = table.pop(slot)
         merkle._levels.cache_clear()
         gc.collect()
         after, _ = tracemalloc.get_traced_memory()
@@ -127,3 +132,30 @@ def test_with_storage_what_is_counted_is_what_is_allocated(alone: bool, again: b
             fill()
         allocated, counted = grown_of(load if again else fill)
     assert allocated * 0.85 < counted < allocated * 1.15, f"{allocated:.0f} bytes allocated, {counted:.0f} counted"
+
+
+def test_a_start_does_not_load_all_values_at_once(tmp_path: Path) -> None:
+    configuration = replace(CONFIGURATION, namespaces=(*CONFIGURATION.namespaces, NamespaceInfo("sets", type="set")))
+
+    def opened(bytes_max: int) -> tuple[SqliteStorage, Slots]:
+        slots = Slots(configuration, floor_us=0, recovering=False, bytes_max=bytes_max, promises_max=1000)
+        slots.values = Values(slots, 1 << 40)
+        (storage := SqliteStorage(tmp_path, boot="boot 1")).open(IDENTITY, slots)
+        return storage, slots
+
+    storage, slots = opened(1 << 30)
+    journal = slots.journal = Journal()
+    journal.shards.update({shard.number: shard for shard in slots.shards})
+    put(slots, 0, 100, alone=False, value_bytes=100_000)
+    storage.write(journal, slots)
+    storage.close()
+    tracemalloc.start(1)
+    try:
+        storage, slots = opened(1 << 20)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    storage.close()
+    assert len(slots.current) == 100
+    assert slots.memory.bytes_used <= 1 << 20
+    assert peak_bytes < 3 << 20

@@ -10,7 +10,7 @@ from quorumcache.core.model import STAMP_AT, Certificate, Grant, encode_header, 
 from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.batch import Batch
 from tests.support.cluster import configuration_of, slot
 
 SECOND_US = 1_000_000
@@ -36,7 +36,7 @@ def _header(key: bytes, time_us: int) -> bytes:
 
 
 def _batch() -> Batch:
-    return Batch(
+    return Batch.of(
         Certificate(bytes(32), bytes(16), bytes(32), 2, b"w" * 32, bytes(64), (Grant(0, b"\x03", bytes(64)),)),
         bytes(64),
         b"",

@@ -18,7 +18,8 @@ from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store import bulk
 from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.suspects import CLIENT, ITSELF
-from quorumcache.core.proofs.certificate import Batch, check_value, check_value_of
+from quorumcache.core.proofs.batch import Batch
+from quorumcache.core.proofs.certificate import check_value, check_value_of
 from quorumcache.core.types.base import rank_of
 from quorumcache.core.types.revoked import is_dropped
 
@@ -47,7 +48,9 @@ def commit_bundle(
     leaves = bundle.leaves
     if batch is None:
         check_leaves(bundle)
-        batch = Batch(certificate, leaves, counts)
+        batch = Batch.of(certificate, leaves, counts)
+        if batch.count > 1 and not leaves:  # Readers write the entries of a batch back one by one.
+            batch = node.slots.memory.batch_with(certificate) or batch
     slots, q, is_this_epoch = node.slots, configuration.q, configuration is node.configuration
     open_, current, types, missed = slots.open, slots.current, slots.types, node.missed
     writer, group_id = certificate.writer, certificate.group
@@ -75,7 +78,7 @@ def commit_bundle(
                 check_position(bundle, item, digest)
             if counts and counts[position] < q:
                 raise Malformed("too few grants promise this header")
-            held = Held(digest, raw, salted, batch, position, None if leaves else item.path)
+            held = Held(digest, raw, salted, batch, position, None if batch.leaves else item.path)
             if header is None:
                 check_value(raw, salted)
                 header = node.verifier.check_header(raw, certificate, configuration, group)
@@ -117,7 +120,8 @@ def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent
     An orphan is not even confirmed as outdated, because a reader would count that and return it. A late base or
     end needs holders too.
     """
-    is_orphan = node.verifier.needs_holders(held.header, held.batch.certificate, held.position)
+    is_earlier = not node.verifier.is_latest(held.batch.origin.configuration)
+    is_orphan = is_earlier and node.verifier.needs_holders(held.header, held.batch.certificate, held.position)
     is_of_base = header.slot in node.slots.keys
     is_late = is_of_base and (fields.is_late_base(node, header, now_us) or fields.is_late_end(node, header, now_us))
     if is_orphan or is_late:
@@ -132,8 +136,8 @@ def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent
 def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
     """Apply the commit rules of §3 in order to one verified entry, and return a commit code."""
     slots = node.slots
-    certificate = held.batch.certificate
-    if not certificate.grants:
+    origin = held.batch.origin
+    if not origin.grants_count:
         return primary.restore(node, header, held, now_us)
     slot, stamp = header.slot, header.stamp
     before = slots.current.get(slot)
@@ -141,7 +145,7 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
         return m.OK
     if is_dropped(node.configuration, header.raw):
         return m.REVOKED
-    if certificate.ballot:
+    if origin.ballot:
         return exact.store(node, header, held, now_us)
     if slot in node.missed:
         _note_missed(node, header)
@@ -183,7 +187,7 @@ def _store_fast(
     node: NodeState, fast: dict[bytes, tuple[Held, Promise]], now_us: int, codes: bytearray, floors: list[int]
 ) -> None:
     """Store the entries in `fast`, which are the last ones in `codes` and `floors`."""
-    if fast and not bulk.store_all(node.slots, fast):
+    if fast and not bulk.store_all(node.slots, fast, now_us):
         del codes[-len(fast) :], floors[-len(fast) :]
         for held, promise in fast.values():
             _note_code(node, store(node, promise.header, held, now_us), promise.header, codes, floors)

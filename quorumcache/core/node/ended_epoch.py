@@ -10,6 +10,7 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.index import SlotIndex
 from quorumcache.core.proofs.seals import EpochSealer
 
 #: How long a node keeps the shards that it no longer serves. Each report to a joining node restarts this time.
@@ -55,7 +56,7 @@ class EndedEpoch:
         slots = self.node.slots
         slots.current, slots.keys = {}, {}
         for shard in slots.shards:
-            shard.slots = {}
+            shard.slots = SlotIndex()
         slots.instances.leave(())
 
     def may_ask(self, client: bytes | None) -> bool:

@@ -355,7 +355,7 @@ def put_entry(node: NodeState, instances: Instances, header: Header, held: Held,
     """Make an entry that the rules allow current. Return False if there is no room, or if its ballot is forged."""
     slots = node.slots
     is_ahead = stamp_time(held.ballot) > node.configuration.first_floor_us(now_us)
-    if is_ahead and node.verifier.is_orphan(held.batch.certificate, held.position):
+    if is_ahead and node.verifier.is_orphan(held.entry(with_value=False).certificate, 0):
         return False  # Peers vouch only for the header. This ballot would keep the node from voting.
     if not exact_room.may_store(slots, header, now_us) or not slots.store(header.slot, held, now_us):
         return False

@@ -16,11 +16,10 @@ from quorumcache.core.config import Group
 from quorumcache.core.model import Grant, Header, Malformed, parse_header
 from quorumcache.core.node import commit, exact, exact_bulk, exact_turns
 from quorumcache.core.node.state import NodeState
-from quorumcache.core.node.store.held import Held, granted_together
+from quorumcache.core.node.store.held import Held, Proofs, packed_batch
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.proofs.ballots import SignedTogether, ballots_string, leaf_of, proofs_of, tails_of
 from quorumcache.core.proofs.certificate import (
-    Batch,
     check_value_of,
     exact_grant_string,
     intent_string,
@@ -116,13 +115,17 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
     headers, tails = [each.header for each in named if each and each.locked], tails_of(leaves)
     if len(headers) == count and exact_bulk.store(node, instances, request, headers, tails, now_us):
         return m.CommitReply(request.id, now_us, bytes([m.OK]) * count, [])
-    batch = granted_together(request.configuration, request.group, request.grants)
+    batch = packed_batch(request.configuration, request.group, node.slots.memory.batch_with)
     codes = bytearray()
     for each, tail in zip(named, tails, strict=True):
         if each is None or each.locked is None:
             codes.append(m.NOT_LOCKED if each is None else m.OK)
         else:
-            codes.append(commit.store(node, each.header, _held(each.header, each.locked, batch, tail), now_us))
+            header, locked = each.header, each.locked
+            ballot = b"" if locked.ballot == header.stamp else locked.ballot
+            path = ballot + Proofs(locked.signature, request.grants, tail).packed()
+            held = Held(header.digest, header.raw, locked.salted, batch, len(ballot), path)
+            codes.append(commit.store(node, header, held, now_us))
     return m.CommitReply(request.id, now_us, bytes(codes), [])  # A locked header is never EVICTED, so no floors.
 
 
@@ -141,15 +144,6 @@ def _named(node: NodeState, instances: Instances, request: m.CommitAll, place: i
         if proposal.grant.leaf == leaf:
             return _Named(proposal.header, proposal.grant.string, None)
     return None
-
-
-def _held(header: Header, locked: m.Locked, batch: Batch, tail: bytes) -> Held:
-    """Return the entry to store. It shares `batch`, unless it is alone in its request or has a later ballot."""
-    held = Held(header.digest, header.raw, locked.salted, batch, len(locked.signature), locked.signature + tail)
-    if tail and locked.ballot == header.stamp:
-        return held
-    own = msgspec.structs.replace(held.entry().certificate, ballot=locked.ballot)
-    return Held(header.digest, header.raw, locked.salted, Batch(own, b"", b""), 0, b"")
 
 
 # --- common steps ---

@@ -437,7 +437,7 @@ def known_digests(known: bytes) -> set[bytes]:
 
 def proof_cost(held: Held) -> int:
     """Return about how many bytes an entry's certificate and path take in a reply."""
-    return 512 + 96 * len(held.batch.certificate.grants)
+    return 512 + 96 * held.batch.origin.grants_count
 
 
 def read_keys(node: NodeState, request: m.Read, now_us: int) -> m.Reply:

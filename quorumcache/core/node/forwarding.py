@@ -126,7 +126,7 @@ class Forwarding:
         while queue.waiting and len(queue.in_flight) < FORWARD_COUNT_MAX and size < FORWARD_BYTES_MAX:
             slot, since_us = queue.waiting.popitem(last=False)
             held = slots.current.get(slot)
-            if held is None or held.batch.certificate.grants or not held.salted:
+            if held is None or held.batch.origin.grants_count or not held.salted:
                 continue  # The entry is gone, or its value is only on disk. Anti-entropy covers that case.
             size += len(held.header) + len(held.salted)
             going.append(held)

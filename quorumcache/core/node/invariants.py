@@ -105,6 +105,7 @@ def _check_indexes(slots: Slots) -> None:
         listed += shard.slots
         for slot in shard.slots:
             assert slots.shard(slot) is shard, "a shard lists only its own keys"
+            assert slot in shard.slots, "the index of a shard finds each of its keys"
         if shard.sum:
             fresh = copy(shard)
             fresh.sum = b""
@@ -153,7 +154,7 @@ def _check_memory(slots: Slots) -> None:
     memory, current = slots.memory, slots.current
     costs, used = dict.fromkeys(slots.keys, KEY_OVERHEAD_BYTES), Counter[Pool]()
     for slot, held in current.items():
-        if held.batch.certificate.ballot:
+        if held.batch.origin.ballot:
             used[memory.pool_of(slot)] += slots.cost_of(held)
         else:
             place = slots.place_of(slot)

@@ -1,8 +1,8 @@
 """The node's side of listings and watches: its keys, and their changes (§4, scan and watch).
 
 A scan walks the shards of one group in ascending order, and each shard's slots in the order of their bytes. The size of
-a reply and the number of examined slots are bounded. A shard is always examined as a whole, because its slots are not
-stored in order.
+a reply and the number of examined slots are bounded. Only slots with the prefix are examined, but always all of one
+shard, because store/index.py has another order.
 """
 
 from __future__ import annotations
@@ -50,7 +50,9 @@ def scan(node: NodeState, request: m.Scan, now_us: int) -> m.ScanReply:
         if looked_at >= EXAMINED_SLOTS_MAX:
             stop = m.Position(shard)
             break
-        here = slots.shards[shard].slots
+        here = slots.shards[shard].slots.starting_with(head, request.prefix)
+        if not here:
+            continue
         looked_at += len(here)
         room = request.count - len(keys)
         matching = _matching(slots, here, after if shard == start.shard else b"", head, request.prefix, now_us)
@@ -81,7 +83,6 @@ def _matching(
         for slot in here
         if type(held := current[slot]) is Held  # Any other is a tombstone in a grave.
         and slot > after
-        and slot.startswith(head)
         and slot.startswith(prefix, key_at, -2)
         and len(slot) == key_at + (slot[length_at] << 8 | slot[length_at + 1]) + 2
         and not header_is_delete(header := held.header)

@@ -22,7 +22,8 @@ from quorumcache.core.node import admission, prepare
 from quorumcache.core.node.forwarding import bundles_of
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held
-from quorumcache.core.proofs.certificate import Batch, check_value
+from quorumcache.core.proofs.batch import Batch
+from quorumcache.core.proofs.certificate import check_value
 
 
 def put(node: NodeState, request: m.Put, now_us: int, client: bytes | None) -> m.Reply:
@@ -43,7 +44,7 @@ def put(node: NodeState, request: m.Put, now_us: int, client: bytes | None) -> m
     if not root:
         return m.Reject(request.id, now_us, m.BAD_SIGNATURE, "the batch is not signed by the writer it names")
     certificate = Certificate(configuration.digest, group.id, root, len(headers), request.writer, request.signature, ())
-    batch = Batch(certificate, leaves, b"")
+    batch = Batch.of(certificate, leaves, b"")
     codes, times, detail = bytearray(), [], ""
     for position, (header, salted) in enumerate(zip(headers, request.salted, strict=True)):
         held = Held(header.digest, header.raw, salted, batch, position, None)
@@ -64,7 +65,7 @@ def forward(node: NodeState, request: m.Forward, now_us: int, client: bytes | No
         raise Malformed("too many entries at once")
     codes = bytearray()
     for bundle in request.bundles:
-        batch = Batch(bundle.certificate, bundle.leaves, b"")
+        batch = Batch.of(bundle.certificate, bundle.leaves, b"")
         for header, item in entries_in(bundle, node.verifier):
             if node.index not in node.configuration.group_of(header.slot).members:
                 raise Malformed("this node does not serve the entry's slot")
@@ -87,7 +88,7 @@ def get(node: NodeState, request: m.Get, now_us: int) -> m.Reply:
             break
         answered += 1
         held = slots.current.get(slot)
-        if held is None or held.batch.certificate.grants:
+        if held is None or held.batch.origin.grants_count:
             behind = behind or slots.shard(slot).recovering
             continue
         size += len(held.header) + len(slots.value_of(held))

@@ -11,7 +11,7 @@ from quorumcache.core.node.read import read
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.batch import Batch
 from quorumcache.core.types.base import base_slot_of
 from quorumcache.core.types.digests import slot_in, unpack
 from quorumcache.core.types.ranges import range_of
@@ -54,14 +54,15 @@ def _add_intents(answer: m.ReadSignedReply, entries: list[Held]) -> None:
     numbers: dict[Batch, int] = {}
     room_bytes = _LEAVES_BYTES_MAX
     for batch, count in Counter([held.batch for held in entries]).items():
-        if 0 < len(batch.leaves) <= min(count * _LEAVES_BYTES_EACH, room_bytes) and not batch.certificate.ballot:
+        if 0 < len(batch.leaves) <= min(count * _LEAVES_BYTES_EACH, room_bytes) and not batch.origin.ballot:
             numbers[batch] = len(answer.batches)
             answer.batches.append(batch.leaves)
             room_bytes -= len(batch.leaves)
+    certificates = [batch.certificate for batch in numbers]
     for held in entries:
         tree: int | bytes
         if held.batch in numbers:
-            signed, position, tree = held.batch.certificate, held.position, numbers[held.batch]
+            signed, position, tree = certificates[numbers[held.batch]], held.position, numbers[held.batch]
         else:
             entry = held.entry(with_value=False)
             signed, position, tree = entry.certificate, entry.position, entry.path

@@ -9,8 +9,6 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Final
 
-import msgspec
-
 from quorumcache.core import merkle
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.config.model import PRIMARY
@@ -31,6 +29,7 @@ from quorumcache.core.model import (
     value_hash_of,
 )
 from quorumcache.core.proofs import ballots
+from quorumcache.core.proofs.batch import Batch
 from quorumcache.core.proofs.lineage import check_lineage, is_ballot
 from quorumcache.core.proofs.orphans import (
     check_comparable,
@@ -70,32 +69,6 @@ def vote_string(configuration: bytes, group: bytes, root: bytes, ballot: bytes) 
 def exact_grant_string(configuration: bytes, group: bytes, root: bytes, ballot: bytes) -> bytes:
     """Return the string that a node signs when it has locked the header under `root` in a ballot (§17)."""
     return b"".join((_EXACT_GRANT_TAG, configuration, group, root, ballot))
-
-
-class Batch(msgspec.Struct, eq=False):
-    """A verified certificate, shared by the entries of its batch."""
-
-    certificate: Certificate
-    #: The digests of the batch's headers, joined. Empty if the node does not know them.
-    leaves: bytes
-    #: `counts[i]` is how many grants promise header i. Empty if every grant promises every header.
-    counts: bytes
-    #: How many stored entries share this object.
-    held_count: int = 0
-    #: The batch's number in storage, or 0.
-    row: int = 0
-    #: The inner hashes of the tree over `leaves`. Empty until somebody asks for a path.
-    upper: bytes = b""
-    #: Without `leaves`: the partial tree of the paths that entries share (`merkle.tree_bytes`).
-    tree: bytearray | None = None
-
-    def path_of(self, position: int) -> bytes:
-        """Return the path of the header at `position`. Needs `leaves`, or that path in `tree`."""
-        if self.tree is not None:
-            return merkle.added_path(self.tree, self.certificate.count, position)
-        if not self.upper:
-            self.upper = merkle.upper_of(self.leaves)
-        return merkle.path_in(self.leaves, self.upper, position)
 
 
 class Verifier:
@@ -149,9 +122,13 @@ class Verifier:
         self, raw: bytes, certificate: Certificate, position: int, since: Configuration | None = None
     ) -> bool:
         """Return whether the rules for orphans apply to the header `raw`. `is_orphan` has the other arguments."""
-        if certificate.configuration == self._latest.digest:
+        if self.is_latest(certificate.configuration):
             return False
         return self.is_orphan(certificate, position, since) or is_end_by_former_writer(self._latest, raw)
+
+    def is_latest(self, configuration: bytes) -> bool:
+        """Return whether `configuration` is the digest of the latest epoch, whose entries never need holders."""
+        return configuration == self._latest.digest
 
     def are_former(self, signers: Sequence[Grant], then: Configuration, since: Configuration | None = None) -> bool:
         """Do the same as `is_orphan` for verified votes or grants of the epoch `then`."""
@@ -416,7 +393,7 @@ class Verifier:
         """Return the batch of an entry that `check_entry` accepted."""
         certificate = entry.certificate
         counts = self.check_certificate(certificate, entry.header)[2] if certificate.grants else b""
-        return Batch(certificate, b"", counts)
+        return Batch.of(certificate, b"", counts)
 
 
 def check_value(header: bytes, salted: bytes) -> None:

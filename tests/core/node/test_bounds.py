@@ -100,7 +100,7 @@ def test_prepare_rule_7_a_table_far_over_its_bound_is_not_fatal() -> None:
 
 
 def test_prepare_refuses_with_full_if_nothing_is_old_enough_to_evict() -> None:
-    node = node_of(bytes_max=4000)
+    node = node_of(bytes_max=3200)
     store(node, craft.craft("a", START_US, b"v" * 1000))
     assert code_of(node, craft.craft("b", START_US, b"v" * 1000)) == m.FULL
     assert code_of(node, craft.craft("c", START_US, b"v")) == 0, "a small entry must still fit"

@@ -88,7 +88,7 @@ def state_after(node: Node, request: m.Request, trouble: int, now_us: int) -> li
         (instances.items(), instances.turns._lines, some, journal.instances),
         ({slot: held and held.digest for slot, held in journal.entries.items()}, len(journal.released)),
         [(held.entry(), held.path, held.batch.held_count) for held in slots.current.values()],
-        (slots.shards[0].sum, list(slots.shards[0].slots), slots._reap, list(slots.graveyard.waiting)),
+        (slots.shards[0].sum, list(slots.shards[0].slots), list(slots._reap), list(slots.graveyard.waiting)),
         (slots.feed.since(slots.feed.tail), slots.feed.slots_head, slots.values and slots.values.stored_bytes),
         (slots.memory.bytes_used, slots.memory.promises_bytes, slots.memory.pools[0].exact_bytes),
     ]

@@ -110,8 +110,9 @@ def test_a_list_stops_within_a_shard_only_if_it_is_full(monkeypatch: pytest.Monk
 def test_a_listing_stops_at_the_end_of_a_shard_after_examining_enough_slots(monkeypatch: pytest.MonkeyPatch) -> None:
     alone = filled(*[b"key %02d" % i for i in range(100)])
     monkeypatch.setattr(listing, "EXAMINED_SLOTS_MAX", 20)
-    reply = asked(alone, b"nothing begins so")
-    assert reply.keys == []
+    reply = asked(alone, b"key 07")
+    assert (reply.keys, reply.stop) == ([b"key 07"], None), "keys without the prefix are not examined"
+    reply = asked(alone, b"key", count=100)
     looked_at = 0
     for shard in alone.node.slots.shards:
         if looked_at >= 20:

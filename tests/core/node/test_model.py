@@ -8,6 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.reap_queue import ReapQueue
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.wire.keys import verify
 from tests.support import craft
@@ -150,12 +151,11 @@ class NodeAgainstModel(RuleBasedStateMachine):
         self.node.slots.shards[0].recovering = False
         # During recovery, the node postpones reaping a tombstone by 2 `max_skew`. The model has no such delay, so
         # rebuild the node's queue of tombstones without it.
-        self.node.slots._reap.sort()
-        self.node.slots._reap[:] = [
-            (self.current[k].time_us + 2 * S, slot(k), self.current[k].stamp)
-            for k in KEYS
-            if k in self.current and len(self.current[k].salted) == 16
-        ]
+        slots = self.node.slots
+        slots._reap = ReapQueue()
+        for each, held in slots:
+            if len(held.salted) == 16:
+                slots.schedule_reap(each, held, held.time_us)
 
     @invariant()
     def they_hold_the_same(self) -> None:

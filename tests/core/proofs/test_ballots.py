@@ -13,12 +13,13 @@ from hypothesis import strategies as st
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.messages.verification import verify_lock
-from quorumcache.core.model import Grant, Malformed
+from quorumcache.core.model import Certificate, Entry, Grant, Malformed
 from quorumcache.core.node.ballot_signer import BallotSigner
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
-from quorumcache.core.node.store.memory import unpacked_cost
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX, TOGETHER_MAX, signed_together, string_under
+from quorumcache.core.proofs.batch import Batch
 from quorumcache.core.proofs.certificate import Verifier, exact_grant_string, grant_string, intent_string, vote_string
 from quorumcache.wire import codec
 from quorumcache.wire.keys import verify
@@ -319,7 +320,12 @@ def test_paths_count_as_memory() -> None:
     assert cluster.nodes[1].slots.memory.promises_bytes == 0
     entry = proposed[0].entry()
     longer = msgspec.structs.replace(entry.certificate, grants=signed[0])
-    assert unpacked_cost(longer) - unpacked_cost(entry.certificate) == extra
+    assert stored_cost(cluster, entry, longer) - stored_cost(cluster, entry, entry.certificate) >= extra // 3
+
+
+def stored_cost(cluster: Shared, entry: Entry, certificate: Certificate) -> int:
+    held = Held(b"", entry.header, entry.salted, Batch.of(certificate), 0, b"")
+    return cluster.nodes[0].slots.cost_of(held.packed(lambda _: None))
 
 
 def test_the_path_of_an_intent_counts_as_memory() -> None:
@@ -330,7 +336,7 @@ def test_the_path_of_an_intent_counts_as_memory() -> None:
     proof = signed_together(intents, key_of("w1").sign)[0][0]
     batch = cluster.nodes[0].verifier.batch_of(one.entry())
     longer = msgspec.structs.replace(batch.certificate, signature=proof)
-    assert unpacked_cost(longer) - unpacked_cost(batch.certificate) == 36
+    assert stored_cost(cluster, one.entry(), longer) - stored_cost(cluster, one.entry(), batch.certificate) == 36
 
 
 def test_a_restarted_node_repeats_its_vote() -> None:

@@ -1,17 +1,24 @@
 """The fast path that records all promises, or stores all entries, of an ordinary batch at once (§3).
 
 The result has to be the same as with one call of `Slots` for each. tests/core/node/store/test_bulk.py compares the two.
+Only the moment of eviction differs: a full node makes room for all entries before it stores the first.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
 
-from quorumcache.core.model import DELETE, header_expires_at
+from quorumcache.core.model import DELETE
 from quorumcache.core.node.store.eviction import USES_MAX
 from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.proofs.batch import Batch
+
+#: A node evicts for several entries at once only if they take at most one in so many parts of their pool. More would
+#: drain the small queue of eviction.py, so that popular keys would have to go.
+_EVICTED_PART: Final = 64
 
 
 def promise_all(slots: Slots, promises: Sequence[Promise]) -> None:
@@ -37,27 +44,31 @@ def promise_all(slots: Slots, promises: Sequence[Promise]) -> None:
 
 
 def may_store_all(slots: Slots) -> bool:
-    """Return whether `store_all` may be used. It cannot count limits of writers, or quotas."""
-    return not slots.frozen and slots.allowances is None and not slots.memory.has_quotas
+    """Return whether `store_all` may be used. It cannot count limits of writers."""
+    return not slots.frozen and slots.allowances is None
 
 
-def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bool:
+def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]], now_us: int) -> bool:
     """Do the same as `slots.store` and `slots.settle_promises` for each entry. Ask `may_store_all` first.
 
     The entries belong to one batch and to plain slots. Each is newer than its slot's current entry, and has the slot's
-    only open promise. Return False, and change nothing, if the node might have to evict.
+    only open promise. Return False, and store none, if the node has to find room for each on its own.
     """
     memory = slots.memory
     first = next(iter(entries))
     batch = entries[first][0].batch
     costs = [slots.cost_of(held) for held, _ in entries.values()]
-    if memory.bytes_used + sum(costs) + batch_cost(batch) > memory.bytes_max:
+    pool = memory.pool_of(first)
+    if memory.has_quotas and any(memory.pool_of(slot) is not pool for slot in entries):
+        return False
+    needed = sum(costs) + batch_cost(batch)
+    if not memory.fits(first, needed) and not _make_room(slots, entries, batch, sum(costs), now_us):
         return False
     if slots.values is not None:
         if not slots.values.fits(sum(costs)):  # An entry takes less room on disk than in memory.
             return False
         replaced = [slots.current[slot] for slot in entries if slot in slots.current]
-        slots.values.replaced_all([held for held, _ in entries.values()], replaced)
+        slots.values.replaced_all(pool, [held for held, _ in entries.values()], replaced)
     current, shards, shard_of, places = slots.current, slots.shards, slots.configuration.shard_of, memory.places
     journal, open_, table = slots.journal, slots.open, slots.promises
     memory.hold(batch, first, len(entries))
@@ -73,7 +84,7 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bo
             journal.promises.setdefault(slot, (promise,))
         if before is None:
             memory.charge(slot, cost)
-            shard.slots[slot] = None
+            shard.slots.add(slot)
         else:
             place = places[slot]
             if place.uses < USES_MAX:
@@ -82,13 +93,13 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bo
                 place.value_uses += 1
             if place.cost != cost:
                 memory.charge(slot, cost - place.cost)
-            if before.batch.held_count > 1 and not before.path:
+            if before.batch.held_count > 1 and not before.path and not memory.has_quotas:
                 before.batch.held_count -= 1
             elif memory.release(before.batch, slot) and journal is not None:
                 journal.released.append(before.batch)
         current[slot] = held
         if promise.header.expires_at_us or promise.header.kind == DELETE:
-            slots.schedule_reap(slot, held.stamp, max(header_expires_at(raw), held.time_us))
+            slots.schedule_reap(slot, held, max(promise.header.expires_at_us, promise.header.time_us))
         del open_[slot], table[promise]
         settled.append(promise)
         raws.append(raw)
@@ -96,3 +107,18 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]]) -> bo
     slots.feed.note_slots(entries)
     memory.unpromised_all(settled)
     return True
+
+
+def _make_room(slots: Slots, written: Collection[bytes], batch: Batch, cost: int, now_us: int) -> bool:
+    """Evict until the `written` slots can take entries of `batch` with this total `cost`. Return whether they can."""
+    memory, places, first = slots.memory, slots.memory.places, next(iter(written))
+
+    def growth() -> int:
+        shared = 0 if memory.pays_for(batch, first) else batch_cost(batch)
+        return cost + shared - sum([places[slot].cost for slot in written if slot in places])
+
+    if slots.end_recovery is not None:
+        return False  # The search for room could end a recovery, which changes what the rules allow.
+    if not memory.could_fit(first, cost * _EVICTED_PART):
+        return False
+    return slots.make_room(first, growth(), now_us) and memory.fits(first, growth())  # A written key may be a victim.

@@ -20,7 +20,10 @@ from array import array
 from collections import deque
 from collections.abc import Iterator
 from hashlib import blake2b
+from operator import attrgetter
 from typing import Final
+
+import msgspec
 
 #: Further uses are not counted.
 USES_MAX: Final = 3
@@ -35,23 +38,22 @@ _NEVER_USED: Final = -1
 #: After this many refused victims in a row, a search takes every second one from the other queue.
 _VETOES_MAX: Final = 32
 _STALE_SLACK: Final = 256
+_is_here: Final = attrgetter("is_here")
 
 
-class Place:
+class Place(msgspec.Struct, eq=False, gc=False):
     """A key's place in the queues. `is_here` is False once the key was removed.
 
     The caller may increase `uses` and `value_uses` itself, up to USES_MAX, which saves a call. values.py spends the
     latter to keep the key's value in memory.
     """
 
-    __slots__ = ("cost", "in_main", "is_here", "key", "uses", "value_uses")
-
-    def __init__(self, key: bytes, cost: int, in_main: bool) -> None:
-        self.key = key
-        self.cost = cost
-        self.uses = self.value_uses = 0
-        self.in_main = in_main
-        self.is_here = True
+    key: bytes
+    cost: int
+    in_main: bool
+    uses: int = 0
+    value_uses: int = 0
+    is_here: bool = True
 
     @property
     def is_guess(self) -> bool:
@@ -116,9 +118,8 @@ class Ghosts:
         if size < count or size > max(GHOSTS_MIN, 4 * count):
             size = max(GHOSTS_MIN, 1 << (count - 1).bit_length())
             old, self._table, self._mask = self._table, array("Q", bytes(8 * size)), size - 1
-            for fingerprint in old:
-                if fingerprint:
-                    self._table[fingerprint & self._mask] = fingerprint
+            for fingerprint in filter(None, old):
+                self._table[fingerprint & self._mask] = fingerprint
 
 
 def fingerprint_of(key: bytes) -> int:
@@ -213,8 +214,9 @@ class Policy:
 
     def _take_out(self, key: bytes) -> Place:
         place = self.places[key]
+        fresh = Place(place.key, place.cost, False)
         self.removed(key)
-        return Place(place.key, place.cost, False)
+        return fresh
 
     def queued(self) -> list[Place]:
         """Return the places of both queues, each from its head on. Some may be stale."""
@@ -246,11 +248,12 @@ class Policy:
         else:
             self._small_bytes -= place.cost
         # The place stays in its queue until it reaches the head, or until most places are stale.
+        place.key, place.cost = b"", 0
         self._stale += 1
         if self._stale > self.count + _STALE_SLACK:
-            self._small = deque(place for place in self._small if place.is_here)
-            self._main = deque(place for place in self._main if place.is_here)
-            self._guesses = [deque(place for place in each if place.is_here) for each in self._guesses]
+            self._small = deque(filter(_is_here, self._small))
+            self._main = deque(filter(_is_here, self._main))
+            self._guesses = [deque(filter(_is_here, each)) for each in self._guesses]
             self._stale = 0
 
     def evicted(self, key: bytes) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
-from typing import Final
+from typing import Any, Final
 
 from quorumcache.core.model import (
     ABSENT_DIGEST,
@@ -47,6 +47,8 @@ from quorumcache.core.types.ranges import EXPIRIES_MARK, Range, digest_of_sums
 from quorumcache.core.types.revoked import header_as_read
 
 _header_of: Final = attrgetter("header")
+#: Stands for the tables of a key without buckets, and stays empty. Four empty tables would take more than the key.
+_UNUSED: Final[dict[int, Any]] = {}
 
 
 class Key:
@@ -102,12 +104,12 @@ class Key:
         self.newest_us = base.time_us
         self._digest = b""
         self._buckets: dict[int, Bucket] | None = None
-        self._known: dict[int, bytes] = {}
+        self._known: dict[int, bytes] = _UNUSED
         #: How many fields of each bucket are not deleted, as of the last call of `buckets`.
-        self.counts: dict[int, int] = {}
+        self.counts: dict[int, int] = _UNUSED
         #: The same for the sorted expiry times of each bucket, 8 bytes each.
-        self.expiries: dict[int, bytes] = {}
-        self._dirty: set[int] = set()
+        self.expiries: dict[int, bytes] = _UNUSED
+        self._dirty: dict[int, None] = _UNUSED
 
     @property
     def is_deleted(self) -> bool:
@@ -155,7 +157,7 @@ class Key:
             self.wear.drafts.clear()
         if changed.isdisjoint([held.header[WRITER_AT] for held in self.fields.values()]):
             return
-        self._buckets = None
+        self._drop_buckets()
         self.size = self.removed_count = self.removed_size = self.expiring_count = self.revoked_count = 0
         for held in self.fields.values():
             self._count(held, 1)
@@ -195,7 +197,7 @@ class Key:
             self.checkpoint = self.checkpoint_held = self.wear = None
             self.generation = generation
             self.newest_us = 0
-            self._buckets = None
+            self._drop_buckets()
         self.base, self.is_given_up = base, False
         self.newest_us = max(self.newest_us, base.time_us)
         self._digest = b""
@@ -239,7 +241,7 @@ class Key:
         """Free the room of many removed fields. A dict keeps it otherwise, and each pass over it stays slow."""
         self.fields = dict(self.fields)
         if is_flat(len(self.fields)):
-            self._buckets = None
+            self._drop_buckets()
 
     def _count(self, held: Held, sign: int) -> None:
         self.size += sign * held.size
@@ -256,12 +258,16 @@ class Key:
             if not is_flat(len(self.fields)):  # Later, this could take too long for one step.
                 self._fill_buckets()
             return
-        self._dirty.add(number := bucket_of(slot))
+        self._dirty[number := bucket_of(slot)] = None
         bucket = self._buckets[number]
         if before is not None:
             bucket.remove(slot, self.one_as_read(before.header))
         if after is not None:
             bucket.add(slot, self.one_as_read(after.header), after.digest)
+
+    def _drop_buckets(self) -> None:
+        self._buckets = None
+        self._known = self.counts = self.expiries = self._dirty = _UNUSED
 
     def _fill_buckets(self) -> dict[int, Bucket]:
         """Return the buckets. A small key has them only on demand."""
@@ -270,7 +276,7 @@ class Key:
             for slot, held in self.fields.items():
                 self._buckets[bucket_of(slot)].add(slot, self.one_as_read(held.header), held.digest)
             self._known, self.counts, self.expiries = {}, {}, {}
-            self._dirty = set(self._buckets)
+            self._dirty = dict.fromkeys(self._buckets)
         return self._buckets
 
     def buckets(self) -> dict[int, bytes]:
@@ -293,7 +299,7 @@ class Key:
         """Return the digest of the base and all fields."""
         if not self._digest:
             if is_flat(len(self.fields)):
-                self._buckets = None
+                self._drop_buckets()
                 self._digest = digest_of_key(self.base.digest, {s: held.digest for s, held in self.fields.items()})
             else:
                 self._digest = digest_of_buckets(self.base.digest, self.buckets())

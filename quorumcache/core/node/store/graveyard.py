@@ -63,7 +63,7 @@ class Graveyard:
                 continue  # It has no row in storage yet.
             del self.waiting[slot]
             held = current.get(slot)
-            if type(held) is Held and held.batch.certificate.ballot == PACKED and header_is_delete(held.header):
+            if type(held) is Held and held.batch.origin.ballot == PACKED and header_is_delete(held.header):
                 tombstones[slot] = held
         return tombstones
 

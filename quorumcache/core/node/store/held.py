@@ -22,32 +22,22 @@ from quorumcache.core.model import (
     header_writer,
 )
 from quorumcache.core.node.store.evicted import EvictedKeys
+from quorumcache.core.node.store.index import SlotIndex
 from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.batch import Batch
 
-#: The ballot of a batch from `granted_together`. It means that each entry's ballot is its own stamp. No valid
-#: certificate has a ballot of this length.
-OWN_STAMPS: Final = b"*"
-#: The ballot of the batch of all `packed` entries with the same configuration and group.
+#: The ballot of the batch of all `packed` entries with the same configuration and group. No valid certificate has a
+#: ballot of this length.
 PACKED: Final = b"+"
 #: The grants of that batch. A batch without any would be of mode primary.
 _OWN_GRANTS: Final = (Grant(0, b"", b""),)
 _NO_FLOORS: Final[Mapping[bytes, int]] = {}
 
 
-def granted_together(configuration: bytes, group: bytes, grants: tuple[Grant, ...]) -> Batch:
-    """Return one batch for exact entries whose `grants` were signed together (proofs/ballots.py).
-
-    Its certificate has only the parts that the entries have in common, and is never sent. To build a whole certificate
-    for each entry would take time, and few entries are ever asked for theirs.
-    """
-    return Batch(Certificate(configuration, group, b"", 1, b"", b"", grants, OWN_STAMPS), b"", b"")
-
-
 def packed_batch(configuration: bytes, group: bytes, known: Callable[[Certificate], Batch | None]) -> Batch:
     """Return the batch of all packed entries of a configuration and group. `known` finds one that the node holds."""
     common = Certificate(configuration, group, b"", 1, b"", b"", _OWN_GRANTS, PACKED)
-    return known(common) or Batch(common, b"", b"")
+    return known(common) or Batch.of(common)
 
 
 class Proofs(msgspec.Struct, array_like=True, gc=False):
@@ -78,11 +68,8 @@ class Held(msgspec.Struct, eq=False, gc=False):
     `path` is None if it can be computed from the batch. `row` is the entry's number in storage, or 0. `salted`
     is empty if the value is only on disk.
 
-    For two kinds of exact entries, `path` has two parts of the certificate, and the second begins at byte `position`.
-    Use `entry` and `ballot` to get their certificates.
-
-    - In a batch from `granted_together`: the writer's proof, and the tail of the grants' proofs.
-    - After `packed`: the ballot, unless it is the stamp, and the `Proofs`.
+    A node stores an exact entry only `packed`. Its `path` then has the ballot, unless that is the stamp, and from byte
+    `position` on the `Proofs`. Use `entry` and `ballot` to get its certificate.
     """
 
     digest: bytes
@@ -106,10 +93,10 @@ class Held(msgspec.Struct, eq=False, gc=False):
     @property
     def ballot(self) -> bytes:
         """Return the ballot in which the entry was certified. It is empty unless the namespace is exact."""
-        ballot = self.batch.certificate.ballot
+        ballot = self.batch.origin.ballot
         if ballot == PACKED and self.path and self.position:
             return self.path[: self.position]
-        return self.header[STAMP_AT] if ballot in (PACKED, OWN_STAMPS) else ballot
+        return self.header[STAMP_AT] if ballot == PACKED else ballot
 
     @property
     def size(self) -> int:
@@ -119,9 +106,9 @@ class Held(msgspec.Struct, eq=False, gc=False):
     def entry(self, *, with_value: bool = True) -> Entry:
         """Return the entry with its Merkle path, ready to send. A proof needs no value: pass `with_value=False`."""
         batch, salted = self.batch, self.salted if with_value else b""
-        path = batch.path_of(self.position) if self.path is None else self.path
-        if batch.certificate.ballot in (PACKED, OWN_STAMPS):
+        if batch.origin.ballot == PACKED:
             return Entry(self.header, salted, self._own_certificate(), 0, b"")
+        path = batch.path_of(self.position) if self.path is None else self.path
         return Entry(self.header, salted, batch.certificate, self.position, path)
 
     def packed(self, known: Callable[[Certificate], Batch | None]) -> Held:
@@ -130,18 +117,16 @@ class Held(msgspec.Struct, eq=False, gc=False):
         The entry then takes the same memory at each node, however it got there. So a node that recovers has room for
         all that its peers have.
         """
-        certificate, ballot = self.batch.certificate, self.ballot
+        origin, ballot = self.batch.origin, self.ballot
         own = b"" if ballot == self.header[STAMP_AT] else ballot
-        batch = packed_batch(certificate.configuration, certificate.group, known)
+        batch = packed_batch(origin.configuration, origin.group, known)
         return Held(self.digest, self.header, self.salted, batch, len(own), own + self._proofs().packed())
 
     def _proofs(self) -> Proofs:
-        certificate, path = self.batch.certificate, self.path or b""
+        if self.batch.origin.ballot == PACKED:
+            return Proofs.of((self.path or b"")[self.position :])
+        certificate = self.batch.certificate
         grants = certificate.grants
-        if certificate.ballot == PACKED:
-            return Proofs.of(path[self.position :])
-        if certificate.ballot == OWN_STAMPS:
-            return Proofs(path[: self.position], grants, path[self.position :])
         tails = {each.signature[SIGNATURE_BYTES:] for each in grants}
         if len(tails) != 1:
             return Proofs(certificate.signature, grants, b"")
@@ -149,7 +134,7 @@ class Held(msgspec.Struct, eq=False, gc=False):
         return Proofs(certificate.signature, grants, tails.pop())
 
     def _own_certificate(self) -> Certificate:
-        common, proofs = self.batch.certificate, self._proofs()
+        common, proofs = self.batch.origin, self._proofs()
         grants = tuple([Grant(each.node, each.bitmap, each.signature + proofs.tail) for each in proofs.grants])
         root, writer = merkle.root_of(self.digest), header_writer(self.header)
         return Certificate(common.configuration, common.group, root, 1, writer, proofs.intent, grants, self.ballot)
@@ -200,8 +185,7 @@ class Shard:
         #: The node has fetched all complete writes with stamps up to this time. See `is_compared`.
         self.caught_up_us = TIME_US_MAX
         self.recovering = recovering
-        # A dict keeps its order. The order of a set would depend on the interpreter's hash seed.
-        self.slots: dict[bytes, None] = {}
+        self.slots = SlotIndex()
         #: Slot -> its own floor: the time of an entry that an epoch dropped before the node had recovered or caught up.
         #: The node may have confirmed that entry, so it takes nothing older.
         self.slot_floors: dict[bytes, int] = {}

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from quorumcache.core.node.store.held import Held, Instance, Promise, Shard
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.batch import Batch
 
 
 class Journal:

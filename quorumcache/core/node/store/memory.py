@@ -25,8 +25,8 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import BATCH_COUNT_MAX, HEADER_BYTES_MAX, Certificate, header_writer
 from quorumcache.core.node.store.eviction import USES_MAX, Place, Policy
 from quorumcache.core.node.store.held import PACKED, Promise
-from quorumcache.core.proofs.ballots import SIGNATURE_BYTES
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.node.store.reap_queue import Plan
+from quorumcache.core.proofs.batch import Batch, Origin
 from quorumcache.core.types import types_by_prefix
 
 #: Cost of one entry beside its value, its salt and its header. The header's bytes count twice, because the node keeps
@@ -37,11 +37,12 @@ EXACT_OVERHEAD_BYTES: Final = 480
 #: Cost of an entry's path beside the path's bytes, if the batch came without leaves.
 PATH_OVERHEAD_BYTES: Final = 33
 #: Further cost of an entry that expires or is a tombstone: the note of when to remove it.
-REAP_OVERHEAD_BYTES: Final = 240
-#: Cost of the objects, digests and keys of a batch's certificate. `batch_cost` adds the parts whose size varies.
-BATCH_OVERHEAD_BYTES: Final = 640
-#: Cost of one grant beside its bitmap, which has one bit for each header of the batch.
-GRANT_OVERHEAD_BYTES: Final = 208
+REAP_OVERHEAD_BYTES: Final = 200
+#: Cost of a batch beside its packed certificate and its hashes, and the further cost if it has several headers.
+BATCH_OVERHEAD_BYTES: Final = 130
+_SHARING_OVERHEAD_BYTES: Final = 200
+#: Cost of a certificate that is not packed, without its grants.
+CERTIFICATE_OVERHEAD_BYTES: Final = 640
 #: Cost of one promise beside its parsed header, which counts as three times the header's bytes.
 PROMISE_OVERHEAD_BYTES: Final = 720
 #: Cost of a batch that has promises, beside its leaves.
@@ -98,10 +99,14 @@ class Pool:
         self.evicted_us = 0
         #: Until these times, the quota of an exact namespace counts as used up, or nearly so (§17).
         self.full_until_us = self.nearly_full_until_us = 0
-        #: Slot -> when its entry was due to be reaped, and its stamp. These wait until the node has caught up.
-        self.overdue: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
+        #: Slot -> the plan to reap its entry, which is due. These wait until the node has caught up.
+        self.overdue: OrderedDict[bytes, Plan] = OrderedDict()
         #: How many of `overdue` the node has not looked at since it last caught up further.
         self.unseen_count = 0
+
+    def exceeds_quota(self, cost: int = 0) -> bool:
+        """Return whether the pool has a quota, and `cost` more bytes would exceed it."""
+        return 0 < self.bytes_max < self.bytes_used + cost
 
 
 class Memory:
@@ -135,8 +140,8 @@ class Memory:
         self.bytes_used = 0
         self.promises_bytes = 0
         self.promises_bytes_max = promises_bytes_max
-        #: Certificate -> its batch, for batches that entries may share.
-        self._batches: dict[Certificate, Batch] = {}
+        #: The batches that entries may share, by `_name_of`.
+        self._batches: dict[bytes | Origin, Batch] = {}
         #: Batch -> the slots of its entries whose paths are not shared yet (paths.py).
         self.with_paths: dict[Batch, list[bytes]] = {}
         #: Leaves of a batch -> [the one copy that all of its promises share, how many promises are open].
@@ -225,15 +230,29 @@ class Memory:
         """Count `count` more entries of `batch`, in the pool of `key`."""
         if batch.held_count == 0:
             self.bytes_used += batch_cost(batch)
-            if batch.certificate.count > 1 or batch.certificate.ballot == PACKED:
-                self._batches.setdefault(batch.certificate, batch)
-        batch.held_count += count
+            if (name := _name_of(batch)) is not None:
+                self._batches.setdefault(name, batch)
         if self.has_quotas or key[: 1 + key[0]] in self._by_namespace:
-            pool = self.pool_of(key)
-            before = self._shares.get((batch, pool.number), 0)
-            if before == 0:
-                pool.bytes_used += batch_cost(batch)
-            self._shares[batch, pool.number] = before + count
+            self._count_share(batch, self.pool_of(key), count)
+        batch.held_count += count
+
+    def _count_share(self, batch: Batch, pool: Pool, change: int) -> None:
+        """Let `pool` pay for `batch` while it has entries of it. Call this before `held_count` changes."""
+        before = batch.held_count  # A batch of one header is in one pool, or costs nothing.
+        if batch.count > 1:
+            before = self._shares.get(share := (batch, pool.number), 0)
+            if before + change:
+                self._shares[share] = before + change
+            else:
+                del self._shares[share]
+        if not before:
+            pool.bytes_used += batch_cost(batch)
+        elif not before + change:
+            pool.bytes_used -= batch_cost(batch)
+
+    def pays_for(self, batch: Batch, key: bytes) -> bool:
+        """Return whether `hold` would certainly add no cost, to the node or to the quota of `key`."""
+        return (batch, self.pool_of(key).number) in self._shares if self.has_quotas else batch.held_count > 0
 
     def grow_batch(self, batch: Batch, size: int, saved: Counter[Pool]) -> bool:
         """Add `size` bytes to the cost of a held batch, whose entries will cost `saved` less.
@@ -242,7 +261,7 @@ class Memory:
         """
         pools = [pool for pool in self.pools if (batch, pool.number) in self._shares]
         growing = (pool for pool in pools if saved[pool] < size)
-        if saved.total() < size or any(0 < pool.bytes_max < pool.bytes_used + size - saved[pool] for pool in growing):
+        if saved.total() < size or any(pool.exceeds_quota(size - saved[pool]) for pool in growing):
             return False
         self.bytes_used += size
         for pool in pools:
@@ -257,6 +276,8 @@ class Memory:
 
     def release(self, batch: Batch, key: bytes) -> bool:
         """Count one entry less of the batch, under this key, and return whether it was the batch's last."""
+        if self.has_quotas or key[: 1 + key[0]] in self._by_namespace:
+            self._count_share(batch, self.pool_of(key), -1)
         batch.held_count -= 1
         if self.with_paths and key in (slots := self.with_paths.get(batch, [])):
             slots.remove(key)
@@ -264,20 +285,20 @@ class Memory:
                 del self.with_paths[batch]
         if batch.held_count == 0:
             self.bytes_used -= batch_cost(batch)
-            if self.batch_with(batch.certificate) is batch:
-                del self._batches[batch.certificate]
-        if self.has_quotas or key[: 1 + key[0]] in self._by_namespace:
-            pool = self.pool_of(key)
-            count = self._shares.pop((batch, pool.number)) - 1
-            if count:
-                self._shares[batch, pool.number] = count
-            else:
-                pool.bytes_used -= batch_cost(batch)
+            if (name := _name_of(batch)) is not None and self._batches.get(name) is batch:
+                del self._batches[name]
         return batch.held_count == 0
 
     def batch_with(self, certificate: Certificate) -> Batch | None:
         """Return the batch with this certificate if entries may share it, and the node holds one of them."""
-        return self._batches.get(certificate) if certificate.count > 1 or certificate.ballot == PACKED else None
+        if certificate.count == 1 and certificate.ballot != PACKED:
+            return None
+        wanted = Batch.of(certificate)
+        known = self._batches.get(_name_of(wanted) or b"")
+        # Callers skip the verification of a known certificate, so all of its parts have to be equal.
+        if known is None or (known.origin, known.count, known.signed) != (wanted.origin, wanted.count, wanted.signed):
+            return None
+        return known
 
     def indexed_batches(self) -> set[Batch]:
         """Return all batches that these tables keep in memory."""
@@ -382,14 +403,11 @@ class Memory:
         """Return whether the key may grow by `cost` bytes."""
         if self.bytes_used + cost > self.bytes_max:
             return False
-        if not self.has_quotas:
-            return True
-        pool = self.pool_of(key)
-        return not pool.bytes_max or pool.bytes_used + cost <= pool.bytes_max
+        return not (self.has_quotas and self.pool_of(key).exceeds_quota(cost))
 
     def is_bound_by_quota(self, pool: Pool) -> bool:
         """Return whether a quota leaves `pool` less room than the node has."""
-        return 0 < pool.bytes_max < pool.bytes_used + self.bytes_max - self.bytes_used
+        return pool.exceeds_quota(self.bytes_max - self.bytes_used)
 
     def could_fit(self, key: bytes, cost: int) -> bool:
         """Return whether `cost` bytes would fit into an empty node. If not, evicting other keys does not help."""
@@ -399,7 +417,7 @@ class Memory:
     def why_full(self, key: bytes, cost: int) -> str:
         """Return the reason that a writer is told if `fits` is False."""
         pool = self.pool_of(key)
-        if pool.bytes_max and pool.bytes_used + cost > pool.bytes_max:
+        if pool.exceeds_quota(cost):
             return f"namespace {pool.namespace} is at its quota, and nothing in it is old enough to evict"
         if self.merged_bytes and sum(each.exact_bytes for each in self.pools) + cost > self.unmerged_bytes_max:
             return "the node is full of exact keys, counters, sets, maps or siblings: delete some, or add memory"
@@ -412,7 +430,7 @@ class Memory:
         exceeds `merged_share`, and else not at all. Pass `merged_excess` if storage is short, and not memory.
         """
         pool = self.pool_of(key)
-        if 0 < pool.bytes_max < pool.bytes_used + cost:
+        if pool.exceeds_quota(cost):
             return [pool]
         if merged_excess is None:
             merged_excess = self.merged_bytes + cost * pool.is_merged - int(self.bytes_max * self.merged_share)
@@ -425,14 +443,16 @@ class Memory:
     def pools_to_cool(self, key: bytes, cost: int) -> list[Pool]:
         """Do the same as `pools_to_evict` for values that can move to the disk. That loses no merged data."""
         pools, pool = self.pools_to_evict(key, cost), self.pool_of(key)
-        return pools if 0 < pool.bytes_max < pool.bytes_used + cost else pools + self._merged_pools
+        return pools if pool.exceeds_quota(cost) else pools + self._merged_pools
 
     def _beyond_shares(self, pools: list[Pool], own: Pool) -> list[Pool]:
         """Return the one of `pools` that is fullest relative to its share, and then the others in that order.
 
         Of the others, a pool within its share keeps its entries, unless it is `own`.
         """
-        parts = {pool: pool.bytes_used / max(1.0, self._share_of(pool)) for pool in pools if pool.bytes_used}
+        if len(used := [pool for pool in pools if pool.bytes_used]) < 2:
+            return used
+        parts = {pool: pool.bytes_used / max(1.0, self._share_of(pool)) for pool in used}
         ranked = sorted(parts, key=parts.__getitem__, reverse=True)
         return [pool for pool in ranked if pool is ranked[0] or pool is own or parts[pool] > 1]
 
@@ -461,23 +481,20 @@ def batch_cost(batch: Batch) -> int:
 
     It counts because one small entry can keep the 1,024 leaves and wide bitmaps of its batch in memory.
     """
-    certificate, leaves = batch.certificate, batch.leaves
-    if certificate.ballot:
+    if batch.origin.ballot:
         return 0
-    grants = certificate.grants
-    each = GRANT_OVERHEAD_BYTES + (len(grants[0].bitmap) if grants else 0)
-    cost = BATCH_OVERHEAD_BYTES + len(batch.counts) + len(grants) * each
-    if leaves:
-        # Count the inner hashes even if they are not computed yet. Only `grow_batch` changes a held batch's cost.
-        cost += len(leaves) + (merkle.upper_bytes(len(leaves) >> 5) if certificate.count > 1 else 0)
-    return cost if batch.tree is None else cost + len(batch.tree)
+    cost = BATCH_OVERHEAD_BYTES + len(batch.signed) + len(batch.counts)
+    if batch.count == 1:
+        return cost
+    # Count the inner hashes even if they are not computed yet. Only `grow_batch` changes a held batch's cost.
+    return cost + _SHARING_OVERHEAD_BYTES + (merkle.tree_bytes(batch.count) if batch.leaves or batch.tree else 0)
 
 
-def unpacked_cost(certificate: Certificate) -> int:
-    """Return the cost of an exact entry's certificate that is not packed, because an earlier version has stored it."""
-    signatures = [certificate.signature, *(grant.signature for grant in certificate.grants)]
-    paths_bytes = sum(len(signature[SIGNATURE_BYTES:]) for signature in signatures)
-    return BATCH_OVERHEAD_BYTES + len(certificate.grants) * GRANT_OVERHEAD_BYTES + paths_bytes
+def _name_of(batch: Batch) -> bytes | Origin | None:
+    """Return the name under which further entries find `batch`, or None if they cannot share it."""
+    if batch.count > 1:
+        return batch.signed
+    return batch.origin if batch.origin.ballot == PACKED and batch.count else None
 
 
 def entry_cost(header_bytes: int, salted_bytes: int, *, needs_reaping: bool) -> int:

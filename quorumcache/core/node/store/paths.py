@@ -22,7 +22,7 @@ def share_path(memory: Memory, current: Mapping[bytes, Held], slot: bytes, place
         return
     if batch.tree is None:
         (slots := memory.with_paths.setdefault(batch, [])).append(slot)
-        size = merkle.tree_bytes(batch.certificate.count)
+        size = merkle.tree_bytes(batch.count)
         if len(slots) * _path_cost(held) < size:
             return
         saved = Counter[Pool]()
@@ -34,7 +34,7 @@ def share_path(memory: Memory, current: Mapping[bytes, Held], slot: bytes, place
         del memory.with_paths[batch]
     for each in slots:
         held = current[each]
-        merkle.add_path(batch.tree, batch.certificate.count, held.position, held.digest, held.path or b"")
+        merkle.add_path(batch.tree, batch.count, held.position, held.digest, held.path or b"")
         memory.charge(place_of(each), -_path_cost(held))
         held.path = None
 

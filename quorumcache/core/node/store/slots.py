@@ -7,7 +7,6 @@ Promises are in promises.py, and floors in floors.py. The rules are in node/prep
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final, cast
@@ -24,7 +23,6 @@ from quorumcache.core.model import (
     header_expires_at,
     header_is_delete,
     header_slot,
-    stamp_time,
 )
 from quorumcache.core.node.store import large_keys
 from quorumcache.core.node.store.departure import Departure
@@ -40,11 +38,11 @@ from quorumcache.core.node.store.memory import (
     PATH_OVERHEAD_BYTES,
     REAP_OVERHEAD_BYTES,
     Pool,
-    unpacked_cost,
 )
 from quorumcache.core.node.store.misses import Misses
 from quorumcache.core.node.store.paths import share_path
 from quorumcache.core.node.store.promises import Promises
+from quorumcache.core.node.store.reap_queue import Plan, ReapQueue
 from quorumcache.core.node.store.tombstones import BURIED_BYTES, Buried, graves_of
 from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, USES_OVERHEAD_BYTES, Values
 from quorumcache.core.node.store.wear import Rounds, Wear
@@ -58,10 +56,9 @@ from quorumcache.core.types.map import NamedFields
 from quorumcache.core.types.ranges import range_of
 
 #: Cost of a key with fields beside the entries of its base and fields.
-KEY_OVERHEAD_BYTES: Final = 700
+KEY_OVERHEAD_BYTES: Final = 520
 #: No packed entry costs more than this beside its value and its certificate.
 _EXACT_COST_MAX: Final = 2 * HEADER_BYTES_MAX
-_REAP_SLACK: Final = 1024
 #: Eviction looks at this many keys that must stay before it gives up, and then pauses for this time.
 _EVICT_LOOKS_MAX: Final = 64
 _EVICT_PAUSE_US: Final = 10_000
@@ -119,8 +116,7 @@ class Slots(Promises):
         self.rounds = Rounds(configuration)
         self.feed = Feed()
         self.graveyard = Graveyard(self)
-        self._reap: list[tuple[int, bytes, bytes]] = []
-        self._reap_max = _REAP_SLACK
+        self._reap = ReapQueue()
         self.age_us = 2 * configuration.max_skew_us
 
     def digest_at(self, slot: bytes) -> bytes:
@@ -160,7 +156,7 @@ class Slots(Promises):
         """
         if self.frozen:
             return False
-        if held.batch.certificate.ballot:
+        if held.batch.origin.ballot:
             return self._store_exact(slot, held.packed(self.memory.batch_with), now_us)
         is_keyed = self.types and self.type_of(slot) is not None
         if self.values is not None or is_keyed:
@@ -199,7 +195,7 @@ class Slots(Promises):
         shard.sum = b""
         if before is None:
             memory.charge(slot, cost)
-            shard.slots[slot] = None
+            shard.slots.add(slot)
         else:
             memory.written_again(slot, cost)
             self._release(before, slot)
@@ -210,7 +206,7 @@ class Slots(Promises):
         if self.allowances is not None:
             self.allowances.entered(slot, held.header, 1)
         if needs_reaping(held.header):
-            self.schedule_reap(slot, held.stamp, max(header_expires_at(held.header), held.time_us))
+            self.schedule_reap(slot, held, max(header_expires_at(held.header), held.time_us))
         self.feed.note(held.header)
         return True
 
@@ -241,7 +237,7 @@ class Slots(Promises):
             else:
                 self.memory.hold(held.batch, slot)
                 if before is None:
-                    self.shard(slot).slots[slot] = None
+                    self.shard(slot).slots.add(slot)
                 else:
                     self._release(before, slot)
                 self._place(slot, held)
@@ -276,7 +272,7 @@ class Slots(Promises):
             memory.touched((place,))
             self._release(before, slot)
         elif not keyed:
-            self.shard(slot).slots[slot] = None
+            self.shard(slot).slots.add(slot)
         if keyed:
             self._place_in_key(slot, place, held)
         # Only comparisons after this moment can show that peers have the end of a key too (§7, rule 6).
@@ -302,10 +298,10 @@ class Slots(Promises):
 
     def _place(self, slot: bytes, held: Held, end_min_us: int = 0) -> None:
         self._enter(slot, held)
-        if held.batch.certificate.ballot == PACKED and type(held) is Held and held.header[KIND_AT] == DELETE:
+        if held.batch.origin.ballot == PACKED and type(held) is Held and held.header[KIND_AT] == DELETE:
             self.graveyard.waiting[slot] = None
         elif needs_reaping(held.header) and (self.type_of(slot) is None or is_base_slot(slot)):
-            self.schedule_reap(slot, held.stamp, max(header_expires_at(held.header), held.time_us, end_min_us))
+            self.schedule_reap(slot, held, max(header_expires_at(held.header), held.time_us, end_min_us))
 
     def _place_in_key(self, slot: bytes, base_slot: bytes, held: Held) -> None:
         """Make `held` the base or a field of its key. Remove the fields that a new generation ends."""
@@ -315,7 +311,7 @@ class Slots(Promises):
             key.put(slot, held)
         elif key is None:
             self.keys[slot] = Key(held, self.configuration.revoked)
-            self.shard(slot).slots[slot] = None
+            self.shard(slot).slots.add(slot)
         else:
             for gone in key.rebase(held):
                 self._forget_field(gone, base_slot)
@@ -481,7 +477,7 @@ class Slots(Promises):
         """Treat a leftover like an expired key: plan to reap it, and let a new generation begin meanwhile."""
         if (key := self.keys.get(slot)) is not None:
             key.is_given_up = True
-        self.schedule_reap(slot, self.current[slot].stamp, self.newest_us(slot))
+        self.schedule_reap(slot, self.current[slot], self.newest_us(slot))
 
     def is_stranded(self, slot: bytes) -> bool:
         """Return whether the node lacks the key of `slot` without having dropped it, whatever its floor says."""
@@ -535,7 +531,7 @@ class Slots(Promises):
             departure.keys[slot] = key
             entries.update(key.entries())
         departure.current.update(entries)
-        self.shard(slot).slots[slot] = None  # `_remove` expects the slot there.
+        self.shard(slot).slots.add(slot)  # `_remove` expects the slot there.
         self._remove(slot)
         for each, held in entries.items():
             if self.journal is not None and each not in self.journal.entries:  # Otherwise it counts as deleted.
@@ -551,12 +547,12 @@ class Slots(Promises):
     def _remove(self, slot: bytes, *, evicted: bool = False) -> None:
         held = self.current.pop(slot)
         self.feed.note_slot(slot)
-        if not held.batch.certificate.ballot:
+        if not held.batch.origin.ballot:
             self.memory.forget(slot, evicted=evicted)
         self._release(held, slot)
         shard = self.shard(slot)
         shard.sum = b""
-        del shard.slots[slot]
+        shard.slots.remove(slot)
         key = self.keys.pop(slot, None) if self.types else None
         if key is not None:
             for field_slot, field in key.entries().items():
@@ -618,9 +614,9 @@ class Slots(Promises):
             self._remove(slot)
         if held is not None:
             self.memory.hold(held.batch, slot)
-            if not held.batch.certificate.ballot:
+            if not held.batch.origin.ballot:
                 self.memory.charge(slot, self.cost_of(held) + (KEY_OVERHEAD_BYTES if keyed else 0))
-            self.shard(slot).slots[slot] = None
+            self.shard(slot).slots.add(slot)
             if keyed:
                 self.keys[slot] = key = Key(held, self.configuration.revoked)
                 key.raise_barrier(barrier_us)
@@ -686,7 +682,7 @@ class Slots(Promises):
         assert (self.values is None) == (old.values is None), "both have their values in the same place"
         self.current, self.keys, self.journal, self.frozen = old.current, old.keys, old.journal, old.frozen
         self.open, self.promises, self.promised_in_key = old.open, old.promises, old.promised_in_key
-        self._reap, self._reap_max, self.worn = old._reap, old._reap_max, old.worn
+        self._reap, self.worn = old._reap, old.worn
         self.floors.take_over(old.floors)
         for key in map(self.keys.get, self.worn) if self.rounds.length_us != old.rounds.length_us else ():
             if key is not None and key.wear is not None:
@@ -704,7 +700,7 @@ class Slots(Promises):
                 held.batch.held_count = 0
             for slot, held in self.current.items():
                 self.memory.hold(held.batch, slot)
-                if held.batch.certificate.ballot:
+                if held.batch.origin.ballot:
                     self._count_exact(slot, held, 1)
                 if self.values is not None:
                     self.values.entered(slot, held)
@@ -723,7 +719,7 @@ class Slots(Promises):
             self.allowances.entered(slot, held.header, -1)
         if self.values is not None:
             self.values.left(slot, held)
-        if held.batch.certificate.ballot:
+        if held.batch.origin.ballot:
             self._count_exact(slot, held, -1)
             if self.instances.kept_ends.costs:
                 self.instances.kept_ends.release(slot)
@@ -739,7 +735,7 @@ class Slots(Promises):
             self.allowances.entered(slot, held.header, 1)
         if self.values is not None:
             self.values.entered(slot, held)
-        if held.batch.certificate.ballot:
+        if held.batch.origin.ballot:
             self._count_exact(slot, held, 1)
         elif held.path:
             share_path(self.memory, self.current, slot, self.place_of)
@@ -765,16 +761,18 @@ class Slots(Promises):
                 freed += self._exact_cost(tombstones.pop(slot))
                 # The tables take the grave's copy of the slot, so that the node has only one.
                 listed = self.shard(slot).slots
-                del current[slot], listed[slot]
-                current[slot], listed[slot] = cast("Held", Buried(grave, index)), None
+                listed.remove(slot)
+                listed.add(slot)
+                del current[slot]
+                current[slot] = cast("Held", Buried(grave, index))
             self.memory.charge_exact(grave.slots[0], -freed)
             graveyard.add(grave, now_us)
         for slot, held in tombstones.items():
             graveyard.note_deletion(slot, self._exact_cost(held), now_us)
-            self.schedule_reap(slot, held.stamp, held.time_us)
+            self.schedule_reap(slot, held, held.time_us)
         if not self.instances.isolation.keeps_all(now_us, self.memory.pools):
             for slot in graveyard.due(now_us, count_max):
-                self.schedule_reap(slot, stamp := current[slot].stamp, stamp_time(stamp))
+                self.schedule_reap(slot, current[slot], current[slot].time_us)
 
     def make_room(self, slot: bytes, cost: int, now_us: int) -> bool:
         """Evict until the slot can grow by `cost` bytes. Return False if that is not possible.
@@ -846,40 +844,35 @@ class Slots(Promises):
     def _reap_early(self, pool: Pool, now_us: int, keep: bytes) -> bool:
         """Reap one key although the node has not caught up, because a live key would have to go otherwise."""
         while pool.overdue:
-            slot, (due_us, stamp) = pool.overdue.popitem(last=False)
-            if not self._is_current(slot, stamp) or self._lives_on(slot, due_us):
+            slot, plan = pool.overdue.popitem(last=False)
+            if not self._is_current(plan) or self._lives_on(slot, plan.due_us):
                 continue
             if slot != keep and self._may_evict(slot, now_us):
                 self.drop(slot)
                 self.reaped_count += 1
                 return True
-            heapq.heappush(self._reap, (due_us, slot, stamp))
+            self._reap.add(plan, self.current)
         return False
 
-    def _is_current(self, slot: bytes, stamp: bytes) -> bool:
-        held = self.current.get(slot)
-        return held is not None and held.stamp == stamp and not (self.departure and slot not in self.shard(slot).slots)
+    def _is_current(self, plan: Plan) -> bool:
+        held = self.current.get(slot := plan.slot)
+        is_leaving = self.departure and slot not in self.shard(slot).slots
+        return held is not None and held.digest == plan.entry_digest and not is_leaving
 
     def _may_evict(self, slot: bytes, now_us: int) -> bool:
         """Return whether the key may be evicted: it is old enough (§7), and its shard is not recovering."""
         return self.newest_us(slot) < now_us - self.age_us and not self.shard(slot).recovering
 
-    def schedule_reap(self, slot: bytes, stamp: bytes, ends_us: int) -> None:
-        """Plan to remove the entry with `stamp`, which expires or was deleted at `ends_us`.
+    def schedule_reap(self, slot: bytes, held: Held, ends_us: int) -> None:
+        """Plan to remove the entry `held`, which expires or was deleted at `ends_us`.
 
         The removal comes `age_us` later, when no older entry can still arrive.
         """
-        if len(self._reap) >= self._reap_max:
-            # Remove the plans of entries that were overwritten. Do it again when the list has grown by half.
-            current = self.current
-            self._reap = [r for r in self._reap if r[1] in current and current[r[1]].stamp == r[2]]
-            heapq.heapify(self._reap)
-            self._reap_max = len(self._reap) * 3 // 2 + _REAP_SLACK
-        heapq.heappush(self._reap, (ends_us + self.age_us, slot, stamp))
+        self._reap.add(Plan(ends_us + self.age_us, slot, held.digest), self.current)
 
     def planned_to_reap(self) -> set[bytes]:
         """Return the slots whose current entries `reap` will look at."""
-        planned = [slot for _, slot, stamp in self._reap if self._is_current(slot, stamp)]
+        planned = [plan.slot for plan in self._reap if self._is_current(plan)]
         return self.graveyard.planned().union(planned, *(pool.overdue for pool in self.memory.pools))
 
     def catch_up(self, shard: Shard, time_us: int) -> None:
@@ -924,41 +917,41 @@ class Slots(Promises):
         for pool in self.memory.pools:
             for _ in range(min(count_max, pool.unseen_count, len(pool.overdue))):
                 pool.unseen_count -= 1
-                slot, (due_us, stamp) = pool.overdue.popitem(last=False)
-                if self._has_caught_up(slot, due_us):
-                    heapq.heappush(self._reap, (due_us, slot, stamp))
+                slot, plan = pool.overdue.popitem(last=False)
+                if self._has_caught_up(slot, plan.due_us):
+                    self._reap.add(plan, self.current)
                 else:
-                    pool.overdue[slot] = due_us, stamp
+                    pool.overdue[slot] = plan
 
     def reap(self, now_us: int, count_max: int) -> int:
         """Remove at most `count_max` expired entries and tombstones that are due, and return how many."""
         reaped = looks = 0
-        waiting: list[tuple[int, bytes, bytes]] = []
+        waiting: list[Plan] = []
         if self.frozen:
             return 0
         self.floors.merge_slots(self.caught_up_us)
         self.bury(now_us, 2 * count_max)
         self._review_overdue(4 * count_max)
-        while reaped < count_max and looks < 4 * count_max and self._reap and self._reap[0][0] < now_us:
-            due_us, slot, stamp = heapq.heappop(self._reap)
+        while reaped < count_max and looks < 4 * count_max and (plan := self._reap.take_due(now_us)):
+            due_us, slot, digest = plan.due_us, plan.slot, plan.entry_digest
             looks += 1
-            if not self._is_current(slot, stamp) or self._lives_on(slot, due_us):
+            if not self._is_current(plan) or self._lives_on(slot, plan.due_us):
                 continue
             if self.shard(slot).recovering:
-                waiting.append((now_us + self.age_us, slot, stamp))
+                waiting.append(Plan(now_us + self.age_us, slot, digest))
                 if len(waiting) >= count_max:
                     break
                 continue
             if self.types and self.newest_us(slot) + self.age_us >= now_us:
-                waiting.append((self.newest_us(slot) + self.age_us + 1, slot, stamp))  # A field is too young.
+                waiting.append(Plan(self.newest_us(slot) + self.age_us + 1, slot, digest))  # A field is too young.
                 continue
             if self.instances.of(slot):
                 if not self.instances.may_forget(slot, now_us):
-                    waiting.append((self.instances.retry_us(slot, now_us), slot, stamp))
+                    waiting.append(Plan(self.instances.retry_us(slot, now_us), slot, digest))
                     continue
                 self.instances.forget(slot, now_us)
             elif not self._has_caught_up(slot, due_us := max(due_us, self._last_us(slot) + self.age_us)):
-                self.memory.pool_of(slot).overdue[slot] = due_us, stamp
+                self.memory.pool_of(slot).overdue[slot] = Plan(due_us, slot, digest)
                 continue
             elif slot in self.keys:
                 self.raise_floor_of(slot, self._last_us(slot))
@@ -966,7 +959,7 @@ class Slots(Promises):
             self.reaped_count += 1
             reaped += 1
         for late in waiting:
-            heapq.heappush(self._reap, late)
+            self._reap.add(late, self.current)
         return reaped
 
     def reap_for_room(self, now_us: int, count_max: int) -> int:
@@ -986,7 +979,7 @@ class Slots(Promises):
 
         This repeats `memory.entry_cost` to save a call, because storing an entry needs it twice.
         """
-        if held.batch.certificate.ballot:
+        if held.batch.origin.ballot:
             return self._exact_cost(held)
         header, salted = held.header, held.salted
         cost = ENTRY_OVERHEAD_BYTES + 2 * len(header) + len(salted)
@@ -999,10 +992,8 @@ class Slots(Promises):
     def _exact_cost(self, held: Held | Buried) -> int:
         if isinstance(held, Buried):
             return BURIED_BYTES
-        header, certificate, values = held.header, held.batch.certificate, self.values
+        header, values = held.header, self.values
         cost = EXACT_OVERHEAD_BYTES + len(header_slot(header)) + _packed_bytes(held)
-        if certificate.ballot != PACKED:
-            cost += unpacked_cost(certificate)
         if needs_reaping(header):
             cost += REAP_OVERHEAD_BYTES
         if values is not None and values.is_large(held):

@@ -31,7 +31,8 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.node.store.held import Held, Proofs
 from quorumcache.core.proofs.ballots import SIGNATURE_BYTES, leaf_of
-from quorumcache.core.proofs.certificate import Batch, exact_grant_string, intent_string
+from quorumcache.core.proofs.batch import Batch
+from quorumcache.core.proofs.certificate import exact_grant_string, intent_string
 from quorumcache.core.proofs.lineage import NAME_BYTES
 
 #: A tombstone's digest, time, nonce and salt, its place in the signed trees, and the end of its part of `Grave.lines`.
@@ -78,7 +79,7 @@ class Grave(msgspec.Struct, eq=False, gc=False):
 
     def paths_in(self, block: int) -> dict[int, tuple[bytes, bytes]]:
         """Return the paths of the intent and of the grants for each tombstone in a block, by place."""
-        common, intents, grants = self.batch.certificate, {}, {}
+        common, intents, grants = self.batch.origin, {}, {}
         for digest, time, nonce, _, place, _ in _RECORD.iter_unpack(self.records):
             if place // _BLOCK_PLACES == block:
                 head = (common.configuration, common.group, merkle.root_of(digest))

@@ -89,7 +89,7 @@ class Values:
     def entered(self, slot: bytes, held: Held) -> None:
         """Count an entry that became current."""
         self.stored_bytes += held.size
-        if held.batch.certificate.ballot:
+        if held.batch.origin.ballot:
             self.exact_bytes += held.size
             if self.is_large(held):
                 self._slots.memory.places[slot] = place = Place(slot, 0, False)
@@ -102,16 +102,16 @@ class Values:
     def left(self, slot: bytes, held: Held) -> None:
         """Stop counting an entry that is no longer current."""
         self.stored_bytes -= held.size
-        if held.batch.certificate.ballot:
+        if held.batch.origin.ballot:
             self.exact_bytes -= held.size
             self._slots.memory.places.pop(slot, None)
         elif self._slots.type_of(slot) is not None:
             self.merged_bytes -= held.size
         self._hot[self._slots.memory.pool_of(slot).number].pop(held, None)
 
-    def replaced_all(self, entered: list[Held], left: list[Held]) -> None:
-        """Do the same as `entered` and `left` for entries of plain keys without fields, if there is no quota."""
-        hot = self._hot[0]
+    def replaced_all(self, pool: Pool, entered: list[Held], left: list[Held]) -> None:
+        """Do the same as `entered` and `left` for entries of plain keys without fields, all in `pool`."""
+        hot = self._hot[pool.number]
         for held in left:
             self.stored_bytes -= len(held.header) + len(held.salted) if held.salted else held.size
             hot.pop(held, None)
@@ -158,10 +158,10 @@ class Values:
         return spared is not None
 
     def cool_excess(self) -> None:
-        """Remove the values from memory by which a recovery has exceeded its limit, or a quota."""
+        """Remove the values from memory by which a recovery or a start has exceeded its limit, or a quota."""
         memory = self._slots.memory
         for pool in memory.pools:
-            while 0 < pool.bytes_max < pool.bytes_used and self.cool_one(pool):
+            while pool.exceeds_quota() and self.cool_one(pool):
                 pass
         while memory.bytes_used > memory.bytes_max and any(map(self.cool_one, memory.pools)):
             pass
@@ -173,7 +173,7 @@ class Values:
 
     def _charge(self, held: Held, sign: int) -> None:
         slot, change = header_slot(held.header), sign * (len(held.salted) + HOT_OVERHEAD_BYTES)
-        if held.batch.certificate.ballot:
+        if held.batch.origin.ballot:
             self._slots.memory.charge_exact(slot, 0, change)
         else:
             self._slots.memory.charge(self._slots.place_of(slot), change)

@@ -394,7 +394,7 @@ class AntiEntropy:
             if slots.digest_at(item.slot) != item.digest:
                 self._catch_up.differs(item.slot, item.time_us)
                 self._want(item, now_us)
-            is_own_or_missed = item.slot in shard.slots or item.slot in self.node.missed
+            is_own_or_missed = item.slot in slots.current or item.slot in self.node.missed
             if listed is not None and is_own_or_missed:
                 listed.add(item.slot)
         if self.exact is not None:

@@ -12,7 +12,7 @@ from quorumcache.core.model import Entry, Header, Malformed, stamp_time
 from quorumcache.core.node import commit, primary
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Shard
-from quorumcache.core.node.store.memory import BATCH_OVERHEAD_BYTES
+from quorumcache.core.node.store.memory import CERTIFICATE_OVERHEAD_BYTES
 from quorumcache.core.node.upkeep.entry_verdicts import (
     EntryReport,
     Reported,
@@ -41,7 +41,7 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
 
     def __init__(self, node: Node, first_id: int, before: Configuration | None, shards_at_once_max: int) -> None:
         super().__init__(node, first_id, before, shards_at_once_max)
-        self._certificates = SharedCertificates(node)
+        self._certificates = SharedCertificates()
         self._trust = Trust(self._asked.f, self._is_orphan, node.slots.outlives_end)
 
     def _since_us(self, shard: Shard) -> int:
@@ -252,7 +252,7 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
     def _await_room(self, base_slot: bytes, entries: list[Reported]) -> None:
         """Strand merged data that has found no room only because the plain values cannot be evicted yet."""
         slots, memory = self.node.slots, self.node.slots.memory
-        size = sum(work_of(entry) + BATCH_OVERHEAD_BYTES for _, entry in entries)
+        size = sum(work_of(entry) + CERTIFICATE_OVERHEAD_BYTES for _, entry in entries)
         is_within_share = memory.pool_of(base_slot) not in memory.pools_to_evict(base_slot, size)
         if is_within_share and not slots.is_nearly_full():
             slots.floors.strand(slots.shard(base_slot), base_slot, slots.floor_of(base_slot))

@@ -18,6 +18,7 @@ from quorumcache.core.config.succession import all_nodes_rejoin, removed_namespa
 from quorumcache.core.model import header_time, header_writer, stamp_time
 from quorumcache.core.node.store.departure import Departure
 from quorumcache.core.node.store.held import Instance, Promise, Shard
+from quorumcache.core.node.store.index import SlotIndex
 from quorumcache.core.node.store.instances import NONE, Instances
 from quorumcache.core.node.store.memory import Memory, Pool
 from quorumcache.core.node.store.slots import Slots
@@ -237,7 +238,7 @@ class _Left:
         self._instances = old.instances.leave(stays)
         self._departure = Departure({number: list(slots) for number, slots in self._slots.items()})
         for number in self._slots:
-            old.shards[number].slots = {}
+            old.shards[number].slots = SlotIndex()
         if self._slots:
             old.departure = self._departure
 
@@ -260,14 +261,14 @@ class _Left:
             if number in stays:
                 old.shards[number] = Shard(number, shard.floor_us, shard.recovering)
             else:
-                shard.slots = self._slots.get(number, {})
+                shard.slots = self._slots.get(number, SlotIndex())
 
 
 def _uncounted(old: Slots, after: Configuration, counting: Container[bytes]) -> Iterable[bytes]:
     """Return the slots of the keys that have an entry which does not count in the next epoch."""
     current = old.current
     # This runs for every entry of the node, so it has to be fast.
-    found = [slot for slot, held in current.items() if held.batch.certificate.configuration not in counting]
+    found = [slot for slot, held in current.items() if held.batch.origin.configuration not in counting]
     if revoked := after.revoked:
         theirs = (slot for slot, held in current.items() if header_writer(held.header) in revoked)
         found += [slot for slot in theirs if old.place_of(slot) == slot and is_dropped(after, current[slot].header)]

@@ -35,17 +35,14 @@ def held_of(node: Node, header: Header, entry: Entry) -> Held:
 class SharedCertificates:
     """One shared copy of each certificate, for entries that wait for further reports."""
 
-    __slots__ = ("_known", "_node")
+    __slots__ = ("_known",)
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(self) -> None:
         self._known: dict[Certificate, Certificate] = {}
 
     def shared(self, entry: Entry) -> Entry:
         """Return `entry` with the shared copy of its certificate."""
-        certificate = entry.certificate
-        batch = self._node.slots.memory.batch_with(certificate)
-        same = self._known.setdefault(certificate, certificate) if batch is None else batch.certificate
+        same = self._known.setdefault(entry.certificate, entry.certificate)
         return Entry(entry.header, entry.salted, same, entry.position, entry.path)
 
     def clear(self) -> None:

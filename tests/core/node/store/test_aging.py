@@ -1,9 +1,10 @@
 """Old promises, entries and tombstones that a node may drop, and how each drop raises the floor (§3 and §7)."""
 
 import pytest
+from msgspec.structs import replace
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import DELETE
+from quorumcache.core.model import DELETE, digest_of
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.node.store.slots import Slots
@@ -232,7 +233,8 @@ def test_overwritten_tombstones_do_not_pile_up() -> None:
         header = alone.draft().put("k", b"", kind=DELETE, at_us=START_US + i)
         if i % 300 == 0:
             assert alone.commit(header) == ["OK"]
-        alone.node.slots.schedule_reap(slot("k"), header.headers[0][3:51], START_US + i - alone.node.slots.age_us)
+        held = replace(alone.node.slots.current[slot("k")], digest=digest_of(header.headers[0]))
+        alone.node.slots.schedule_reap(slot("k"), held, START_US + i - alone.node.slots.age_us)
     assert len(alone.node.slots._reap) < 1100
 
 

@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 from quorumcache.core import messages as m
 from quorumcache.core.config.model import Configuration
 from quorumcache.core.config.parts import Limits
-from quorumcache.core.model import SALT_BYTES, parse_header
+from quorumcache.core.model import SALT_BYTES, parse_header, slot_parts
 from quorumcache.core.node import admission, prepare
+from quorumcache.core.node.invariants import check_state
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store import bulk
@@ -121,7 +122,7 @@ def test_most_of_a_batch_that_is_stored_takes_the_fast_path(has_disk: bool) -> N
 def test_the_fast_path_checks_a_header_against_the_floor_that_its_eviction_raised() -> None:
     """Prepare rule 5 holds on the fast path too: if making room raises the floor, the header is checked against it."""
     configuration = configuration_of(shards=1)
-    node = Alone(configuration, limits=NodeLimits(bytes_max=2500))
+    node = Alone(configuration, limits=NodeLimits(bytes_max=1500))
     old = Draft(configuration).put("old", at_us=START_US + S)
     assert node.grants(old)
     assert node.commit(old) == ["OK"]
@@ -131,3 +132,27 @@ def test_the_fast_path_checks_a_header_against_the_floor_that_its_eviction_raise
     refusal = node.refusal(late)
     assert node.node.slots.evicted_count == 1, "nothing was evicted, so this test shows nothing"
     assert (refusal.code, refusal.time_us) == (m.BELOW_FLOOR, START_US + S)
+
+
+@pytest.mark.parametrize("quota_bytes", [0, 300_000])
+def test_a_full_node_makes_room_for_a_whole_batch(quota_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It stays within its limit, even if a victim is among the written keys, and evicts no more than it needs."""
+    first = configuration_of(shards=2)
+    configuration = replace(first, namespaces=(replace(first.namespaces[0], quota_bytes=quota_bytes),))
+    node = Alone(configuration, limits=NodeLimits(bytes_max=300_000 + quota_bytes))
+    slots = node.node.slots
+    for number in range(130):
+        node.now_us += S
+        draft = Draft(configuration)
+        for each in range(3):
+            draft.put(f"{number}.{each}", at_us=node.now_us)
+        if number > 115:
+            draft.put(slot_parts(list(slots.current)[1])[1].decode(), at_us=node.now_us)
+        node.prepare(draft)
+        with monkeypatch.context() as patch:
+            if number <= 115:
+                patch.setattr("quorumcache.core.node.commit.store", lambda *_: pytest.fail("stored by itself"))
+            assert set(node.commit(draft)) == {"OK"}
+        assert (297_000 if slots.evicted_count else 0) < slots.memory.bytes_used <= 300_000
+        assert slots.evicted_count or number < 110
+    check_state(node.node)

@@ -12,7 +12,7 @@ from quorumcache.core.model import slot_of
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.memory import PROMISE_BYTES_MAX, batch_cost
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.batch import Batch
 from tests.support import craft
 from tests.support.batches import Alone, Draft
 from tests.support.cluster import START_US, configuration_of
@@ -117,7 +117,7 @@ def test_each_namespace_pays_for_a_shared_batch() -> None:
     slots = slots_of(64 * QUOTA)
     names = ["small", "large", "test"]
     crafted = [craft.craft(slot_of(names[i % 3].encode(), b"k%d" % i), START_US) for i in range(60)]
-    batch = Batch(craft.certificate(CONFIGURATION, crafted), b"".join(c.digest for c in crafted), b"")
+    batch = Batch.of(craft.certificate(CONFIGURATION, crafted), b"".join(c.digest for c in crafted), b"")
     for i, each in enumerate(crafted):
         slots.store(slot_of(names[i % 3].encode(), b"k%d" % i), held_of(each, batch, i), START_US)
     shared = batch_cost(batch)
@@ -255,7 +255,7 @@ def test_batches_are_still_shared_in_the_next_epoch() -> None:
     old, new = slots_of(16 * QUOTA), slots_of(16 * QUOTA)
     key = slot_of(b"test", b"k")
     certificate = msgspec.structs.replace(held_of(craft.craft(key, START_US, b"")).batch.certificate, count=2)
-    batch = Batch(certificate, b"", b"")
+    batch = Batch.of(certificate)
     old.memory.hold(batch, key)
     new.take_over(old)
     assert new.memory.batch_with(certificate) is batch

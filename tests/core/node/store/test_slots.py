@@ -9,7 +9,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.node.reports import page_of
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.batch import Batch
 from tests.support import craft
 from tests.support.cluster import START_US, configuration_of, slot
 
@@ -24,7 +24,7 @@ def slots_of(bytes_max: int = 1 << 20, *, recovering: bool = False, shards: int 
 
 def held_of(crafted: craft.Crafted, batch: Batch | None = None, position: int = 0) -> Held:
     certificate = craft.certificate(CONFIGURATION, [crafted]) if batch is None else None
-    made = batch or Batch(certificate, b"", b"")  # type: ignore[arg-type]
+    made = batch or Batch.of(certificate)  # type: ignore[arg-type]
     return Held(crafted.digest, crafted.raw, crafted.salted, made, position, b"")
 
 
@@ -92,7 +92,7 @@ def test_a_batch_is_paid_for_as_long_as_one_of_its_entries_is_held() -> None:
     """A batch counts as memory until its last entry is gone. Otherwise one small entry could keep 32 KiB for free."""
     slots = slots_of()
     batch = [craft.craft(f"k{i}", START_US) for i in range(1000)]
-    shared = Batch(craft.certificate(CONFIGURATION, batch), b"".join(c.digest for c in batch), b"")
+    shared = Batch.of(craft.certificate(CONFIGURATION, batch), b"".join(c.digest for c in batch), b"")
     for i in range(3):
         slots.store(slot(f"k{i}"), held_of(batch[i], shared, i), START_US)
     whole = slots.memory.bytes_used

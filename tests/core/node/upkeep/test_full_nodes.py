@@ -43,7 +43,7 @@ class Full(Group):
     def add_pages(self, count: int) -> None:
         for _ in range(count):
             self.now_us += S
-            assert isinstance(self.writer.set(f"page{next(self._numbers)}", bytes(1000)), Written)
+            assert isinstance(self.writer.set(f"page{next(self._numbers)}", bytes(1850)), Written)
 
     def evict(self, key: bytes, node: int = C) -> None:
         self.now_us += 3 * S
@@ -304,7 +304,7 @@ def test_a_value_that_cannot_fit_beside_merged_data_evicts_nothing() -> None:
     for number in range(10):
         finish(group.writer, put(group.writer, "set", b"a", key=f"k{number}"))
     group.add_pages(12)
-    assert not isinstance(group.writer.set("large", bytes(65_000)), Written)
+    assert not isinstance(group.writer.set("large", bytes(80_000)), Written)
     assert not group.slots.evicted_count
 
 
