@@ -108,6 +108,8 @@ def node(
 
     Example: [bold]quorumcache node --cluster cluster.toml --name n0 --storage sqlite --data-dir data-n0[/bold]
     """
+    import logging
+
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.core.node.state import NodeLimits
     from quorumcache.errors import Misuse
@@ -115,6 +117,7 @@ def node(
     from quorumcache.files.key_files import read_key_file
     from quorumcache.files.sealrecord import SealRecord, record_beside
     from quorumcache.node import RunningNode
+    from quorumcache.node.footprint import cgroup_warning
     from quorumcache.node.key_lock import key_locked
     from quorumcache.storage import storage_of
     from quorumcache.storage.directory import DATABASE_NAME
@@ -145,6 +148,8 @@ def node(
         record.check()
         record.check_agreed(configuration)
         limits = NodeLimits.within(memory_mib << 20, stored_mib << 20)
+        if warning := cgroup_warning(memory_mib):
+            logging.getLogger("quorumcache.node").warning("%s", warning, extra={"event": "memory_limit_low"})
         keeps = storage_of(storage, data_dir, durability).keeps
         database = data_dir / DATABASE_NAME if keeps and data_dir else None
         kind = RunningNode

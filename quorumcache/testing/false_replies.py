@@ -15,7 +15,7 @@ from quorumcache.core.model import Entry, digest_of, header_slot
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.field_keys import Key
 from quorumcache.core.node.store.held import Held
-from quorumcache.core.proofs.certificate import Batch
+from quorumcache.core.proofs.batch import Batch
 from quorumcache.core.types.base import is_base_slot
 from quorumcache.core.types.ranges import range_of
 
@@ -30,7 +30,7 @@ class FalseStore:
 
     def put(self, node: Node, entry: Entry) -> None:
         """Add an entry. The base of a key has to come before its fields."""
-        slot, batch = header_slot(entry.header), Batch(entry.certificate, b"", b"")
+        slot, batch = header_slot(entry.header), Batch.of(entry.certificate)
         held = Held(digest_of(entry.header), entry.header, entry.salted, batch, entry.position, entry.path)
         self.entries[slot] = held
         self.size_bytes += held.size

@@ -9,7 +9,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import DELETE, KIND_AT, header_slot, slot_of
 from quorumcache.core.node.state import NodeLimits
-from quorumcache.core.node.store.memory import BATCH_OVERHEAD_BYTES, ENTRY_OVERHEAD_BYTES, GRANT_OVERHEAD_BYTES
+from quorumcache.core.node.store.memory import BATCH_OVERHEAD_BYTES, ENTRY_OVERHEAD_BYTES
 from quorumcache.core.proofs.seals import Step
 from quorumcache.core.types.checkpoints import is_checkpoint
 from sim.adversary.nodes import ByzantineNode
@@ -42,8 +42,8 @@ from sim.world.room import Room
 
 # The largest size of an entry that is alone in its batch, with its header and value. Each grant of its certificate adds
 # `_GRANT_BYTES`.
-_ENTRY_BYTES = ENTRY_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES + 400
-_GRANT_BYTES = GRANT_OVERHEAD_BYTES + 2
+_ENTRY_BYTES = ENTRY_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES + 500
+_GRANT_BYTES = 72
 # If memory is limited and the run has keys with fields, each node gets room for this many further entries.
 _KEYED_ENTRIES = 16
 # A node also gets room for this many entries for each compare-and-set key, because it never evicts those keys.

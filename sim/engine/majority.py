@@ -33,7 +33,8 @@ from quorumcache.core.model import (
     stamp_of,
     value_hash_of,
 )
-from quorumcache.core.proofs.certificate import Batch, Verifier
+from quorumcache.core.proofs.batch import Batch
+from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.testing.behaviours import Stale
 from sim.adversary.liar import Liar
 from sim.checkers.freshness import Freshness

@@ -19,6 +19,7 @@ from quorumcache.core.client.exact.draft import Creating
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.messages import Lock, LockAll, Locked, Vote, VoteAll
 from quorumcache.core.model import Entry
+from quorumcache.core.node.store.eviction import Place
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.proofs.certificate import Verifier
 
@@ -64,6 +65,8 @@ def clone(thing: Any, memo: dict[int, Any] | None = None) -> Any:
 
 
 def _clone(thing: Any, memo: dict[int, Any]) -> Any:
+    if type(thing) is Place:
+        return memo.setdefault(id(thing), msgspec.structs.replace(thing))
     if isinstance(thing, _ATOMS):
         return thing
     known = memo.get(id(thing))

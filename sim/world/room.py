@@ -106,7 +106,7 @@ class Room:
         before = [(shard, set(shard.slots), shard.recovering) for shard in slots.shards]
         yield
         for shard, held, was_recovering in before:
-            prefixes = {self._area_of(slot)[1] for slot in held - shard.slots.keys()}
+            prefixes = {self._area_of(slot)[1] for slot in held.difference(shard.slots)}
             has_one_floor = bool(prefixes) and not shard.is_compared  # The run has no anti-entropy.
             if has_one_floor or shard.recovering != was_recovering:
                 prefixes = {bytes([len(x.name)]) + x.name.encode() for x in slots.configuration.namespaces}

@@ -21,7 +21,7 @@ from quorumcache.core.client.fields import difference, generations, last_reads, 
 from quorumcache.core.client.fields import full_read as full_read_fields
 from quorumcache.core.client.transaction import steps, streaks
 from quorumcache.core.node import fields, forwarding, held_watches, lifecycle, listing, node, reports
-from quorumcache.core.node.store import eviction, feed, instances, large_keys, slots, tombstones
+from quorumcache.core.node.store import bulk, eviction, feed, instances, large_keys, reap_queue, slots, tombstones
 from quorumcache.core.node.upkeep import anti_entropy, compaction, exact_recovery, recovery, shard_reports
 from quorumcache.core.types import digests
 from quorumcache.core.types.base import FieldType
@@ -74,7 +74,9 @@ _TIGHT: Final[tuple[_Limit, ...]] = (
     (exact_recovery, "UNCLEAR_MAX", 0),
     (feed, "CHANGED_SLOTS_MAX", 1),
     (node, "TICK_WORK_MAX", 2),
-    (slots, "_REAP_SLACK", 1),
+    (reap_queue, "_SLACK", 1),
+    (reap_queue, "CLEANED_EACH", 3),
+    (bulk, "_EVICTED_PART", 2),
     (slots, "_ROOM_KEYS", 1),
     (tombstones, "_BURIED_MIN", 2),
     (compaction, "_WAKE_WORK_MAX", 1),
