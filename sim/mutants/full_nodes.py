@@ -9,6 +9,7 @@ from quorumcache.core.node.store import memory, order
 from quorumcache.core.node.store.evicted import EvictedKeys
 from quorumcache.core.node.store.eviction import Policy
 from quorumcache.core.node.store.floors import NodeFloors
+from quorumcache.core.node.store.reap_queue import ReapQueue
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import used_keys
 from quorumcache.core.node.upkeep.catch_up import CatchUp
@@ -103,3 +104,8 @@ def _full_node_ready_at_once(patches: Patches) -> None:
 @add("eviction: a node that lacks an exact entry is not ready")
 def _ready_without_exact_entry(patches: Patches) -> None:
     patches.set(Slots, "note_exact_lack", lambda self, now_us: None)
+
+
+@add("7: each deleted or expiring key is reaped, so a cleaning drops only void plans")
+def _cleaning_drops_live_plans(patches: Patches) -> None:
+    patches.wrap(ReapQueue, "add", lambda real: lambda self, plan, current: real(self, plan, {}))
