@@ -21,6 +21,7 @@ from quorumcache.core.node.upkeep.leftovers import Leftovers
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
 from sim.mutants.base import Catalogue, Patches
+from sim.mutants.nodes import commit_rules
 
 catalogue = Catalogue()
 add = catalogue.add
@@ -137,3 +138,8 @@ def _skipped_key_unnoted(patches: Patches) -> None:
 @add("17, client rule 5: a write goes on if nodes forget the tombstone that it has read")
 def _write_follows_forgotten_end(patches: Patches) -> None:
     patches.set(ExactWrite, "_may_begin_anew", lambda self, now_us: False)
+
+
+@add("3: a node that answers EVICTED drops its promises up to the stamp")
+def _evicted_keeps_promises(patches: Patches) -> None:
+    commit_rules(patches, settle_on_evict=False)

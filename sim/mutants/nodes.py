@@ -256,19 +256,6 @@ def _commit_below_floor(patches: Patches) -> None:
     commit_rules(patches, floor_counts=False)
 
 
-@add(
-    "3: a node that answers EVICTED drops its promises up to the stamp",
-    features_add=("evict", "ballast", "loss"),
-    keys=4,
-    shards=1,
-    schemes=("lurk", "hoard", "flood", "subset"),
-    byzantine_writers=2,
-    lies=("false_ok", "grant_all", "gossip"),
-)
-def _evicted_keeps_promises(patches: Patches) -> None:
-    commit_rules(patches, settle_on_evict=False)
-
-
 @add("4, write 4: EVICTED confirms a write", scenario="late_for_a_reaped_key")
 def _evicted_does_not_count(patches: Patches) -> None:
     commit_rules(patches, evicted=m.INVALID)

@@ -11,6 +11,7 @@ import pytest
 from quorumcache.ops import readiness
 from sim.mutants import TESTED, applied
 from tests.core.client.exact import test_forgotten_ends as ends
+from tests.core.node import test_commit as commits
 from tests.core.node.store import test_paths as paths
 from tests.core.node.store import test_reap_queue as reaping
 from tests.core.node.upkeep import test_catch_up as catch_up
@@ -77,6 +78,7 @@ CATCHERS: list[tuple[str, Callable[..., Any], list[Any]]] = [
     ("reserve-sees-no-use", full.test_all_nodes_count_the_reads_that_ask_only_q_of_them, []),
     ("order-not-restored", cache.test_the_order_of_eviction_outlasts_a_restart, [False]),
     ("full-node-ready-at-once", cache.test_a_full_node_is_ready_only_after_it_has_watched_the_use_of_keys, []),
+    ("evicted-keeps-promises", commits.test_rule_4_evicted, []),
     ("write-follows-forgotten-end", ends.test_a_write_succeeds_if_nodes_forget_the_tombstone_that_it_has_read, [4]),
     ("ready-without-exact-entry", exact.test_a_node_is_not_ready_while_it_has_no_room_for_a_missed_entry, [False]),
     ("ready-without-exact-entry", exact.test_a_node_is_not_ready_while_it_has_no_room_for_a_missed_entry, [True]),
