@@ -224,9 +224,7 @@ class NodeServer:
         for at_once in self._at_once:
             at_once.stop()
         await asyncio.sleep(0)
-        for websocket in list(self._sockets):
-            with contextlib.suppress(OSError, aiohttp.ClientError):
-                await websocket.close(code=aiohttp.WSCloseCode.GOING_AWAY, message=b"the node stops")
+        await asyncio.gather(*(self._close(x, aiohttp.WSCloseCode.GOING_AWAY, "the node stops") for x in self._sockets))
         await self._listener.stop()
 
     @web.middleware

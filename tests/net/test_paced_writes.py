@@ -2,8 +2,14 @@
 
 import asyncio
 import random
+from typing import Any
 
+import pytest
+from aiohttp import web
+
+from quorumcache import Unavailable
 from quorumcache.net.paced_writes import PIECE_BYTES, PacedWrites
+from quorumcache.testing import LocalCluster
 
 
 class Narrow(asyncio.WriteTransport):
@@ -34,3 +40,19 @@ def test_a_small_message_waits_behind_the_pieces_of_a_large_one() -> None:
         assert len(transport.pieces) == count
         transport.writes.resume()
     assert b"".join(transport.pieces) == large + b"pong"
+
+
+async def test_a_node_stops_although_a_client_never_takes_its_last_message(monkeypatch: pytest.MonkeyPatch) -> None:
+    close = web.WebSocketResponse.close
+
+    async def stalled(self: web.WebSocketResponse, **options: Any) -> bool:
+        if options.get("message") == b"the node stops":
+            await asyncio.Event().wait()
+        return await close(self, **options)
+
+    async with LocalCluster(f=0, tls=False) as cluster, await cluster.client() as client:
+        await client.set("key", b"value")
+        monkeypatch.setattr(web.WebSocketResponse, "close", stalled)
+        await asyncio.wait_for(cluster.nodes[0].server.stop(), 30)
+        with pytest.raises(Unavailable):
+            await client.get("key")
