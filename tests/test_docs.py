@@ -93,10 +93,14 @@ def test_both_readmes_have_the_same_tables() -> None:
 
 
 def test_the_readme_has_the_figures_of_the_page_on_performance() -> None:
-    rates = re.compile(r"[\d,]+ / [\d,]+ / [\d,]+")
-    shown = set(rates.findall(text_of("README.md")))
+    def rows(page: str, width: int) -> list[list[str]]:
+        cells = [[cell.strip() for cell in line.split("|")[3:-1]] for line in text_of(page).splitlines()]
+        return [row for row in cells if len(row) == width and row[0][:1].isdigit()]
+
+    shown = rows("README.md", 4)
+    without_replicas = [row[:2] + row[3:] for row in rows("docs/reference/performance.md", 5)]
     assert shown
-    assert shown <= set(rates.findall(text_of("docs/reference/performance.md")))
+    assert shown == without_replicas[: len(shown)]
 
 
 def test_pages_that_messages_and_alerts_name_exist() -> None:

@@ -53,6 +53,6 @@ async def test_a_node_stops_although_a_client_never_takes_its_last_message(monke
     async with LocalCluster(f=0, tls=False) as cluster, await cluster.client() as client:
         await client.set("key", b"value")
         monkeypatch.setattr(web.WebSocketResponse, "close", stalled)
-        await asyncio.wait_for(cluster.nodes[0].server.stop(), 30)
+        await asyncio.wait_for(cluster.kill(0), 30)
         with pytest.raises(Unavailable):
             await client.get("key")
