@@ -37,6 +37,7 @@ class History:
         self.clock = clock
         self.values: list[tuple[float, bytes | None]] = [(0.0, None)]
         self.configuration = SimpleNamespace(f=1)
+        self.knows_cluster = True
         self._operations = self
         self.serializer = BytesSerializer()
         self.takes_s = (0.0, 0.0)

@@ -146,6 +146,7 @@ class FakeOperations:
     """The part of `Operations` that `Copies` and `Lease` use. A slot is the key's bytes, and nothing expires."""
 
     is_exact = False
+    knows_cluster = True
     configuration = SimpleNamespace(max_skew_us=10**9, q=3)
 
     def __init__(self, client: FakeClient) -> None:

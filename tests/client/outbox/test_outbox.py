@@ -780,3 +780,12 @@ async def test_short_runs_share_the_wait_after_a_killed_delivery(tmp_path: Path)
             await run("b")
         await run("c")
         assert await (await cluster.client()).set_("s").members() == {"a", "b", "c"}
+
+
+async def test_a_stored_file_with_early_changes_is_delivered(cluster: LocalCluster, tmp_path: Path) -> None:
+    execute(tmp_path, (STORED / "outbox-3-early.sql").read_text())
+    execute(tmp_path, f"UPDATE about SET inode = {(tmp_path / OUTBOX_FILE).stat().st_ino}")
+    client = await cluster.client()
+    await client.outbox(tmp_path).flush(30)
+    assert await client.counter("n").value() == 5
+    assert await client.set_("s").members() == {"ada"}
