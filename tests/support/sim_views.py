@@ -7,7 +7,9 @@ from typing import Any
 
 from quorumcache.core.model import slot_of, stamp_of
 from sim.checkers import Checker
+from sim.world.clock import World
 from sim.world.record import OK, Op
+from sim.world.room import Room
 
 SLOT = slot_of(b"sim", b"key 0")
 ALICE, EVE = b"a" * 32, b"e" * 32
@@ -17,6 +19,7 @@ class View:
     """A minimal view of a run, to which tests add operations."""
 
     def __init__(self) -> None:
+        self.room = Room(World(0), [])
         self.ops: list[Op] = []
         self.nodes: list[Any] = []
         self.configuration = SimpleNamespace(n=4, q=3, group_of=lambda slot: SimpleNamespace(members=(0, 1, 2, 3)))
