@@ -49,7 +49,12 @@ class LoaderRun:
         self._timeout_s: float | None = None
         #: Each is done when a part of the loader has ended: its coroutine, or its thread.
         self._parts: list[asyncio.Future[Any]] = []
-        self.call: SharedCall[bytes | None] = self._loads.begin(key, lambda _: work(self))
+        self.call: SharedCall[bytes | None] = self._loads.begin(key, lambda _: self._start(work))
+
+    async def _start(self, work: Callable[[LoaderRun], Awaitable[bytes | None]]) -> bytes | None:
+        if not hasattr(self, "call"):  # An eager task begins before its caller has set the run up.
+            await asyncio.sleep(0)
+        return await work(self)
 
     def detach(self, timeout_s: float | None) -> None:
         """Make this a background run, whose loader may take `timeout_s`."""

@@ -40,4 +40,4 @@ def test_a_failed_write_says_what_to_do(lost: type[m.Request], start: str, end: 
     assert isinstance(outcome, Failed)
     assert outcome.detail.startswith(start)
     assert outcome.detail.endswith(end)
-    assert outcome.detail.count(start) == outcome.detail.count("try again") + outcome.detail.count("Repeat it") == 1
+    assert outcome.detail.count(start) == outcome.detail.count("try again") + outcome.detail.count("Retry it") == 1
