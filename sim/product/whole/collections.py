@@ -23,8 +23,8 @@ def _handle(t: Turn, ttl: object = None) -> Any:
     return getattr(client, _HANDLES[t.family.space])(t.either(t.key.name), ttl=ttl)
 
 
-def _names(t: Turn) -> list[str]:
-    names = t.draw.sample(_NAMES, t.draw.choice((0, 1, 1, 1, 1, 2, 2, 3)))
+def _names(t: Turn, count: int | None = None) -> list[str]:
+    names = t.draw.sample(_NAMES, count or t.draw.choice((0, 1, 1, 1, 1, 2, 2, 3)))
     return [PARTNER + name for name in names] if t.program.writer == PARTNER else names
 
 
@@ -172,8 +172,12 @@ async def _counter_values(t: Turn) -> None:
 @ACTIONS.on(*NAMED, weight=8)
 async def add(t: Turn) -> None:
     """Add members to a set, or names to a map."""
+    await _add(t, _names(t))
+
+
+async def _add(t: Turn, chosen: list[str]) -> None:
     (given, life), is_set = t.ttl(), t.family.space == "sets"
-    handle, names = _handle(t, given), {t.either(name): name for name in _names(t)}
+    handle, names = _handle(t, given), {t.either(name): name for name in chosen}
     items = {each: is_set or t.content() for each in names}
     ttl = t.draw.choice((None, None, "1d"))  # The workload `members` lets such times pass.
     with t.writing({each: _put(t, name, items[each], life) for each, name in names.items()}):
@@ -209,11 +213,9 @@ async def _size(t: Turn) -> None:
 
 @ACTIONS.on(*NAMED)
 async def _scan(t: Turn) -> None:
-    if await _scan_in_pages(t, _handle(t), limit := t.draw.choice((1, 3, 1000))) > 1 and limit > 1:
-        await _scan_in_pages(t, _handle(t), 1)  # Few keys have enough names for a second page.
-
-
-async def _scan_in_pages(t: Turn, handle: Any, limit: int) -> int:
+    if t.flip():
+        await _add(t, _names(t, 3))  # Few keys have enough names for a second page.
+    handle, limit = _handle(t), t.draw.choice((1, 1, 2, 1000))
     cursor, found = None, dict[str, object]()
     while True:
         items, cursor = await handle.scan(limit, cursor)
@@ -223,7 +225,6 @@ async def _scan_in_pages(t: Turn, handle: Any, limit: int) -> int:
             break
     for name in sorted({*_NAMES, *found}):
         saw_field(t, t.key, name, found.get(name, MISSING))
-    return len(found)
 
 
 @ACTIONS.on("maps", weight=3)

@@ -18,6 +18,7 @@ from quorumcache.client.loaders.cached import CachedFunction
 from sim.product.runner import run_seed
 from sim.product.whole.model import FOR_EVER, Life, Span, Step, Value, unexplained
 from sim.product.whole.turn import MISSING, has
+from sim.product.whole.users import Users
 from sim.product.workloads import ONLY_BY_NAME, PARTS_OF_WHOLE, WORKLOADS, workload_of
 
 HANDLES = (CounterHandle, SetHandle, MapHandle, SiblingsHandle)
@@ -54,6 +55,14 @@ def test_seeds_use_each_public_method_and_give_each_option_another_value(monkeyp
         for name in dir(owner):
             if not name.startswith("_"):
                 spy_on(owner, name, unused, monkeypatch)
+    tour = Users.tour
+
+    async def long_tour(users: Users, _main: str) -> None:
+        """Try each action several times. Otherwise a rare argument could take a hundred seeds."""
+        for space in list(dict.fromkeys(users.spaces)) * 3:
+            await tour(users, space)
+
+    monkeypatch.setattr(Users, "tour", long_tour)
     assert not run_seed(127, "outbox").violations
     for seed in range(80):
         workload = "workers" if seed % 4 == 3 else "whole"
