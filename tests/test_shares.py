@@ -14,7 +14,8 @@ def cases(name, count, *marks):
 
 def test_long_tests_are_in_one_share_and_each_rule_is_in_all() -> None:
     hunts, rule = cases("tests/sim/a::hunt", 30, "thorough"), cases("tests/b::rule", 2, "thorough")
-    always = cases("tests/sim/a::quick", 2) + cases("tests/sim/a::workload", 2, "thorough", "each_commit")
+    always = cases("tests/sim/a::quick", 2)
+    hunts += cases("tests/b::search", 1, "thorough", "one_share")
     shares = [share_of(hunts + rule + always, number, 12) for number in range(1, 13)]
     counts = Counter(item.nodeid for share in shares for item in share)
     assert {counts[item.nodeid] for item in hunts} == {1}

@@ -33,9 +33,8 @@ from quorumcache.wire.keys import SigningKey
 from tests.support.changing_cluster import KEYS, Live, Load, live
 
 
-@pytest.mark.parametrize(
-    ("storage", "tls"), [pytest.param("memory", True, marks=pytest.mark.thorough), ("sqlite", False)]
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize(("storage", "tls"), [("memory", True), ("sqlite", False)])
 async def test_a_cluster_changes_under_load(tmp_path: Path, storage: str, tls: bool) -> None:
     """Decisions 0016 and 0022: Under load, a writer is revoked, and nodes are added, replaced and removed.
 

@@ -7,6 +7,8 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 
+import pytest
+
 from quorumcache.client import Client
 from quorumcache.core.client.outcome import Failed
 from quorumcache.testing import LocalCluster
@@ -106,6 +108,8 @@ async def test_operations_continue_when_a_node_is_paused_and_resumed() -> None:
         assert (await cluster.status(1))["entries"] == len(KEYS)
 
 
+@pytest.mark.thorough
+@pytest.mark.one_share
 async def test_f_nodes_of_seven_killed_one_after_another() -> None:
     async with LocalCluster(f=2, processes=True, writers=("a", "b"), tls=False) as cluster:
         async with _loaded(cluster) as load:

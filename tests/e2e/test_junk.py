@@ -133,6 +133,7 @@ class _Attacker:
         return bytes(changed)
 
 
+@pytest.mark.thorough
 @pytest.mark.attack
 @pytest.mark.parametrize(
     ("writes", "count", "encrypted"),

@@ -57,6 +57,7 @@ async def test_ordinary_operations_work_in_mode_primary() -> None:
         assert await client.within("default").get("k") == b"certified"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("storage", ["memory", "sqlite"])
 async def test_forwarded_writes_survive_the_loss_of_any_node(storage: str) -> None:
     async with LocalCluster(processes=True, namespaces=[FAST], storage=storage, op_time=10.0, tls=False) as cluster:

@@ -13,6 +13,7 @@ from sim.runner import Engine
 from sim.settings import SimConfig
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("config", "first"), [(SimConfig(operations=80), 900_000), (scenarios.load("exact").but(operations=80), 910_000)]
 )

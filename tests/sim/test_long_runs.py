@@ -39,6 +39,7 @@ def test_forgetting_does_not_change_what_happens() -> None:
     assert short.digest == run(LONG, 3).digest
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("mutant", ["no-write-back", "commit-older", "quorum-2f"])
 def test_long_runs_catch_mutants(mutant: str) -> None:
     """Long runs still find violations."""

@@ -94,6 +94,7 @@ def test_one_seed_gives_one_digest_whatever_the_hash_seed_and_the_jobs() -> None
     assert len(outputs) == 1
 
 
+@pytest.mark.thorough
 def test_a_failing_run_is_shrunk_and_described_on_one_page() -> None:
     """`shrink` finds a shorter failing run, and `transcript` describes it on one page."""
     config = SimConfig()
@@ -167,6 +168,7 @@ def test_more_than_f_liars_break_what_clients_see() -> None:
     assert any("lies to client" in transcript(run.raw, run.trace) for run in failed)
 
 
+@pytest.mark.thorough
 def test_more_than_f_byzantine_nodes_that_tell_the_truth_break_nothing() -> None:
     config = SimConfig(over=True, byzantine_nodes=2, lies=(), operations=60)
     assert not [seed for seed in range(6) if sim.run(config, seed).violations]

@@ -87,6 +87,7 @@ def grown_of(make: Callable[[], Slots]) -> tuple[float, float]:
     return (after - before) / ENTRIES, slots.memory.bytes_used / ENTRIES
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("size", "alone"), [(1, False), (8, False), (8, True), (512, False), (512, True)])
 def test_in_memory_what_is_counted_is_what_is_allocated(size: int, alone: bool) -> None:
     """The count is right for entries that clients wrote, and for entries that were recovered."""
@@ -101,6 +102,7 @@ def test_in_memory_what_is_counted_is_what_is_allocated(size: int, alone: bool) 
     assert allocated * 0.85 < counted < allocated * 1.15, f"{allocated:.0f} bytes allocated, {counted:.0f} counted"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("again", [False, True], ids=["written", "started again"])
 @pytest.mark.parametrize("alone", [False, True], ids=["together", "one by one"])
 def test_with_storage_what_is_counted_is_what_is_allocated(alone: bool, again: bool) -> None:

@@ -1,6 +1,6 @@
 """`--share 3/12` runs only the third of twelve shares of the thorough tests. All shares together have each test.
 
-Each share has the tests marked `each_commit`, and at least one case of each test function outside tests/sim.
+Each share has at least one case of each test function, unless that is in tests/sim or has the mark `one_share`.
 """
 
 from __future__ import annotations
@@ -34,15 +34,12 @@ def share_of(items: Sequence[pytest.Item], number: int, count: int) -> list[pyte
             functions[item.nodeid.partition("[")[0]].append(item)
     for name, cases in functions.items():
         turns = enumerate(cases, crc32(name.encode()))
-        own = [case for turn, case in turns if turn % count == number - 1 or not _is_shared(case)]
-        if not own and not name.startswith("tests/sim/"):
+        own = [case for turn, case in turns if turn % count == number - 1 or not case.get_closest_marker("thorough")]
+        may_wait = name.startswith("tests/sim/") or cases[0].get_closest_marker("one_share")
+        if not own and not may_wait:
             own = [cases[number % len(cases)]]
         chosen.update(case.nodeid for case in own)
     return [item for item in items if item.nodeid in chosen]
-
-
-def _is_shared(item: pytest.Item) -> bool:
-    return bool(item.get_closest_marker("thorough")) and not item.get_closest_marker("each_commit")
 
 
 @pytest.hookimpl(tryfirst=True)

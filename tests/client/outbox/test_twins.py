@@ -53,6 +53,7 @@ class Race:
         return in_turn
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("amounts", [(1, 1), (1, 2**40), (-(2**40), 2**41)])
 async def test_an_add_of_a_twin_counts_or_is_a_dead_letter(
     cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, amounts: tuple[int, int]

@@ -41,6 +41,7 @@ CALLS: dict[str, Call] = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", CALLS)
 async def test_a_slow_line_that_grows_is_refused(client: Client, kind: str) -> None:
     window, free = client._engine.window, jam(client)

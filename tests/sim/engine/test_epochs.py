@@ -16,7 +16,7 @@ EXACT = SimConfig(also=("epochs", "exact"), operations=160)
 @pytest.fixture(scope="module")
 def engines() -> list[Engine]:
     found = []
-    for seed in range(8):
+    for seed in range(4):
         engine = Engine(EPOCHS, seed, plan_of(EPOCHS, seed))
         engine.run()
         found.append(engine)
@@ -29,6 +29,12 @@ def test_nothing_is_violated_and_epochs_do_begin(engines: list[Engine]) -> None:
     assert len(lengths) == len(engines)
     assert max(lengths) >= 3
     assert sum(lengths) > len(engines)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(4, 8))
+def test_further_seeds_pass(seed: int) -> None:
+    assert not run(EPOCHS, seed).violations
 
 
 def test_at_most_f_nodes_of_an_epoch_lie(engines: list[Engine]) -> None:
@@ -50,6 +56,7 @@ def test_checkers_find_joined_nodes_by_their_index(engines: list[Engine]) -> Non
             assert engine.node_at(place).key.public == info.key
 
 
+@pytest.mark.thorough
 def test_crypto_and_codec_change_nothing(engines: list[Engine]) -> None:
     """Runs with epochs are the same with real signatures, and if every message is encoded and decoded."""
     for seed in (0, 3):

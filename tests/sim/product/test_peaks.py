@@ -26,14 +26,15 @@ def failed_checkers(call: str, variant: str, mutant: str = "") -> set[str]:
     return {violation.checker for violation in result.violations}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("mutant", "call", "variant", "checker"),
     [
         ("overload-never-refused", "bulk", "crowd", "recovery"),
         ("distance-taken-for-load", "bulk", "distant", "below-capacity"),
-        pytest.param("window-never-shrinks", "bulk", "crowd", "known-outcomes", marks=pytest.mark.thorough),
-        pytest.param("refused-write-sent", "bulk", "crowd", "refusals", marks=pytest.mark.thorough),
-        pytest.param("slowest-node-believed", "bulk", "slow-node", "recovery", marks=pytest.mark.thorough),
+        ("window-never-shrinks", "bulk", "crowd", "known-outcomes"),
+        ("refused-write-sent", "bulk", "crowd", "refusals"),
+        ("slowest-node-believed", "bulk", "slow-node", "recovery"),
     ],
 )
 def test_a_mutant_breaks_its_part_of_the_promise(mutant: str, call: str, variant: str, checker: str) -> None:

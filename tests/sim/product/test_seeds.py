@@ -58,10 +58,9 @@ CHECKERS = {
     "recipes": {"purpose"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }
-QUICK = ("whole", "maps", "behind")
+QUICK = ("whole", "behind", "day", "in-use")
 
 
-@pytest.mark.each_commit
 @pytest.mark.parametrize(
     "workload", [x if x in QUICK else pytest.param(x, marks=pytest.mark.thorough) for x in WORKLOADS]
 )
@@ -76,7 +75,7 @@ def test_a_seed_passes_and_its_checkers_give_a_verdict(workload: str) -> None:
 
 
 def test_a_seed_repeats_its_run_in_the_same_process() -> None:
-    first, other, again = (run_seed(seed, "locks").digest for seed in (116, 100, 116))
+    first, other, again = (run_seed(seed, "locks", long_chance=0).digest for seed in (116, 100, 116))
     assert first == again != other
 
 
@@ -89,6 +88,7 @@ def test_the_hash_seed_does_not_change_a_run(workload: str) -> None:
     assert f"digest: {run_seed(123, workload).digest}" in output
 
 
+@pytest.mark.thorough
 def test_a_failure_prints_the_command_that_replays_it(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mutants", "loader-without-lease"]) == 0
     replay = shlex.split(capsys.readouterr().out.partition("python -m sim.product")[2])
@@ -121,6 +121,7 @@ def test_each_mutant_finds_the_code_that_it_replaces() -> None:
             patches.undo()
 
 
+@pytest.mark.thorough
 def test_get_does_not_report_a_string_as_missing_because_of_a_liar_and_a_dead_node() -> None:
     assert not run_seed(2333488, "strings").violations
 
