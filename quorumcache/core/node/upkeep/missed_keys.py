@@ -83,8 +83,9 @@ class MissedKeys(EntryCollector):
 
     def ask_about(self, slot: bytes) -> None:
         """Let a question call `take_used`, unless the key has arrived during its wait."""
-        if slot not in self.node.missed or not self.node.suspects.add("used", slot):
-            self.take_used(slot, [], 0)
+        is_asked = slot in self.node.missed and self.node.suspects.add("used", slot)
+        if not is_asked and self._used.pop(slot) is self._note_of(slot):
+            self._forget(self.node.configuration.shard_of(slot), [slot])
 
     def take_used(self, slot: bytes, reports: list[EntryReport], now_us: int) -> None:
         """Take a key in use, by `reports` that show only its slot. For a key with fields, ask for its shard."""
