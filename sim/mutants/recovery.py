@@ -141,6 +141,7 @@ def _restart_forgets_floors(patches: Patches) -> None:
             load(self, slots)
             for shard in slots.shards:
                 shard.floor_us = shard.plain_floor_us = 0
+                shard.namespace_floors, shard.slot_floors = {}, {}
             slots.floors.max_us = 0
 
         return mutant
