@@ -28,6 +28,8 @@ add = catalogue.add
 @add("7, floor 6: a node reaps only what it has caught up on", scenario="reaped_while_behind")
 def _reaps_before_catching_up(patches: Patches) -> None:
     patches.set(Slots, "_has_caught_up", lambda self, slot, due_us: True)
+    # The key's own floor (floor 9) would hide the harm.
+    patches.set(NodeFloors, "raise_key", lambda self, shard, slot, time_us: self.raise_plain(shard, time_us))
 
 
 @add("7, floor 6: a comparison with fewer than 2f peers proves nothing", scenario="reaped_while_behind")

@@ -227,6 +227,7 @@ def revoked_tombstone(director: Director) -> Iterator[int]:
     reader.core.read(written.slot, reader.token(outcomes.append), full=True)
     yield director.between(4_000, 10_000)
     director.release([reader], director.keepers)
-    yield director.op_time_us
+    yield (soon_us := director.op_time_us // 4)  # Later, the read asks again, and correct nodes may answer first.
     if director.is_alone and not any(isinstance(each, Found) for each in outcomes):
         cluster.fail("revocation", "a revoked writer's deletion hid a key that all correct nodes have")
+    yield director.op_time_us - soon_us

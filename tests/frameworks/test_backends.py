@@ -6,7 +6,7 @@ import asyncio
 import math
 import pickle
 from collections.abc import AsyncIterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from redis.exceptions import LockError, LockNotOwnedError
 
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.listing import scan
+from quorumcache.driver.namespace.operations import Operations
 from quorumcache.errors import LockLost, Misuse, Unavailable
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.django import QuorumCache
@@ -98,6 +99,36 @@ async def test_touch_does_not_undo_an_increment(options: dict[str, Any]) -> None
         for _ in range(4):  # One of them meets the write of the increment.
             assert await other.atouch("n", 600)
         assert (await counting, await cache.aget("n")) == (count, count)
+
+
+@pytest.mark.parametrize("options", ["default"], indirect=True)
+async def test_touch_waits_for_a_slow_increment(
+    cluster: LocalCluster, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cache, other = (QuorumCache("", {"OPTIONS": options | {"timeout": seconds}}) for seconds in (60, 61))
+    write_fills = Operations.write_fills
+    incr_has_read, touch_has_read, incr_has_written = (Future[None]() for _ in range(3))
+
+    async def write_after_both_reads(operations: Operations, fills: Any) -> Any:
+        if not incr_has_read.done():
+            incr_has_read.set_result(None)
+            await asyncio.wait([asyncio.wrap_future(touch_has_read)], timeout=0.5)  # In vain, if the touch waits.
+            outcomes = await write_fills(operations, fills)
+            incr_has_written.set_result(None)
+            return outcomes
+        if not touch_has_read.done():
+            touch_has_read.set_result(None)
+        await asyncio.wrap_future(incr_has_written)
+        return await write_fills(operations, fills)
+
+    await (await cluster.client()).set("django::1:n", cache.serializer.dumps(0))
+    await asyncio.sleep(2)  # Within max_skew of the last write, both writes would get the same stamp time.
+    assert await other.aget("n") == 0
+    monkeypatch.setattr(Operations, "write_fills", write_after_both_reads)
+    counting = asyncio.create_task(cache.aincr("n"))
+    await asyncio.wrap_future(incr_has_read)
+    assert await other.atouch("n", 600)
+    assert (await counting, await cache.aget("n")) == (1, 1)
 
 
 @pytest.mark.parametrize(("namespace", "told"), [("fast", "namespace in mode quorum"), ("default", "add-namespace")])

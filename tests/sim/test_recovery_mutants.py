@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorumcache.ops import readiness
+from quorumcache.ops import health
 from sim.mutants import TESTED, applied
 from tests.core.client.exact import test_forgotten_ends as ends
 from tests.core.node import test_commit as commits
@@ -107,9 +107,7 @@ async def test_a_test_catches_its_mutant(
 @pytest.mark.thorough
 async def test_a_test_catches_a_wait_that_ends_before_the_node_has_caught_up(monkeypatch: pytest.MonkeyPatch) -> None:
     """This mutant is not in `TESTED`, because the core's simulator may not import the operators' tools."""
-    number_of = readiness.number_of
-    monkeypatch.setattr(
-        readiness, "number_of", lambda status, name: name != "shards_behind" and number_of(status, name)
-    )
+    number_of = health.number_of
+    monkeypatch.setattr(health, "number_of", lambda status, name: name != "shards_behind" and number_of(status, name))
     with pytest.raises(AssertionError, match=">= 8"):
         await lasting.test_keys_that_a_rebooted_node_missed_outlast_the_fault_of_another(False)

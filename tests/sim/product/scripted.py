@@ -16,7 +16,7 @@ SCRIPTED = {
         "frameworks/test_claims.py",
         "test_a_loader_that_ran_after_an_uncertain_miss_does_not_reset_a_counter",
     ),
-    "backend-touches-without-lock": ("frameworks/test_backends.py", "test_touch_does_not_undo_an_increment"),
+    "backend-touches-without-lock": ("frameworks/test_backends.py", "test_touch_waits_for_a_slow_increment"),
     "large-value-swept-early": (
         "client/values/test_large_values.py",
         "test_a_sweep_frees_the_pages_of_a_sleeping_writer_which_then_fails",
