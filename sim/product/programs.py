@@ -26,7 +26,7 @@ async def until_done(stage: Stage, name: str, work: Callable[[], Awaitable[T]]) 
             try:
                 result = await stage.run_in(process, work)
             except (Died, QuorumCacheError) as error:
-                stage.report.event(stage.without_directories(f"the {name} fails: {error!r}"))
+                stage.report.event(f"the {name} fails: {error!r}")
                 await asyncio.sleep(0.5)
             else:
                 return result

@@ -64,11 +64,15 @@ class Report:
 
     def __init__(self, world: World, result: Result, show: Callable[[str], None] | None) -> None:
         self.result = result
+        #: Events leave out the names of these temporary directories, which the seed does not decide.
+        self.directories: list[str] = []
         self._world = world
         self._show = show
 
     def event(self, text: str, counted_as: str = "") -> None:
         """Note that something happened now."""
+        for directory in self.directories:
+            text = text.replace(directory, "")
         line = f"{(self._world.now_us - START_US) / 1e6:10.6f} {text}"
         self.result.digest = blake2b((self.result.digest + line).encode(), digest_size=8).hexdigest()
         if counted_as:

@@ -73,14 +73,9 @@ class Stage:
 
     def directory(self) -> Path:
         """Return an empty directory, which is removed after the run."""
-        self._directories.append(TemporaryDirectory(prefix="quorumcache-sim-"))
-        return Path(self._directories[-1].name)
-
-    def without_directories(self, text: str) -> str:
-        """Return `text` without the names of the run's directories, which the seed does not decide."""
-        for directory in self._directories:
-            text = text.replace(directory.name, "")
-        return text
+        self._directories.append(directory := TemporaryDirectory(prefix="quorumcache-sim-"))
+        self.report.directories.append(directory.name)
+        return Path(directory.name)
 
     def end(self) -> None:
         """End all processes, and remove their files."""

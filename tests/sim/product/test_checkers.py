@@ -111,3 +111,12 @@ def test_a_plain_key_may_be_neither_lost_nor_outdated(found: bytes | None) -> No
     world.now_us = START_US + 6 * S
     registers.note_read(["name"], {"name": found}, world.now_us, "reader")
     assert (registers.problem() == "") == (found == b"new")
+
+
+def test_no_event_depends_on_the_name_of_a_temporary_directory() -> None:
+    world, lines = World(0), []
+    stage = Stage(world, plan_of(0), Report(world, Result(0, ""), lines.append), Patches())
+    for _ in range(2):
+        stage.report.event(f"no agent at {stage.directory() / 'agent.sock'}")
+    stage.end()
+    assert lines[0] == lines[1]
