@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from quorumcache.client.collections.counter import AMOUNT_MAX
-from sim.product.whole.model import Life, Step, Value
+from sim.product.whole.model import Life, Span, Step, Value
 from sim.product.whole.records import COLLECTIONS, NAMED, Key
 from sim.product.whole.turn import MISSING, Actions, Turn
 
@@ -216,7 +216,7 @@ async def _scan(t: Turn) -> None:
     if t.flip():
         await _add(t, _names(t, 3))  # Few keys have enough names for a second page.
     handle, limit = _handle(t), t.draw.choice((1, 1, 2, 1000))
-    cursor, found = None, dict[str, object]()
+    cursor, found, began_us = None, dict[str, object](), t.now_us
     while True:
         items, cursor = await handle.scan(limit, cursor)
         t.expect(found.keys().isdisjoint(items), f"two pages of {t.key.name} have the same name")
@@ -224,7 +224,8 @@ async def _scan(t: Turn) -> None:
         if cursor is None:
             break
     for name in sorted({*_NAMES, *found}):
-        saw_field(t, t.key, name, found.get(name, MISSING))
+        # Spans that touch overlap, so the scan has to begin after the end of the turn's own adds.
+        saw_field(t, t.key, name, found.get(name, MISSING)).span = Span(began_us + 1, t.now_us)
 
 
 @ACTIONS.on("maps", weight=3)
