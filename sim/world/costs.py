@@ -50,16 +50,16 @@ class Costs:
 
 #: docs/simulator/sizing.md names the machine.
 _REFERENCE: Final = Costs(
-    sign_us=37.6,
-    verify_us=134.0,
-    byte_us=0.00443,
-    frame_us=241.0,
-    read_us=1.39,
-    batch_us=376.0,
-    write_us=15.6,
-    client_frame_us=232.0,
-    call_us=10.0,
-    client_write_us=25.5,
+    sign_us=35.5,
+    verify_us=94.3,
+    byte_us=0.00316,
+    frame_us=59.6,
+    read_us=1.02,
+    batch_us=235.0,
+    write_us=10.1,
+    client_frame_us=86.1,
+    call_us=7.46,
+    client_write_us=15.7,
 )
 
 
