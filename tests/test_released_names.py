@@ -11,7 +11,7 @@ import pytest
 
 from docs._generator.reference import BLOCKING, HANDED_OUT, PYTHON_PAGES, SHOWN_MEMBERS
 
-LAST_RELEASE = "848b614f"
+LAST_RELEASE = "96a173d0"
 ROOT = Path(__file__).parents[1]
 PACKAGES = ("quorumcache", "sim")
 PUBLIC_MODULES = (*PACKAGES, "quorumcache.client", "quorumcache.testing")
