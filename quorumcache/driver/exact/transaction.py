@@ -30,6 +30,7 @@ from quorumcache.driver.runtime.requests import (
 )
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, integer_of, seconds_of
 from quorumcache.driver.values.envelope import is_long_string, present
+from quorumcache.driver.values.origins import Origins
 from quorumcache.errors import InvalidValue, Misuse, QuorumCacheError, TransactionConflict
 
 T = TypeVar("T")
@@ -105,6 +106,7 @@ class Transaction:
         self._read: dict[bytes, Versioned] = {}
         self._writes: dict[bytes, _Write] = {}
         self._calls: deque[Coroutine[Any, Any, Any]] = deque()
+        self._origins = Origins(operations.serializer)
         self._is_open = False
         #: The attempts of `transact`, if that runs the transaction.
         self._retries: Retries | None = None
@@ -124,7 +126,7 @@ class Transaction:
             if slot not in self._writes and is_long_string(self._read[slot].value or b""):
                 self._read[slot] = await self._whole(slot, self._read[slot])
         stored = ((key, self._stored(slot)) for key, slot in slots.items())
-        return values_of(((key, data) for key, data in stored if data is not None), self._operations.value_of)
+        return values_of(((key, data) for key, data in stored if data is not None), self._value_of)
 
     @_must_be_awaited
     async def ttl(self, key: Key) -> float | None:
@@ -163,7 +165,8 @@ class Transaction:
         """
         stored = self._stored(slot) if (slot := self._slot(key)) in self._read else None
         old = present(stored or b"", 0, self._operations.cluster_us())
-        self._put(slot, _Write(self._operations.encode(value, old.data if old.exists else None), ttl, keep_ttl))
+        source = self._origins.source_of(value, old.data if old.exists else None)
+        self._put(slot, _Write(self._operations.encode(value, source), ttl, keep_ttl))
 
     def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits."""
@@ -183,6 +186,11 @@ class Transaction:
                 await self._retries.before_reading(unread)
             with self._going_on():
                 self._read = await read_versions(self._operations, unread) | self._read
+
+    def _value_of(self, stored: bytes) -> Any:
+        value = self._operations.value_of(stored)
+        self._origins.note(value, stored)
+        return value
 
     def _stored(self, slot: bytes) -> bytes | None:
         return self._writes[slot].data if slot in self._writes else self._read[slot].value
@@ -226,6 +234,7 @@ class Transaction:
             raise Misuse("the transaction is open already: call client.transaction() for another one")
         await self._operations.open()
         self._read, self._writes, self._is_open = {}, {}, True
+        self._origins = Origins(self._operations.serializer)
         return self
 
     async def __aexit__(

@@ -9,11 +9,13 @@ import typing
 from collections.abc import Callable, Iterator
 from functools import partial
 from types import GenericAlias, UnionType
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import msgspec
 
 from quorumcache.driver.values.sameness import field_names, has_full_equality, objects_in
+
+_PARSERS: Final = ("BeforeValidator", "WrapValidator", "PlainValidator", "Json", "EncodedBytes", "EncodedStr")
 
 
 class Hints:
@@ -67,7 +69,14 @@ def _leads_to_pydantic(hint: Any, seen: set[type]) -> bool:
 
 
 def _for_pydantic(hint: Any, outer: tuple[Any, ...] = ()) -> Any:
-    """Replace each `typing.TypedDict`, which Pydantic refuses on Python 3.11. One within itself stays unchecked."""
+    """Return `hint` without its parsers for raw input, which are no constraints on a finished value.
+
+    Also replace each `typing.TypedDict`, which Pydantic refuses on Python 3.11. One within itself stays unchecked.
+    """
+    if typing.get_origin(hint) is Annotated:
+        inner = _for_pydantic(hint.__origin__, outer)
+        marks = [mark for mark in hint.__metadata__ if type(mark).__name__ not in _PARSERS]
+        return Annotated[inner, *marks] if marks else inner
     if sys.version_info < (3, 12) and typing.is_typeddict(hint):
         if hint in outer:
             return Any

@@ -10,7 +10,7 @@ from functools import lru_cache
 from types import WrapperDescriptorType
 from typing import Any, Final
 
-_SCALARS: Final = frozenset((str, int, float, bool, bytes, type(None)))
+SCALARS: Final = frozenset((str, int, float, bool, bytes, type(None)))
 _UNSET: Final = object()
 
 
@@ -31,6 +31,8 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 
 def has_full_equality(kind: Any) -> bool:
     """Return whether `==` of a class is known to compare all its fields."""
+    if kind is time:  # It ignores a zone whose offset depends on the day.
+        return False
     if dataclasses.is_dataclass(kind):
         code = getattr(vars(kind).get("__eq__"), "__code__", None)
         is_generated = code is not None and code.co_filename == "<string>" and code.co_qualname.startswith("__create")
@@ -59,7 +61,7 @@ def objects_in(value: Any) -> Iterator[Any]:
     """Yield `value` and all its parts at any depth, except numbers and text."""
     yield value
     for part in (parts_of(value) or {}).values():
-        if type(part) not in _SCALARS:
+        if type(part) not in SCALARS:
             yield from objects_in(part)
 
 
@@ -79,7 +81,7 @@ def differences(
             parts, back_parts = ({_plain(item[0]): item for item in each.items()} for each in (parts, back_parts))
         for index, (name, back_part) in enumerate(back_parts.items()):
             kind = type(part := parts.get(name, _UNSET))
-            if not (kind is type(back_part) and kind in _SCALARS and part == back_part):
+            if not (kind is type(back_part) and kind in SCALARS and part == back_part):
                 yield from differences(part, back_part, (*path, index), is_strict=is_strict)
 
 
@@ -104,9 +106,9 @@ def _may_become(value: object, back: Any) -> bool:
 def _plain(value: Any) -> Any:
     """Return a form for `==` and `hash`. JSON has the offset of a time, and not its zone."""
     if isinstance(value, datetime | time):
-        return value.replace(tzinfo=None), value.utcoffset()
+        return value.replace(tzinfo=None), value.utcoffset(), value.tzinfo is None
     if isinstance(value, frozenset):
         return frozenset(map(_plain, value))
-    if type(value) not in _SCALARS and type(value).__hash__ is not None and (parts := parts_of(value)) is not None:
+    if type(value) not in SCALARS and type(value).__hash__ is not None and (parts := parts_of(value)) is not None:
         return tuple(_plain(part) for part in parts.values() if type(part).__hash__ is not None)
     return value

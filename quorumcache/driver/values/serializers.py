@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import pickle
+from datetime import UTC, datetime
 from types import UnionType
 from typing import Any, Final, Literal, Protocol
 
@@ -144,6 +145,8 @@ def _check_same(value: Any, back: Any, name: str) -> None:
         for key, one in value.items():
             if one != back[key]:
                 _check_same(one, back[key], name)
+    elif isinstance(value, datetime) and isinstance(back, datetime) and value.astimezone(UTC) == back:
+        return  # In the hour when clocks go back, `==` is False for times in different zones.
     elif value == value:  # NaN differs from itself, but survives the round trip.
         raise InvalidValue(
             f"a value of type {type(value).__name__}, which {name} would give back as {type(back).__name__}: convert "

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
-import copy
-import json
 import sys
 import typing
 from collections.abc import Callable, Iterable
-from datetime import date
 from functools import cached_property, partial
 from types import SimpleNamespace, UnionType
-from typing import Any
-from uuid import UUID
+from typing import Any, NamedTuple
 
 import msgspec
 
 from quorumcache.driver.values.hints import Hints
 from quorumcache.driver.values.interrupts import is_interrupt
-from quorumcache.driver.values.sameness import differences, is_model, is_same, objects_in
-from quorumcache.driver.values.unknown_fields import Unknown, unknown_fields, would_erase
-from quorumcache.driver.values.unset_fields import MARK, marked, without_marked
+from quorumcache.driver.values.sameness import differences, is_same
+from quorumcache.driver.values.unknown_fields import (
+    Found,
+    drop_former_names,
+    extras_in,
+    json_of,
+    tree_of,
+    unknown_fields,
+    would_erase,
+)
+from quorumcache.driver.values.unset_fields import MARK, copy_unset, marked, without_marked
 from quorumcache.errors import InvalidValue, Misuse
 
 
@@ -50,8 +54,8 @@ class TypedSerializer:
     def dumps(self, value: Any) -> bytes:
         try:
             data = self._encode(value)
-            if self._is_same(value, self._read(data)):
-                return self._with_marks(value, data) if self._hints.needs_pydantic else data
+            if self._is_same(value, back := self._read(data)):
+                return self._with_marks(value, back, data) if self._hints.needs_pydantic else data
         except Exception as fault:  # A validator may raise anything.
             if is_interrupt(fault):
                 raise
@@ -73,27 +77,48 @@ class TypedSerializer:
 
     def keeping(self, data: bytes, sources: Iterable[bytes]) -> bytes:
         """Return `data` with the unknown fields of the values that it was computed from. Raises InvalidValue."""
-        new: dict[str, Any] = {}
-        by_name: dict[str, dict[int, Unknown]] = {}
-        for source in (each.replace(MARK, b"") for each in sources):
-            if (old := _read_or_none(self, source)) is None or (known := self._encode(old)) == source:
-                continue
-            new = new or {"": json.loads(data)}
-            for each in unknown_fields({"": json.loads(source)}, {"": json.loads(known)}, new):
-                if by_name.setdefault(each.name, {}).setdefault(id(each.holder), each).content != each.content:
-                    raise would_erase()
-        for fields in by_name.values():
-            before = [(each.holder, dict(each.holder)) for each in fields.values()]
-            for holder, name, content in fields.values():
+        if not (forms := [each for each in map(self._forms_of, sources) if each is not None]):
+            return data
+        written = self._encode(value := self._read(data))  # In this form, equal numbers have the same text.
+        for are_all_probed in (False, True):
+            new, found = tree_of(written), Found()
+            for each in forms:
+                self._drop_former_names(each, are_all_probed)
+                unknown_fields(each.stored, each.known, new, found)
+            if not found:
+                return data
+            for (_, name), (holder, content) in found.items():
                 holder[name] = content
-            kept = json.dumps(new[""], separators=(",", ":"), ensure_ascii=False).encode()
-            if is_same(self.loads(data), _read_or_none(self, kept)):
-                data = kept
-            else:  # The type does read this name, for example as the former name of a field.
-                for holder, items in before:
-                    holder.clear()
-                    holder.update(items)
-        return data
+            back = _read_or_none(self, kept := json_of(new))
+            if back is not None and (self._encode(back) == written or self._is_same(value, back)):
+                return kept
+        raise would_erase()
+
+    def unknown_in(self, source: bytes) -> bytes:
+        """Return a text of the unknown fields in `source`, for comparisons. It is empty if there are none."""
+        if (forms := self._forms_of(source)) is None:
+            return b""
+        self._drop_former_names(forms, are_all_probed=False)
+        fields = [(name, stored[name]) for stored, _, name in extras_in(forms.stored, forms.known)]
+        return json_of({"": fields}) if fields else b""
+
+    def _forms_of(self, source: bytes) -> _Forms | None:
+        """Return None if the type cannot read `source`, or would write the same bytes."""
+        source = source.replace(MARK, b"")
+        if (value := _read_or_none(self, source)) is None or (known := self._encode(value)) == source:
+            return None
+        return _Forms(source, value, tree_of(source), tree_of(known))
+
+    def _drop_former_names(self, forms: _Forms, are_all_probed: bool) -> None:
+        def is_ignored() -> bool:
+            found = _read_or_none(self, json_of(forms.stored))
+            return found is not None and (
+                self._is_same(forms.value, found) or _is_read_as(self, forms.source, forms.value, found)
+            )
+
+        # An object with a former name usually lacks the present one.
+        extras = extras_in(forms.stored, forms.known)
+        drop_former_names([x for x in extras if are_all_probed or not x.known.keys() <= x.stored.keys()], is_ignored)
 
     def _is_same(self, value: Any, back: Any) -> bool:
         return (self._hints.has_full_equality and back == value) or is_same(value, back)
@@ -109,14 +134,27 @@ class TypedSerializer:
         whole, short = self._read(data), _read_or_none(self, without_marked(data))
         return short if self._is_same(whole, short) else whole
 
-    def _with_marks(self, value: Any, whole: bytes) -> bytes:
-        if (short := self._encode(value, exclude_unset=True)) == whole:
+    def _with_marks(self, value: Any, back: Any, whole: bytes) -> bytes:
+        """Return `whole` with marks for the unset fields of `value`. This changes `back`, the copy that was read."""
+        try:
+            if (short := self._encode(value, exclude_unset=True)) == whole:
+                return whole
+            if copy_unset(value, back):
+                short = self._encode(back, exclude_unset=True)
+        except Exception as fault:  # A model's own serializer may need all fields. They then come back as set.
+            if is_interrupt(fault):
+                raise
             return whole
-        if any(map(_needed_defaults, objects_in(value))):
-            for model in filter(is_model, objects_in(value := copy.deepcopy(value))):
-                model.model_fields_set.update(_needed_defaults(model))
-            short = self._encode(value, exclude_unset=True)
         return marked(whole, short)
+
+
+class _Forms(NamedTuple):
+    """Stored bytes, the value in them, and their trees as in unknown_fields.py."""
+
+    source: bytes
+    value: Any
+    stored: dict[str, Any]
+    known: dict[str, Any]
 
 
 class ResultSerializer:
@@ -130,7 +168,7 @@ class ResultSerializer:
         function = self._function
         try:
             # The parameters may have types that only a type checker imports.
-            result = SimpleNamespace(__annotations__={"return": function.__annotations__["return"]})
+            result = SimpleNamespace(__annotations__={"return": _annotations_of(function)["return"]})
             return TypedSerializer(typing.get_type_hints(result, function.__globals__, include_extras=True)["return"])
         except (AttributeError, KeyError, NameError) as fault:
             raise Misuse(
@@ -145,6 +183,14 @@ class ResultSerializer:
         return self._typed.loads(data)
 
 
+def _annotations_of(function: Callable[..., Any]) -> dict[str, Any]:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format, get_annotations
+
+        return get_annotations(function, format=Format.FORWARDREF)
+    return function.__annotations__
+
+
 def reads_as(serializer: Any, stored: bytes, expected: Any) -> bool:
     """Return whether `get` may have returned `expected` for bytes that differ from those of `expected`."""
     if (found := _read_or_none(serializer, stored)) is None:
@@ -154,9 +200,14 @@ def reads_as(serializer: Any, stored: bytes, expected: Any) -> bool:
             return bool(serializer.dumps(found) == serializer.dumps(expected))
         except InvalidValue:  # JSON reads NaN, and does not write it.
             return False
+    return _is_read_as(serializer, stored, found, serializer.loads(serializer.dumps(expected)))
+
+
+def _is_read_as(serializer: TypedSerializer, stored: bytes, found: Any, other: Any) -> bool:
+    """Return whether `other` could be a further read of `stored`, whose first read has returned `found`."""
     # A field that the bytes lack may get another default at each read, such as the time.
     unsteady = set(differences(serializer.loads(stored), found))
-    return unsteady.issuperset(differences(serializer.loads(serializer.dumps(expected)), found, is_strict=True))
+    return unsteady.issuperset(differences(other, found, is_strict=True))
 
 
 def _read_or_none(serializer: Any, data: bytes) -> Any:
@@ -166,23 +217,6 @@ def _read_or_none(serializer: Any, data: bytes) -> Any:
         if is_interrupt(fault):
             raise
         return None
-
-
-def _needed_defaults(value: Any) -> list[str]:
-    """Return the unset fields of a model that count as set, because a reader could not fill them in."""
-    fields = type(value).model_fields if is_model(value) else {}
-    return [
-        name for name in fields if name not in value.model_fields_set and not _is_fixed(fields[name], vars(value)[name])
-    ]
-
-
-def _is_fixed(field: Any, content: Any) -> bool:
-    if typing.get_origin(field.annotation) is typing.Literal and len(typing.get_args(field.annotation)) == 1:
-        return False  # It tells the members of a union apart.
-    if field.default_factory is not None:
-        return field.default_factory in (list, dict, set, tuple, frozenset) and not content
-    # A time or an id is mostly computed at the import, so each process has its own.
-    return not isinstance(content, date | UUID) and (content is field.default or is_same(content, field.default))
 
 
 def _reason(fault: Exception) -> str:

@@ -1,19 +1,44 @@
-"""Finds the fields of stored JSON that a program's type lacks, so that its change of the value can keep them."""
+"""Finds the fields of stored JSON that a program's type lacks, so that its change of the value can keep them.
+
+The functions compare three forms of a value: `stored`, `known` (as the type would write it), and `new`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any, NamedTuple
+import json
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from quorumcache.errors import InvalidValue
 
+#: The most reads of one value that look for the former names of its fields.
+PROBES_MAX: Final = 200
+#: No field that a type reads has this content.
+_PROBE: Final = {"\0": []}
+#: Fractions stay text, because a float would round them.
+_parse: Final = json.JSONDecoder(parse_float=msgspec.Raw, parse_constant=msgspec.Raw).decode
+#: The fields to keep: (id of an object in the new value, name) -> (that object, content).
+Found = dict[tuple[int, str], tuple[dict[str, Any], Any]]
 
-class Unknown(NamedTuple):
-    """The new JSON keeps a field if `holder[name]` is `content`."""
 
-    holder: dict[str, Any]
+class Extra(NamedTuple):
+    """A name that the object `stored` has, and its form `known` lacks."""
+
+    stored: dict[str, Any]
+    known: dict[str, Any]
     name: str
-    content: Any
+
+
+def tree_of(data: bytes) -> dict[str, Any]:
+    """Return JSON as plain objects, inside a dict so that the whole value can be replaced."""
+    return {"": _parse(data.decode())}
+
+
+def json_of(tree: dict[str, Any]) -> bytes:
+    """Undo `tree_of`."""
+    return msgspec.json.encode(tree[""])
 
 
 def would_erase() -> InvalidValue:
@@ -24,31 +49,96 @@ def would_erase() -> InvalidValue:
     )
 
 
-def unknown_fields(stored: dict[str, Any], known: dict[str, Any], new: dict[str, Any]) -> Iterator[Unknown]:
-    """Yield the parts of `stored` that `new` has to get. `known` is `stored` as the program's type would write it.
+def extras_in(stored: Any, known: Any) -> list[Extra]:
+    """Return the names that only `stored` has, at any depth."""
+    extras, left = [], [(stored, known)]
+    while left:
+        part, other = left.pop()
+        if type(part) is dict and type(other) is dict:
+            for name, content in part.items():
+                if name not in other:
+                    extras.append(Extra(part, other, name))
+                elif content != other[name]:
+                    left.append((content, other[name]))
+        elif type(part) is list and type(other) is list:
+            left += _changed_items(part, other)
+    return extras
 
-    A part that the change removes takes its fields with it. Raises InvalidValue if the part may have moved instead.
+
+def _changed_items(stored: list[Any], known: list[Any]) -> list[tuple[Any, Any]]:
+    pairs = [pair for pair in zip(stored, known, strict=False) if pair[0] != pair[1]]
+    # A set has any order, so its items may all be there.
+    is_reordered = bool(pairs) and pairs[0][0] in known and _texts_of(stored) == _texts_of(known)
+    return [] if is_reordered else pairs
+
+
+def _texts_of(items: list[Any]) -> set[bytes]:
+    return {msgspec.json.encode(item, order="sorted") for item in items}
+
+
+def drop_former_names(extras: Sequence[Extra], is_ignored: Callable[[], bool]) -> None:
+    """Remove those `extras` from their objects that the type does read, such as the former name of a field.
+
+    This spoils their contents for a moment. `is_ignored()` returns whether the type still reads the same value.
     """
+    by_field: dict[tuple[str, ...], list[Extra]] = {}
+    for extra in extras:
+        by_field.setdefault((extra.name, *extra.known), []).append(extra)
+    former: list[Extra] = []
+    left = [list(by_field.values())] if extras else []
+    for _ in range(PROBES_MAX):
+        if not left:
+            for stored, _, name in former:
+                del stored[name]
+            return
+        fields = left.pop()
+        contents = [(stored, name, stored[name]) for field in fields for stored, _, name in field]
+        for stored, name, _ in contents:
+            stored[name] = _PROBE
+        is_read = not is_ignored()
+        for stored, name, content in contents:
+            stored[name] = content
+        if is_read and len(fields) == 1:
+            former += fields[0]
+        elif is_read:
+            left += fields[::2], fields[1::2]
+    raise would_erase()
+
+
+def unknown_fields(stored: dict[str, Any], known: dict[str, Any], new: dict[str, Any], found: Found) -> None:
+    """Add the parts of `stored` that `new` has to get to `found`.
+
+    A part that the change removes takes its fields with it. Raises InvalidValue if the part may have moved instead, or
+    if `found` has another content for its place.
+    """
+    arrivals: set[bytes] | None = None
     for name, part in stored.items():
         if name not in known:
-            if name not in new:
-                yield Unknown(new, name, part)
-        elif _has_more(part, before := known[name]):
-            after = new.get(name)
-            if after != before and any(new[other] == before != known.get(other) for other in new):
+            if name not in new and found.setdefault((id(new), name), (new, part))[1] != part:
                 raise would_erase()
-            if isinstance(part, dict) and isinstance(after, dict):
-                yield from unknown_fields(part, before, after)
-            elif isinstance(after, list) and after[: len(before)] == before:
-                yield Unknown(new, name, part + after[len(before) :])
-            elif after or new.keys() - known.keys():
+            continue
+        if part == (before := known[name]):
+            continue
+        if (after := new.get(name)) != before:
+            if not _has_more(part, before):
+                continue
+            if arrivals is None:
+                arrivals = _texts_of([each for other, each in new.items() if each != known.get(other)])
+            if _texts_of([before]) <= arrivals:
                 raise would_erase()
+        if type(part) is dict and type(before) is dict and type(after) is dict:
+            unknown_fields(part, before, after, found)
+        elif type(after) is list and type(part) is list and after[: len(before)] == before:
+            whole = part + after[len(before) :]
+            if _has_more(part, before) and found.setdefault((id(new), name), (new, whole))[1] != whole:
+                raise would_erase()
+        elif after != before and (after or not new.keys() <= known.keys()):
+            raise would_erase()
 
 
 def _has_more(stored: Any, known: Any) -> bool:
-    if isinstance(stored, dict) and isinstance(known, dict):
+    if type(stored) is dict and type(known) is dict:
         return any(name not in known or _has_more(part, known[name]) for name, part in stored.items())
-    if isinstance(stored, list) and isinstance(known, list):
-        rest = [part for part, other in zip(stored, known, strict=False) if _has_more(part, other)]
-        return len(stored) > len(known) or any(part not in known for part in rest)  # A set has any order.
+    if type(stored) is list and type(known) is list:
+        return len(stored) > len(known) or any(_has_more(*pair) for pair in _changed_items(stored, known))
     return False

@@ -5,13 +5,64 @@ Without these fields, a stored value would change with the reader's defaults. No
 
 from __future__ import annotations
 
-from typing import Final
+import typing
+from datetime import date
+from functools import lru_cache
+from typing import Any, Final
+from uuid import UUID
 
 import msgspec
+
+from quorumcache.driver.values.sameness import SCALARS, is_model, is_same, parts_of
 
 MARK: Final = b"\t"
 _members: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _items: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
+_encode: Final = msgspec.json.encode
+_EMPTY: Final = {list: [], dict: {}, set: set(), tuple: (), frozenset: frozenset()}
+
+
+def copy_unset(value: Any, copy: Any) -> bool:
+    """Give the models in `copy` the unset fields of those in `value`, except fields that a reader could not fill in.
+
+    Return whether there is such an exception.
+    """
+    has_exception, left = False, [(value, copy)]
+    while left:
+        value, copy = left.pop()
+        if (defaults := _steady_defaults(type(value))) is not None and is_model(copy):
+            parts, copied, given = vars(value), vars(copy), value.__pydantic_fields_set__
+            for name in parts.keys() - given:
+                if name in defaults and (parts[name] is defaults[name] or _is_default(parts[name], defaults[name])):
+                    copy.__pydantic_fields_set__.discard(name)
+                else:
+                    has_exception = True
+        else:
+            parts, copied = parts_of(value) or {}, parts_of(copy) or {}
+        for name, part in parts.items():
+            if type(part) not in SCALARS and (type(part) not in _EMPTY or part) and name in copied:
+                left.append((part, copied[name]))
+    return has_exception
+
+
+@lru_cache(maxsize=1024)
+def _steady_defaults(kind: Any) -> dict[str, Any] | None:
+    """Return the defaults of a model that are the same for every reader, and None for any other class."""
+    if not hasattr(kind, "__pydantic_fields_set__"):
+        return None
+    defaults = {}
+    for name, field in kind.model_fields.items():
+        is_tag = typing.get_origin(field.annotation) is typing.Literal and len(typing.get_args(field.annotation)) == 1
+        if field.default_factory in _EMPTY:
+            defaults[name] = _EMPTY[field.default_factory]
+        # A time or an id is mostly computed at the import, so each process has its own.
+        elif not (is_tag or field.default_factory or isinstance(field.default, date | UUID)):
+            defaults[name] = field.default
+    return defaults
+
+
+def _is_default(content: Any, default: Any) -> bool:
+    return (type(content) in _EMPTY and not content and content == default) or is_same(content, default)
 
 
 def marked(whole: bytes, short: bytes) -> bytes:
@@ -25,16 +76,17 @@ def marked(whole: bytes, short: bytes) -> bytes:
         members, kept = _members(whole), _members(short)
     except (ValueError, msgspec.DecodeError):  # A model's own serializer may write anything.
         return whole
-    parts: list[bytes] = []
+    parts: list[Any] = []
     has_kept = False
     for name, content in members.items():
-        comma, label = b"," if parts else b"", msgspec.json.encode(name) + b":"
+        comma = b"," if parts else b""
         if name in kept:
             comma = MARK + comma + MARK if comma and not has_kept else comma
-            parts.append(comma + label + marked(bytes(content), bytes(kept[name])))
+            part = content if content == kept[name] else marked(bytes(content), bytes(kept[name]))
+            parts += comma, _encode(name), b":", part
             has_kept = True
         else:
-            parts.append(MARK + comma + label + bytes(content) + MARK)
+            parts += MARK, comma, _encode(name), b":", content, MARK
     return b"{%b}" % b"".join(parts).replace(2 * MARK, b"")
 
 

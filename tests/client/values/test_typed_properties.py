@@ -2,8 +2,9 @@
 
 import json
 import typing
+from contextlib import nullcontext
 from dataclasses import dataclass, field, make_dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time
 from decimal import Decimal
 from enum import IntEnum, StrEnum
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
@@ -108,6 +109,10 @@ class Renamed(pydantic.BaseModel):
     n: int = pydantic.Field(validation_alias=pydantic.AliasChoices("former", "n"))
 
 
+class Stamped(pydantic.BaseModel):
+    id: UUID = pydantic.Field(default_factory=uuid4)
+
+
 NEW = {"n": 1, "blocked": True}
 
 
@@ -121,6 +126,11 @@ NEW = {"n": 1, "blocked": True}
         (dict[str, Old], {"a": NEW}, {"b": Old(1)}, None),
         (dict[str, Old], {"a": NEW, "b": {"n": 2}}, {"a": Old(2), "b": Old(1)}, None),
         (Renamed, {"former": 1, "blocked": True}, Renamed(n=2), NEW | {"n": 2}),
+        (Renamed, {"former": 1, "n": 1, "blocked": True}, Renamed(n=2), NEW | {"n": 2}),
+        (list[Renamed], [{"former": 1}, {"former": 2}], [Renamed(n=2)], [{"n": 2}]),
+        (list[Renamed], [{"former": 1, "blocked": True}], [Renamed(n=2)], None),
+        (Stamped, {"blocked": True}, Stamped(id=UUID(int=0)), {"id": str(UUID(int=0)), "blocked": True}),
+        (set[int], [2, 1], {3}, [3]),
     ],
 )
 def test_a_change_keeps_unknown_fields_or_is_refused(kind: Any, stored: Any, new: Any, expected: Any) -> None:
@@ -130,6 +140,77 @@ def test_a_change_keeps_unknown_fields_or_is_refused(kind: Any, stored: Any, new
     except InvalidValue:
         found = None
     assert found == expected
+
+
+def test_unknown_fields_stay_as_they_were_stored() -> None:
+    serializer, unknown = serializer_of(Old), b'"price":1.10,"exact":0.12345678901234567890123,"id":%d' % 10**30
+    assert serializer.keeping(b'{"n":2.0}', [b'{"n":1,%b}' % unknown]) == b'{"n":2.0,%b}' % unknown
+
+
+@pytest.mark.parametrize("name", ["former", "n"])
+def test_the_number_of_reads_does_not_grow_with_the_unknown_fields(name: str) -> None:
+    reads = []
+
+    class Counted(Renamed):
+        def model_post_init(self, _context: Any) -> None:
+            reads.append(1)
+
+    serializer, unknown = serializer_of(Counted), {f"field{number}": number for number in range(2000)}
+    kept = serializer.keeping(b'{"n":2}', [json.dumps({name: 1} | unknown).encode()])
+    assert (json.loads(kept), len(reads) < 50) == ({"n": 2} | unknown, True)
+
+
+@pytest.mark.parametrize("is_copied", [False, True])
+async def test_unknown_fields_move_with_their_object_or_the_transaction_is_refused(
+    client: Client, is_copied: bool
+) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Old))
+    await newer.set_many(seats := {"a": NEW, "b": {"n": 2, "blocked": False}})
+    with pytest.raises(InvalidValue, match="another key") if is_copied else nullcontext():
+        async with older.transaction() as t:
+            for key, guest in zip("ba", [await t.get("a"), await t.get("b")], strict=True):
+                t.set(key, Old(guest.n) if is_copied else guest)
+    assert await newer.get_many(["a", "b"]) == (seats if is_copied else {"a": seats["b"], "b": NEW})
+
+
+async def test_new_objects_keep_unknown_fields_that_are_the_same_in_all_keys(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Old))
+    await newer.set_many({"a": NEW, "b": NEW | {"n": 2}})
+    async with older.transaction() as t:
+        for key, account in (await t.get_many(["a", "b"])).items():
+            t.set(key, Old(account.n + 1))
+    assert await newer.get_many(["a", "b"]) == {"a": NEW | {"n": 2}, "b": NEW | {"n": 3}}
+
+
+def test_a_model_whose_serializer_needs_all_fields_is_stored_without_marks() -> None:
+    class Price(pydantic.BaseModel):
+        currency: str = "EUR"
+
+        @pydantic.model_serializer(mode="wrap")
+        def _upper(self, handler: Any) -> Any:
+            return {"currency": handler(self)["currency"].upper()}
+
+    assert serializer_of(Price).dumps(Price()) == b'{"currency":"EUR"}'
+
+
+def test_a_parser_for_raw_input_is_no_constraint_on_a_dataclass() -> None:
+    tags = Annotated[list[str], pydantic.BeforeValidator(str.split), pydantic.Field(max_length=2)]
+    serializer = serializer_of(CLASSES["dataclass"](tags))
+    assert serializer.loads(b'{"inner":["a","b"]}').inner == ["a", "b"]
+    with pytest.raises(InvalidValue):
+        serializer.loads(b'{"inner":["a","b","c"]}')
+
+
+def test_msgpack_takes_a_time_of_the_hour_when_clocks_go_back() -> None:
+    serializer, moment = serializer_of("msgpack"), REPEATED.replace(fold=1)
+    assert serializer.loads(serializer.dumps([moment]))[0].timestamp() == moment.timestamp()
+
+
+@pytest.mark.parametrize("layer", ["dataclass", "model"])
+def test_a_time_of_day_whose_zone_would_get_lost_is_refused(layer: str) -> None:
+    kind, value = wrapped(layer, time, REPEATED.timetz())
+    with pytest.raises(InvalidValue):
+        serializer_of(kind).dumps(value)
 
 
 async def test_no_change_by_an_older_release_erases_a_field(client: Client) -> None:
