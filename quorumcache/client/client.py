@@ -385,8 +385,8 @@ class Client(Generic[V]):
     def counts(self) -> dict[str, int]:
         """The numbers of events so far, such as fast reads, misses, write attempts and rejected lies."""
         connection = self._operations.connection
-        loaders = connection.loader_limit
-        return connection.engine.knowledge.counts | connection.counts | loaders.counts | loaders.run_counts
+        loaders = connection.loader_limit.counts | connection.loader_limit.run_counts | connection.unstored.counts
+        return connection.engine.knowledge.counts | connection.counts | loaders
 
     @property
     def namespace_name(self) -> str:
@@ -706,6 +706,7 @@ class Client(Generic[V]):
         lock_ttl: Duration = LOCK_TTL_S,
         keep_none: bool = True,
         background: bool = False,
+        background_timeout: Duration | None = None,
     ) -> V:
         """Return the key's value. If there is none, run `loader()`, keep its result for `ttl`, and return that.
 
@@ -719,6 +720,9 @@ class Client(Generic[V]):
         - `background`: the loader uses no resources of its caller, so it may outlive the call. Callers get the old
           value at once during an early run, and also during the `stale` time (stale-while-revalidate).
         - `timeout`: the time for the whole call, and for each run. `cache_timeout`: the time to wait for the cache.
+          A blocking loader cannot be stopped, so its late result is still stored.
+        - `background_timeout`: the time for each background run, in place of `timeout`. The run goes on after its
+          callers have left, and stores its result.
         - `on_unavailable`: "load" runs the loader if the cache cannot be reached, "raise" raises Unavailable.
           During such an outage, only the client's `outage_loaders_max` loaders run at a time.
         - `keep_none`: with False, a result of None is not stored, so the next call runs the loader again.
@@ -732,7 +736,7 @@ class Client(Generic[V]):
         """
         policy = policy_of(
             ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none, background
-        )
+        ).with_background_timeout(background_timeout)
         value: V = await get_or_set(self._operations, key, loader, policy.checked(self._operations))
         return value
 
@@ -764,6 +768,7 @@ class Client(Generic[V]):
         lock_ttl: Duration = LOCK_TTL_S,
         keep_none: bool = True,
         background: bool = False,
+        background_timeout: Duration | None = None,
     ) -> Any:
         """Keep the results of a function in the cache, as `get_or_set` does with values.
 
@@ -783,7 +788,7 @@ class Client(Generic[V]):
         """
         policy = policy_of(
             ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none, background
-        )
+        ).with_background_timeout(background_timeout)
         decorator = self._decorator(policy, key, serializer)
         return decorator if function is None else decorator(function)
 

@@ -14,7 +14,7 @@ from hashlib import blake2b
 from typing import Any, Final, TypeVar
 
 from quorumcache.client import SyncClient
-from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Loader, Policy, get_or_set
+from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, UNANSWERED, Loader, Policy, Read, get_or_set
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S, check_lock
 from quorumcache.client.sync.loaders import blocking_get_or_set
 from quorumcache.core.client.exact.combined import Joining
@@ -238,12 +238,12 @@ class Entries:
         policy, read = self._loading(ttl)
         return await get_or_set(self._operations, key, loader, policy.checked(self._operations), read)
 
-    def _loading(self, ttl: float) -> tuple[Policy, tuple[None, bytes] | None]:
+    def _loading(self, ttl: float) -> tuple[Policy, Read | None]:
         """Return the policy for a loader, and during an outage a miss that stands for its read."""
         operations = self._operations
         if self.outage.is_on or not operations.knows_cluster:
             operations.connection.loader_limit.note_outage()
-            return _LOADING._replace(ttl=ttl, store=_store_nothing), (None, b"")
+            return _LOADING._replace(ttl=ttl, store=_store_nothing), UNANSWERED
         needs_claim = self._locks is not None and not operations.is_exact and not operations.is_primary
         return _LOADING._replace(ttl=ttl, store=self._store_loaded if needs_claim else None), None
 

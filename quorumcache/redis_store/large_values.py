@@ -32,7 +32,7 @@ from quorumcache.core.model import (
     header_stamp,
     stamp_time,
 )
-from quorumcache.driver.namespace.lease import Lease, header_of, time_of
+from quorumcache.driver.namespace.lease import DROPPED_US, Lease, header_of, time_of
 from quorumcache.driver.namespace.operations import Fill, Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX, Joined, LeaseCheck, is_root
 from quorumcache.driver.runtime.backoff import backoff_s
@@ -56,8 +56,6 @@ KNOWN_ROOTS_MAX: Final = 1024
 ROOT_TRIES: Final = 16
 #: How often a plain root gets another time because nodes refuse it.
 _ANNOUNCEMENTS_MAX: Final = 4
-#: The expiry time of the entry that replaces a root without pages. A lease cannot write tombstones.
-_DROPPED_US: Final = 1
 _NOT_WRITTEN: Final = Unchanged(b"", b"")
 _LOG: Final = logging.getLogger(__name__)
 
@@ -138,7 +136,7 @@ class LargeValues:
         """Remove a value that has lost a page, unless its key was written. Return the header that stands for it."""
         with _left_to_sweep():
             async with Lease(space, {slot: root.header}) as lease:
-                await lease.store({slot: (envelope.DELETED, _DROPPED_US)})
+                await lease.drop(slot)
             if type(now := await space.read(slot)) is Missed:
                 return now.header
         return root.header
@@ -334,7 +332,7 @@ def _is_replaced(space: Operations, layout: Layout, now: Outcome) -> bool:
         return not is_root(now.salted) or layout_of(layout.slot, now.salted[SALT_BYTES:]).id != layout.id
     # An unfinished PERSIST may bring an expired exact root back.
     header = header_of(now)
-    is_removed = bool(header) and (header_is_delete(header) or header_expires_at(header) == _DROPPED_US)
+    is_removed = bool(header) and (header_is_delete(header) or header_expires_at(header) == DROPPED_US)
     return is_certain(space, now) and (is_removed or not space.is_exact)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
 from collections.abc import Callable, Coroutine
 from types import MethodType
 from typing import Any, Generic, Literal, ParamSpec, TypedDict, TypeVar, overload
@@ -42,12 +43,15 @@ class CachedOptions(TypedDict, total=False):
     lock_ttl: Duration
     keep_none: bool
     background: bool
+    background_timeout: Duration | None
 
 
 def keys_of(function: object, maker: KeyMaker | None, known: Known) -> Keys:
     """Return the keys of a function's results; see `Keys`. Raises Misuse if its results cannot be cached."""
-    if isinstance(function, (classmethod, staticmethod, property)):
+    if isinstance(function, (staticmethod, property)):
         raise Misuse(f"cached(...) must be below @{type(function).__name__}, next to the function")
+    if isinstance(function, classmethod):
+        function = function.__func__
     if not callable(function):
         raise Misuse(
             f"cached(...) is for functions, not for a {type(function).__name__}; options go by name, as cached(ttl=60)"
@@ -77,8 +81,9 @@ class CachedFunction(Generic[P, R]):
         results: ResultConverter | None = None,
     ) -> None:
         functools.update_wrapper(self, keys.function)  # Call this first: it also copies the function's attributes.
+        plain: Callable[..., Any] = function.__func__ if isinstance(function, classmethod) else function
         #: The function without the cache.
-        self.__wrapped__ = MethodType(function, bound[-1]) if bound else function
+        self.__wrapped__ = MethodType(plain, bound[-1]) if bound else plain
         self._operations = operations
         self._function = function
         self.policy = policy
@@ -103,7 +108,9 @@ class CachedFunction(Generic[P, R]):
         return (getattr, (self._bound[-1], self.__name__)) if self._bound else self.__qualname__
 
     def __get__(self, instance: Any, owner: type | None = None) -> CachedFunction[..., R]:
-        """Return the function as a method that is bound to `instance`."""
+        """Return the function as a method that is bound to `instance`, or as a class method to its class."""
+        if isinstance(self._function, classmethod) and not self._bound:
+            instance = owner or type(instance)
         if instance is None:
             return self
         return CachedFunction(
@@ -114,7 +121,7 @@ class CachedFunction(Generic[P, R]):
         """Return the result, from the cache or else from the function. Raises as `Client.get_or_set` does."""
         function = self._loader_for(args, kwargs)
         loader = function if self._is_async else BlockingLoader(function)
-        value: R = await get_or_set(self._operations, self.key_of(*args, **kwargs), loader, self.policy)
+        value: R = await get_or_set(self._operations, self._key_of_call(args, kwargs), loader, self.policy)
         return value
 
     def _loader_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Callable[[], Any]:
@@ -128,6 +135,16 @@ class CachedFunction(Generic[P, R]):
 
     def key_of(self, *args: P.args, **kwargs: P.kwargs) -> str | bytes:
         """Return the key of the result for these arguments."""
+        if self._bound or not _lacks_class(self._keys, args):
+            return self._key_of_call(args, kwargs)
+        if self._keys.needs_first_argument:
+            raise Misuse(
+                f"the key of {self._keys.name} depends on its class, and from Python 3.13 on, a class method does not "
+                "pass that to key_of and invalidate: put @classmethod below cached(...), next to the function"
+            )
+        return self._key_of_call((None, *args), kwargs)
+
+    def _key_of_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | bytes:
         return self._keys.key_of((*self._bound, *args), kwargs)
 
     async def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> None:
@@ -143,6 +160,21 @@ class CachedFunction(Generic[P, R]):
         """
         begin, pattern = self._keys.all_keys()
         return await delete_listed(self._operations, begin, pattern.fullmatch)
+
+
+def _lacks_class(keys: Keys, args: tuple[Any, ...]) -> bool:
+    """Return whether `args` are meant for a function below `@classmethod`, and do not begin with its class."""
+    *path, name = keys.function.__qualname__.split(".")
+    if sys.version_info < (3, 13) or not path or path[-1] == "<locals>":
+        return False
+    if args and isinstance(args[0], type) and isinstance(inspect.getattr_static(args[0], name, None), classmethod):
+        return False
+    owner = functools.reduce(
+        lambda outer, part: getattr(outer, part, None), path, sys.modules.get(keys.function.__module__)
+    )
+    if owner is None:  # Nobody can look up a class inside a function.
+        return keys.first_parameter == "cls"
+    return isinstance(inspect.getattr_static(owner, name, None), classmethod)
 
 
 class Decorator:

@@ -11,6 +11,7 @@ import enum
 import inspect
 import re
 import string
+import sys
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -70,7 +71,22 @@ class Keys:
                 - self._signature.bind_partial(*self._args, **self._kwargs).arguments.keys()
             )
             if left and not self._template.fields:
-                raise Misuse(f"the key {maker!r} of {self.name} is the same for all arguments: name some in braces")
+                raise Misuse(
+                    f"the key {maker!r} of {self.name} is the same for all arguments: name some in braces. If the "
+                    f"result depends on none of them, give a key function: key=lambda *args, **kwargs: {maker!r}"
+                )
+
+    @property
+    def first_parameter(self) -> str:
+        """The name of the function's first parameter, or an empty string."""
+        return next(iter(self._signature.parameters), "")
+
+    @property
+    def needs_first_argument(self) -> bool:
+        """Whether the keys may depend on the first argument."""
+        if self._template is None:
+            return True
+        return any(_parameter_in(field) == self.first_parameter for field, _ in self._template.fields)
 
     def key_of(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | bytes:
         """Return the key of a call. Raises Misuse if no key can hold its arguments, and TypeError as the call itself
@@ -119,12 +135,12 @@ class Keys:
             if self._template is not None or not hasattr(self.function, "__wrapped__"):
                 raise
         # The arguments do not fit the inner function, but its decorator may add some. Use the decorator's signature.
-        return inspect.signature(self.function, follow_wrapped=False).bind(*args, **kwargs)
+        return signature_of(self.function, follow_wrapped=False).bind(*args, **kwargs)
 
     @cached_property
     def _signature(self) -> inspect.Signature:
         try:
-            return inspect.signature(self.function)
+            return signature_of(self.function)
         except ValueError:
             raise Misuse(
                 f"Python cannot inspect the parameters of {self.name}: give cached(...) a key function"
@@ -184,7 +200,7 @@ class _Template:
             self._literals[-1] += literal
             if field is None:
                 continue
-            if re.split(r"[.[]", field)[0] not in parameters:
+            if _parameter_in(field) not in parameters:
                 raise Misuse(f"the key {text!r} of {name} names {field!r}, which is no parameter of it")
             how = (f"!{conversion}" if conversion else "") + (f":{spec}" if spec else "")
             self.fields.append((field, "" if how == "" else f"{{{field}{how}}}"))
@@ -235,6 +251,10 @@ class _Template:
         return self._literals[0], re.compile(pattern + f"(#{_HASH_PATTERN})?".encode(), re.DOTALL)
 
 
+def _parameter_in(field: str) -> str:
+    return re.split(r"[.[]", field)[0]
+
+
 def _splits_one_way(texts: Sequence[str], separators: Sequence[str]) -> bool:
     """Return whether `texts`, joined with `separators`, can be split again in only one way."""
     joined = "".join(part for pair in zip(texts, [*separators, ""], strict=True) for part in pair)
@@ -247,6 +267,15 @@ def _splits_one_way(texts: Sequence[str], separators: Sequence[str]) -> bool:
         end = joined.rindex(separator, 0, end)
         last.append(end)
     return first == last[::-1]
+
+
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Return the signature of `function`, even if an annotation names a type that only type checkers import."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
 
 
 def check_maker(maker: object) -> None:
@@ -320,7 +349,7 @@ def _is_made_at_run_time(name: str) -> bool:
 
 def _defaults(function: Callable[..., Any]) -> Iterator[tuple[str, Any]]:
     """Yield the default values of a function's parameters. They can capture a variable, as in `lambda x=x: ...`."""
-    for name, parameter in inspect.signature(function).parameters.items():
+    for name, parameter in signature_of(function).parameters.items():
         if parameter.default is not parameter.empty:
             yield name, parameter.default
 

@@ -26,6 +26,7 @@ from quorumcache.driver.namespace.encoding import is_stand_in
 from quorumcache.driver.namespace.lease import Lease, header_of, time_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.single_flight import Abandoned, SharedCall
+from quorumcache.driver.runtime.unstored import Reason
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
 from quorumcache.driver.values.interrupts import is_interrupt
@@ -33,10 +34,13 @@ from quorumcache.errors import (
     DeadlineExceeded,
     Misuse,
     OutcomeUnknown,
+    QuorumCacheError,
     Unavailable,
 )
 
 CACHE_TIMEOUT_S: Final = 2.0
+#: The most late runs of one key in one client. At this limit, callers wait until one of them ends.
+LATE_RUNS_MAX: Final = 4
 
 
 class Policy(NamedTuple):
@@ -55,10 +59,20 @@ class Policy(NamedTuple):
     keep_none: bool
     #: Whether the loader may outlive its caller.
     background: bool = False
+    #: If set, a background run may take so long, and goes on without callers.
+    background_timeout: float | None = None
     #: Whether callers wait until the result is stored, for up to about `cache_timeout`.
     waits_for_store: bool = False
     #: Called instead of `Lease.store`, if the write needs more than the lease.
     store: Callable[[Lease, dict[bytes, tuple[bytes, int]]], Awaitable[object]] | None = None
+
+    def with_background_timeout(self, limit: Duration | None) -> Policy:
+        """Return the policy with `limit` as its `background_timeout`. Raises Misuse."""
+        if limit is None:
+            return self
+        if not self.background:
+            raise Misuse("background_timeout needs background=True, because only then may a loader outlive its caller")
+        return self._replace(background_timeout=seconds_of(limit, "background_timeout"))
 
     def checked(self, operations: Operations) -> Policy:
         """Return the policy with the default time to live filled in. Raises Misuse if it does not fit the client."""
@@ -119,6 +133,18 @@ class Cached(NamedTuple):
     is_due: bool
 
 
+class Read(NamedTuple):
+    """The result of `read_cached`. `cached` is None for a miss, and `header` is that of the entry, if there is one."""
+
+    cached: Cached | None
+    header: bytes
+    #: False if the cache could not be reached.
+    is_answered: bool = True
+
+
+UNANSWERED: Final = Read(None, b"", is_answered=False)
+
+
 class _Unstorable(Exception):
     """Carries a result that the serializer refuses. Only the run's own caller gets it, because it cannot be copied."""
 
@@ -131,7 +157,7 @@ async def get_or_set(
     key: Key,
     loader: Loader | BlockingLoader,
     policy: Policy,
-    read: tuple[Cached | None, bytes] | None = None,
+    read: Read | None = None,
 ) -> Any:
     """Do the work of `Client.get_or_set`. `policy` comes from `Policy.checked`.
 
@@ -143,13 +169,15 @@ async def get_or_set(
     cached: Cached | None = None
     try:
         async with asyncio.timeout(policy.timeout) as deadline:
-            cached, seen = read or await read_cached(operations, slot, policy)
-            if cached is not None and not cached.is_due:
+            # A blocking driver can read before the event loop has connected, but a run needs that connection.
+            if read is None or (read.is_answered and not operations.engine.is_ready):
+                read = await read_cached(operations, slot, policy)
+            if (cached := read.cached) is not None and not cached.is_due:
                 return cached.value
             caller = _Caller(operations, slot, loader, policy)
-            if cached is not None and not caller.has_to_wait(cached, seen):
+            if cached is not None and not caller.has_to_wait(cached, read):
                 return cached.value
-            return await caller.fresh_value(seen)
+            return await caller.fresh_value(read)
     except Exception as error:
         is_late = isinstance(error, TimeoutError) and deadline.expired()
         if cached is not None and caller and caller.call and _may_hide(error):
@@ -173,57 +201,73 @@ class _Caller:
         #: The last run that this caller has begun or joined.
         self.call: SharedCall[bytes | None] | None = None
 
-    def has_to_wait(self, due: Cached, seen: bytes) -> bool:
+    def has_to_wait(self, due: Cached, read: Read) -> bool:
         """Return whether the caller needs a fresher value than `due`. If not, see to it that a run renews the value."""
-        is_running, limit = self._running(seen) is not None, self._operations.connection.loader_limit
+        is_running, limit = self._running(read) is not None, self._operations.connection.loader_limit
+        may_begin = not is_running and self._has_late_room
         if not self._policy.background:
-            return due.is_expired or not is_running
-        if not is_running and limit.has_background_room:
-            self._begin(self._slot, partial(self._refresh, seen)).call.hold()
+            return due.is_expired or may_begin
+        if may_begin and limit.has_background_room:
+            self._begin(self._slot, partial(self._refresh, read)).call.hold()
         elif not is_running:
             limit.run_counts["refreshes_skipped"] += 1
         return False
 
-    async def fresh_value(self, seen: bytes) -> Any:
+    async def fresh_value(self, read: Read) -> Any:
         """Return the result of a run. If another caller's run is abandoned, go on with the next one."""
         operations = self._operations
         loads, is_shared = operations.engine.loads, True
-        while is_shared and (call := self._running(seen)) is not None:
-            self.call = call
-            try:
-                return _value_of(operations, await loads.join(call))
-            except Abandoned:
-                # The newest waiter goes first. The oldest has the least time left, so each run would be abandoned.
-                if call.waiting:
-                    await asyncio.sleep(0)
-            except _Unstorable:
-                is_shared = False
-        run = self._begin(self._slot if is_shared else self, partial(self._work, seen))
+        while is_shared:
+            if (call := self._running(read)) is not None:
+                self.call = call
+                try:
+                    return _value_of(operations, await loads.join(call))
+                except Abandoned:
+                    # The newest waiter goes first. The oldest has the least time left, so each run would be abandoned.
+                    if call.waiting:
+                        await asyncio.sleep(0)
+                except _Unstorable:
+                    is_shared = False
+            elif self._has_late_room:
+                break
+            else:
+                self.call = loads.late(self._slot)[-1]
+                await loads.await_late(self._slot)
+                read = await read_cached(operations, self._slot, self._policy)
+                if read.cached is not None and not read.cached.is_expired:
+                    return read.cached.value
+        run = self._begin(self._slot if is_shared else self, partial(self._work, read))
         run.call.is_overtaken = not is_shared  # It would not hear of this client's writes.
         try:
             return _value_of(operations, await run.wait())
         except _Unstorable as unstorable:
             return unstorable.value
 
-    def _running(self, seen: bytes) -> SharedCall[bytes | None] | None:
+    @property
+    def _has_late_room(self) -> bool:
+        return len(self._operations.engine.loads.late(self._slot)) < LATE_RUNS_MAX
+
+    def _running(self, read: Read) -> SharedCall[bytes | None] | None:
         loads = self._operations.engine.loads
-        loads.overtake_older(self._slot, time_of(seen))
+        loads.overtake_older(self._slot, time_of(read.header))
         return loads.running(self._slot)
 
     def _begin(self, key: object, work: Callable[[LoaderRun], Awaitable[bytes | None]]) -> LoaderRun:
-        run = LoaderRun(self._operations, key, self._loader, work)
+        run, policy = LoaderRun(self._operations, key, self._loader, work), self._policy
         self.call = run.call
-        if self._policy.background and self._operations.connection.loader_limit.has_background_room:
-            run.detach(self._policy.timeout)
+        if policy.background and self._operations.connection.loader_limit.has_background_room:
+            run.detach(policy.background_timeout or policy.timeout)
+            if policy.background_timeout is not None:
+                run.call.hold()
         return run
 
-    def _work(self, seen: bytes, run: LoaderRun) -> Awaitable[bytes | None]:
+    def _work(self, read: Read, run: LoaderRun) -> Awaitable[bytes | None]:
         load = _load_and_store if self._policy.lock is None else _load_with_lock
-        return load(self._operations, self._slot, seen, run, self._policy)
+        return load(self._operations, self._slot, read, run, self._policy)
 
-    async def _refresh(self, seen: bytes, run: LoaderRun) -> bytes | None:
+    async def _refresh(self, read: Read, run: LoaderRun) -> bytes | None:
         try:
-            return await self._work(seen, run)
+            return await self._work(read, run)
         except Exception as error:
             if not isinstance(error, _Unstorable):
                 self._operations.connection.loader_limit.note_hidden(run.call, error)
@@ -244,8 +288,8 @@ def check_loader(loader: object) -> None:
     raise Misuse(f"a loader of type {type(loader).__name__}: give a function that returns the value, as lambda: value")
 
 
-async def read_cached(operations: Operations, slot: bytes, policy: Policy) -> tuple[Cached | None, bytes]:
-    """Return the cached value of `slot`, or None for a miss or an outage, and the header that the read found."""
+async def read_cached(operations: Operations, slot: bytes, policy: Policy) -> Read:
+    """Return the cached value of `slot`, and the header that the read found."""
     try:
         async with operations.limit(policy.cache_timeout):
             if is_stand_in(slot):
@@ -255,15 +299,15 @@ async def read_cached(operations: Operations, slot: bytes, policy: Policy) -> tu
         outcome = await operations.whole(slot, outcome)
         if type(outcome) is not Found:
             operations.check_miss(outcome)
-            return None, header_of(outcome)
+            return Read(None, header_of(outcome))
     except (Unavailable, TimeoutError) as fault:
         operations.connection.loader_limit.note_outage()
         if policy.on_unavailable == "raise":
             if isinstance(fault, TimeoutError):
                 raise DeadlineExceeded(f"the cache did not answer within {policy.cache_timeout:g} s") from None
             raise
-        return None, b""
-    return _cached_in(operations, slot, outcome, policy), outcome.header
+        return UNANSWERED
+    return Read(_cached_in(operations, slot, outcome, policy), outcome.header)
 
 
 def _cached_in(operations: Operations, slot: bytes, outcome: Found, policy: Policy) -> Cached | None:
@@ -294,63 +338,102 @@ def _serialized(operations: Operations, run: LoaderRun, result: Any) -> bytes | 
 
 
 async def _load_with_lock(
-    operations: Operations, slot: bytes, seen: bytes, run: LoaderRun, policy: Policy
+    operations: Operations, slot: bytes, read: Read, run: LoaderRun, policy: Policy
 ) -> bytes | None:
     """Do `_load_and_store` under the lock between processes, unless another process stores the value first."""
     assert policy.lock is not None
 
     async def look() -> Cached | None:
-        nonlocal seen
-        run.call.seen_us = time_of(seen)  # A caller that has seen a later entry must not get the result of this read.
-        cached, seen = await read_cached(operations, slot, policy)
-        return None if cached is None or cached.is_due else cached
+        nonlocal read
+        # A caller that has seen a later entry must not get the result of this read.
+        run.call.seen_us = time_of(read.header)
+        read = await read_cached(operations, slot, policy)
+        return None if read.cached is None or read.cached.is_due else read.cached
 
     lock, found = await lock_or_value(operations, slot, policy.lock, policy.lock_ttl, look)
     if found is not None:
         return found.data
     try:
-        return await _load_and_store(operations, slot, seen, run, policy)
+        return await _load_and_store(operations, slot, read, run, policy)
     finally:
         if lock is not None:
             await release_or_expire(lock)
 
 
 async def _load_and_store(
-    operations: Operations, slot: bytes, seen: bytes, run: LoaderRun, policy: Policy
+    operations: Operations, slot: bytes, read: Read, run: LoaderRun, policy: Policy
 ) -> bytes | None:
     """Run the loader, store its value, and return the serialized value. Raises InvalidValue if the serializer refuses
     it.
 
-    `seen` is the header that the last read found. Each caller decodes its own copy of the value, so the first call
-    returns the same as later calls.
+    Each caller decodes its own copy of the value, so the first call returns the same as later calls.
     """
     call = run.call
-    call.seen_us = time_of(seen)
-    async with Lease(operations, {slot: seen}) as lease:
+    call.seen_us = time_of(read.header)
+    async with Lease(operations, {slot: read.header}) as lease:
         async with operations.connection.loader_limit.admit(call.turn):
             start_s = time.monotonic()
             value = await run.load()
         compute_us = round((time.monotonic() - start_s) * 1e6)
-        data = _serialized(operations, run, value)
-        # Store nothing without a connection: the expiry needs the cluster time, which the client learns from the nodes.
-        if call.is_overtaken or not operations.engine.is_open or (data is None and not policy.keep_none):
-            return data
-        stored = envelope.wrap(data, compute_us, operations.expires_at(policy.ttl))
-        is_large = operations.is_large(stored)
-        if len(stored) > (operations.whole_bytes_max + envelope.BYTES if is_large else operations.value_bytes_max):
-            operations.connection.counts["results_too_large"] += 1
-            return data
-        expires_at_us = 0 if policy.ttl is None else operations.expires_at(policy.ttl + policy.stale)
-        limit_s = None if is_large else policy.cache_timeout + lease.floor_wait_s
-        storing = _store(lease, {slot: (stored, expires_at_us)}, policy, limit_s)
-        # A program that does not wait for a large value might end before the last page every time.
-        await (storing if is_large or policy.waits_for_store else call.answer_when(data, storing))
+        result = _ResultStore(operations, slot, read, lease, policy)
+        try:
+            data = _serialized(operations, run, value)
+        except _Unstorable:
+            await result.drop_old_value()
+            raise
+        if data is None and not policy.keep_none:
+            await call.answer_when(data, result.drop_old_value())
+        else:
+            await result.store(call, data, compute_us)
     return data
 
 
-async def _store(lease: Lease, values: dict[bytes, tuple[bytes, int]], policy: Policy, limit_s: float | None) -> None:
-    try:
-        async with asyncio.timeout(limit_s):
-            await (policy.store or Lease.store)(lease, values)
-    except (Unavailable, OutcomeUnknown, TimeoutError):
-        pass  # The value is served; the next call tries again.
+class _ResultStore:
+    """Stores the result of one run under its `lease`, or counts why it cannot."""
+
+    def __init__(self, operations: Operations, slot: bytes, read: Read, lease: Lease, policy: Policy) -> None:
+        self._operations, self._slot, self._read, self._lease, self._policy = operations, slot, read, lease, policy
+        self._limit_s = policy.cache_timeout + lease.floor_wait_s
+
+    async def store(self, call: SharedCall[bytes | None], data: bytes | None, compute_us: int) -> None:
+        """Store `data`. The callers of `call` may get it a little before that."""
+        operations, policy = self._operations, self._policy
+        if call.is_overtaken:
+            return self._note("overtaken")
+        if not operations.engine.is_open:  # The expiry needs the cluster time, which the client learns from the nodes.
+            return self._note("unavailable")
+        stored = envelope.wrap(data, compute_us, operations.expires_at(policy.ttl))
+        is_large = operations.is_large(stored)
+        if len(stored) > (operations.whole_bytes_max + envelope.BYTES if is_large else operations.own_bytes_max):
+            self._note("too_large")
+            return await call.answer_when(data, self.drop_old_value())
+        expires_at_us = 0 if policy.ttl is None else operations.expires_at(policy.ttl + policy.stale)
+        writing = self._write(stored, expires_at_us, None if is_large else self._limit_s)
+        # A program that does not wait for a large value might end before the last page every time.
+        return await (writing if is_large or policy.waits_for_store else call.answer_when(data, writing))
+
+    async def drop_old_value(self) -> None:
+        """Remove the value that the run was to replace, because the loader has shown that it is outdated."""
+        if self._read.cached is None:
+            return
+        try:
+            async with asyncio.timeout(self._limit_s):
+                await self._lease.drop(self._slot)
+        except (Unavailable, OutcomeUnknown, TimeoutError):
+            self._note("unavailable")  # The next call runs the loader again.
+
+    async def _write(self, stored: bytes, expires_at_us: int, limit_s: float | None) -> None:
+        try:
+            async with asyncio.timeout(limit_s):
+                await (self._policy.store or Lease.store)(self._lease, {self._slot: (stored, expires_at_us)})
+        except (Unavailable, OutcomeUnknown, TimeoutError):
+            return self._note("unavailable")  # The value is served, and the next call tries again.
+        except QuorumCacheError:
+            self._note("refused")
+            raise
+        if self._lease.has_stored:
+            return self._operations.connection.unstored.note_stored(self._slot)
+        return self._note("overtaken" if self._read.is_answered else "unavailable")
+
+    def _note(self, reason: Reason) -> None:
+        self._operations.connection.unstored.note(self._operations.namespace, self._slot, reason)

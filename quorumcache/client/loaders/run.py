@@ -2,6 +2,7 @@
 
 A run belongs to the caller that began it, because the loader may use that caller's database session. If the caller
 leaves, the run is abandoned, and the caller stays until the loader has ended. Only a background run outlives it.
+A loader in a thread cannot be stopped. Its run goes on as a late run, and stores its result.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from functools import partial
 from typing import Any, NamedTuple, ParamSpec, TypeVar
 
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.single_flight import Abandoned, SharedCall
+from quorumcache.driver.runtime.single_flight import KEEP_S_MAX, Abandoned, SharedCall
 from quorumcache.errors import DeadlineExceeded, Misuse
 
 P = ParamSpec("P")
@@ -47,6 +48,8 @@ class LoaderRun:
         self._loads, self._limit = operations.engine.loads, operations.connection.loader_limit
         self._is_background = self._has_loaded = False
         self._timeout_s: float | None = None
+        #: Set while the loader is a blocking function. Tries to stop it, and returns whether that has worked.
+        self._stop_blocking: Callable[[], bool] | None = None
         #: Each is done when a part of the loader has ended: its coroutine, or its thread.
         self._parts: list[asyncio.Future[Any]] = []
         self.call: SharedCall[bytes | None] = self._loads.begin(key, lambda _: self._start(work))
@@ -54,7 +57,12 @@ class LoaderRun:
     async def _start(self, work: Callable[[LoaderRun], Awaitable[bytes | None]]) -> bytes | None:
         if not hasattr(self, "call"):  # An eager task begins before its caller has set the run up.
             await asyncio.sleep(0)
-        return await work(self)
+        try:
+            return await work(self)
+        except Exception as error:
+            if self.call.is_late and not isinstance(error, Abandoned):
+                self._limit.note_hidden(self.call, error)
+            raise
 
     def detach(self, timeout_s: float | None) -> None:
         """Make this a background run, whose loader may take `timeout_s`."""
@@ -68,7 +76,7 @@ class LoaderRun:
             return await self._loads.join(self.call)
         except (Exception, asyncio.CancelledError):
             if not self._is_background and not self._has_loaded:
-                self._loads.abandon(self._key, self.call)
+                self._give_up()
                 await self._outlast_loader()
             raise
 
@@ -82,6 +90,10 @@ class LoaderRun:
                 value = self._call_loader()
                 while inspect.isawaitable(value):  # A function that ran in a thread may return another awaitable.
                     value = await value
+                    self._stop_blocking = None
+                    if self.call.is_late and inspect.iscoroutine(value):
+                        value.close()
+                        raise Abandoned("the loader's time is over: try again")
                 if end is not None:
                     end("loaded")
         finally:
@@ -97,14 +109,17 @@ class LoaderRun:
         loader = self._loader
         if not isinstance(loader, BlockingLoader):
             return loader()
+        self.call.hold()
         if loader.in_caller is None or self._is_background:
             return self._in_thread(loader.function)
+        self._stop_blocking = lambda: False
         return loader.in_caller()
 
     async def _in_thread(self, function: Callable[[], Any]) -> Any:
         job, executor = Future[Any](), _DaemonThreads() if self._is_background else None
         thread = asyncio.get_running_loop().run_in_executor(executor, copy_context().run, _work, job, function)
         self._parts.append(thread)
+        self._stop_blocking = job.cancel
         try:
             await asyncio.shield(thread)
         finally:
@@ -112,12 +127,20 @@ class LoaderRun:
                 thread.cancel()
         return job.result()
 
+    def _give_up(self) -> None:
+        if self._stop_blocking is None or self._stop_blocking():
+            self._loads.abandon(self._key, self.call)
+        else:
+            self._loads.make_late(self._key, self.call)
+
     async def _outlast_loader(self) -> None:
-        await _outlast(self._parts, lambda: self._parts[0].done() or self.call.task.cancel())
+        await _outlast(self._parts, lambda: self.call.is_late or self._parts[0].done() or self.call.task.cancel())
+        if self.call.is_late:  # The caller's next call should find the result.
+            await asyncio.wait([self.call.task], timeout=KEEP_S_MAX)
 
     def _end_overdue(self) -> None:
         self._limit.note_hidden(self.call, DeadlineExceeded(f"the loader took longer than {self._timeout_s:g} s"))
-        self._loads.abandon(self._key, self.call)
+        self._give_up()
 
     def _free_place(self, _ended: object) -> None:
         if running := _unfinished(self._parts):  # A thread cannot be cancelled, so it counts until it ends.

@@ -25,7 +25,7 @@ Submit = Callable[[Coroutine[Any, Any, Any]], "Future[Any]"]
 def run_with_blocking_loader(ask: Ask, loader: Callable[..., Any], submit: Submit) -> Any:
     """Run `ask(load)` in the client's loop, and return its result. Awaiting `load()` runs `loader` in this thread.
 
-    The loader cannot be interrupted. If no caller waits for it any longer, its result is dropped.
+    The loader cannot be interrupted.
     """
     jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()  # gevent may replace the class after the import.
     requested: list[asyncio.Future[Any]] = []

@@ -300,6 +300,7 @@ class SyncClient(Generic[V]):
         lock_ttl: Duration = LOCK_TTL_S,
         keep_none: bool = True,
         background: bool = False,
+        background_timeout: Duration | None = None,
     ) -> V:
         """The loader runs in its caller's thread, and cannot be interrupted: that caller waits beyond `timeout`.
 
@@ -307,7 +308,7 @@ class SyncClient(Generic[V]):
         """
         policy = policy_of(
             ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none, background
-        )
+        ).with_background_timeout(background_timeout)
         value: V = blocking_get_or_set(self._twin._operations, self._dispatcher, key, loader, policy)
         return value
 
@@ -334,11 +335,12 @@ class SyncClient(Generic[V]):
         lock_ttl: Duration = LOCK_TTL_S,
         keep_none: bool = True,
         background: bool = False,
+        background_timeout: Duration | None = None,
     ) -> Any:
         """`SyncClient` takes functions that are not async. They run as the loaders of `get_or_set` do."""
         policy = policy_of(
             ttl, eagerness, stale, timeout, cache_timeout, on_unavailable, lock, lock_ttl, keep_none, background
-        )
+        ).with_background_timeout(background_timeout)
         decorator = SyncDecorator(self._twin._decorator(policy, key, serializer), self._dispatcher)
         return decorator if function is None else decorator(function)
 

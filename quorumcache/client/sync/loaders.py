@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from quorumcache.client.loaders.cached import CachedFunction, Decorator
-from quorumcache.client.loaders.get_or_set import Cached, Policy, check_loader, get_or_set, read_cached
+from quorumcache.client.loaders.get_or_set import Policy, Read, check_loader, get_or_set, read_cached
 from quorumcache.client.loaders.run import BlockingLoader
 from quorumcache.client.sync.caller_thread import run_with_blocking_loader
 from quorumcache.client.sync.dispatcher import Dispatcher
@@ -27,7 +27,7 @@ def blocking_get_or_set(
     key: Key,
     loader: Callable[[], Any],
     policy: Policy,
-    read: tuple[Cached | None, bytes] | None = None,
+    read: Read | None = None,
 ) -> Any:
     """Run `get_or_set` in the client's loop, and its `loader` in the caller's thread or a background thread."""
     check_loader(loader)
@@ -45,8 +45,8 @@ def blocking_get_or_set(
     policy = policy.checked(operations)
     if read is None and policy.timeout is None:  # A hit is a short call. A timeout for the whole call needs the loop.
         slot = operations.slot_or_stand_in(key)
-        cached, _ = read = dispatcher.run(lambda client: read_cached(client._operations, slot, policy))
-        if cached is not None and not cached.is_due:
+        read = dispatcher.run(lambda client: read_cached(client._operations, slot, policy))
+        if (cached := read.cached) is not None and not cached.is_due:
             return cached.value
 
     async def ask(load: Callable[[], Any]) -> Any:
@@ -73,15 +73,15 @@ class SyncCachedFunction(Generic[P, R]):
         return self._cached.__reduce__()
 
     def __get__(self, instance: Any, owner: type | None = None) -> SyncCachedFunction[..., R]:
-        """Return the function as a method that is bound to `instance`."""
-        return self if instance is None else SyncCachedFunction(self._dispatcher, self._cached.__get__(instance))
+        """Return the function as a method that is bound to `instance`, or as a class method to its class."""
+        bound = self._cached.__get__(instance, owner)
+        return self if bound is self._cached else SyncCachedFunction(self._dispatcher, bound)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Return the result, from the cache or else computed. Raises as `SyncClient.get_or_set` does."""
-        loader = self._cached._loader_for(args, kwargs)
-        value: R = blocking_get_or_set(
-            self._cached._operations, self._dispatcher, self.key_of(*args, **kwargs), loader, self._cached.policy
-        )
+        cached = self._cached
+        key, loader = cached._key_of_call(args, kwargs), cached._loader_for(args, kwargs)
+        value: R = blocking_get_or_set(cached._operations, self._dispatcher, key, loader, cached.policy)
         return value
 
     def key_of(self, *args: P.args, **kwargs: P.kwargs) -> str | bytes:

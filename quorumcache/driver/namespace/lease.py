@@ -23,7 +23,7 @@ from quorumcache.driver.runtime.requests import (
     ReadEntry,
 )
 from quorumcache.driver.values.arguments import Duration, Key
-from quorumcache.driver.values.envelope import with_end
+from quorumcache.driver.values.envelope import DELETED, with_end
 from quorumcache.errors import QuorumCacheError, Unavailable
 
 #: The shortest pause between two reads of the keys.
@@ -31,6 +31,8 @@ RENEW_S_MIN: Final = 0.01
 #: The most attempts of a `touch` of a plain key, and the most values that it tries to write again.
 TOUCH_TRIES: Final = 16
 _OVERTAKEN_MAX: Final = 2
+#: The expiry time of the entry that `Lease.drop` writes. It has long passed. A lease cannot write tombstones.
+DROPPED_US: Final = 1
 
 
 def header_of(outcome: Outcome) -> bytes:
@@ -68,6 +70,8 @@ class Lease:
             self._stamp_ranges[slot] = StampRange(earliest_us, earliest_us, is_moving=True)
         #: A further condition. The lease of a slot ends if this returns False for the outcome of its last read.
         self.holds: Callable[[Outcome], bool] = lambda outcome: True
+        #: Whether `store` has written any value.
+        self.has_stored = False
         self._timer: asyncio.TimerHandle | None = None
         self._renewal: asyncio.Task[None] | None = None
 
@@ -105,7 +109,13 @@ class Lease:
         for outcome in outcomes:
             if type(outcome) is Failed:
                 raise error_of(outcome)
-        return sum(type(outcome) is Written for outcome in outcomes)
+        count = sum(type(outcome) is Written for outcome in outcomes)
+        self.has_stored |= count > 0
+        return count
+
+    async def drop(self, slot: bytes) -> None:
+        """Remove the value of `slot`, unless the slot's lease has ended. Raises as `Client.set` does."""
+        await self.store({slot: (DELETED, DROPPED_US)})
 
     async def _terms(self, slot: bytes) -> tuple[bytes, StampRange] | None:
         found = await self._check([slot])

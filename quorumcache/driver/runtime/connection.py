@@ -19,6 +19,7 @@ from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
 from quorumcache.driver.runtime.process import leave_to_parent
 from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight
+from quorumcache.driver.runtime.unstored import UnstoredResults
 from quorumcache.errors import Misuse
 
 #: A client reads so many values in pages at a time. Further reads wait for their turn.
@@ -71,7 +72,8 @@ class Connection:
         self.engine = engine
         self.loader_limit = LoaderLimit(self._outage_loaders_max)
         #: The part of `Client.counts` that the core does not know.
-        self.counts = {"results_too_large": 0, "reads_missed_uncertain": 0}
+        self.counts = {"reads_missed_uncertain": 0}
+        self.unstored = UnstoredResults()
         #: The lock that was taken last in each slot.
         self.locks: WeakValueDictionary[bytes, HeldLock] = WeakValueDictionary()
         #: How many commits of transactions write each slot at the moment.

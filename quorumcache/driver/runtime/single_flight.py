@@ -1,6 +1,7 @@
 """Single flight: concurrent callers that ask for the same key share one call.
 
-The shared call runs in its own task. It is cancelled if all its callers are cancelled, or if it is abandoned.
+The shared call runs in its own task. It is cancelled if all its callers are cancelled, or if it is abandoned. A call
+that cannot be stopped becomes a late call instead: it goes on without callers, and still hears of writes.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def new_turn() -> asyncio.Event:
     Otherwise outer loaders could use up the limit, and then wait for inner loaders that cannot start: a deadlock.
     """
     turn = asyncio.Event()
-    if any(not call.is_answered for call in _within.get()):
+    if any(call.is_late or not call.is_answered for call in _within.get()):
         turn.set()
     return turn
 
@@ -41,12 +42,27 @@ def new_turn() -> asyncio.Event:
 class SharedCall(Generic[V]):
     """One running call and its waiting callers. It may `answer` early, and finish its work afterwards."""
 
-    __slots__ = ("_future", "awaits", "hidden", "is_overtaken", "seen_us", "task", "turn", "waiting")
+    __slots__ = (
+        "_future",
+        "awaits",
+        "hidden",
+        "is_late",
+        "is_overtaken",
+        "needs_callers",
+        "seen_us",
+        "task",
+        "turn",
+        "waiting",
+    )
     task: asyncio.Task[None]
 
     def __init__(self) -> None:
         self._future: asyncio.Future[V] = asyncio.get_running_loop().create_future()
         self.waiting = 0
+        #: Whether the call is cancelled when its last caller leaves.
+        self.needs_callers = True
+        #: Whether the call was given up, but goes on.
+        self.is_late = False
         #: The call's turn in a `LoaderLimit`.
         self.turn = new_turn()
         #: The calls that this call waits for.
@@ -60,7 +76,7 @@ class SharedCall(Generic[V]):
 
     def hold(self) -> None:
         """Let the call go on without callers."""
-        self.waiting += 1
+        self.needs_callers = False
 
     def answer(self, value: V) -> None:
         """Give `value` to all callers."""
@@ -90,6 +106,11 @@ class SharedCall(Generic[V]):
         """Whether the callers have their value or error."""
         return self._future.done()
 
+    @property
+    def is_wanted(self) -> bool:
+        """Whether a caller waits, or the call needs none."""
+        return bool(self.waiting) or not self.needs_callers
+
     def needs(self, others: Sequence[SharedCall[Any]]) -> bool:
         """Return whether this call is among `others`, or waits for one of them, directly or indirectly."""
         seen: set[SharedCall[Any]] = set()
@@ -110,7 +131,7 @@ class SharedCall(Generic[V]):
             return await asyncio.shield(self._future)
         finally:
             self.waiting -= 1
-            if not self.waiting and not self._future.done():
+            if not self.is_wanted and not self._future.done():
                 self.task.cancel()
 
 
@@ -119,11 +140,12 @@ class SingleFlight(Generic[V]):
 
     def __init__(self) -> None:
         self._calls: dict[Hashable, SharedCall[V]] = {}
+        self._late: dict[Hashable, list[SharedCall[V]]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def __len__(self) -> int:
-        return len(self._calls)
+        return len(self._calls) + len(self._late)
 
     async def run(self, key: Hashable, work: Callable[[SharedCall[V]], Awaitable[V]]) -> V:
         """Join the running call for `key`, or start `work`. Return its result.
@@ -137,7 +159,7 @@ class SingleFlight(Generic[V]):
         self._enter_loop()
         call = self._calls.get(key)
         # A call without callers is being cancelled.
-        return call if call is not None and (call.waiting or call.is_answered) else None
+        return call if call is not None and (call.is_wanted or call.is_answered) else None
 
     def begin(self, key: Hashable, work: Callable[[SharedCall[V]], Awaitable[V]]) -> SharedCall[V]:
         """Start `work`, after `running` has found no call. Join or hold the result at once."""
@@ -151,7 +173,7 @@ class SingleFlight(Generic[V]):
     async def join(self, call: SharedCall[V]) -> V:
         """Return the result of `call`. Raises as `run` does."""
         if call.needs(within := _within.get()):
-            raise Misuse("the loader of a value asks for that value itself, which would never end")
+            raise _asks_for_itself()
         if not within:
             return await call.wait()
         within[-1].awaits.append(call)
@@ -175,13 +197,34 @@ class SingleFlight(Generic[V]):
         self._forget(key, call)
         call.is_overtaken = True
         call.fail(Abandoned("the load was given up, and nothing was stored: try again"))
-        if call.waiting:  # Otherwise its last caller has cancelled it.
+        if call.is_wanted:  # Otherwise its last caller has cancelled it.
             call.task.cancel()
+
+    def make_late(self, key: Hashable, call: SharedCall[V]) -> None:
+        """Do `abandon` for a held call that cannot be stopped. It goes on, and may store its result."""
+        if call.is_answered:
+            return
+        self._forget(key, call)
+        self._late.setdefault(key, []).append(call)
+        call.is_late = True
+        call.fail(Abandoned("the load takes too long, and its callers have left: try again"))
+
+    def late(self, key: Hashable) -> Sequence[SharedCall[V]]:
+        """Return the late calls for `key` that are running."""
+        return self._late.get(key, ())
+
+    async def await_late(self, key: Hashable) -> None:
+        """Return when one of the late calls for `key` has ended. Raises Misuse inside such a call."""
+        if any(call.needs(_within.get()) for call in self._late[key]):
+            raise _asks_for_itself()
+        await asyncio.wait([call.task for call in self._late[key]], return_when=asyncio.FIRST_COMPLETED)
 
     def overtake(self, key: Hashable) -> None:
         """Record that `key` was written. Its running call must not store its result, and no caller joins it."""
         call = self._calls.pop(key, None)
         if call is not None:
+            call.is_overtaken = True
+        for call in self.late(key):
             call.is_overtaken = True
 
     def overtake_older(self, key: Hashable, seen_us: int) -> None:
@@ -192,7 +235,7 @@ class SingleFlight(Generic[V]):
 
     def overtake_all(self, is_written: Callable[[Hashable], object]) -> None:
         """Do `overtake` for each running call whose key `is_written` accepts."""
-        for key in [key for key in self._calls if is_written(key)]:
+        for key in [key for key in (*self._calls, *self._late) if is_written(key)]:
             self.overtake(key)
 
     async def stop(self) -> None:
@@ -209,7 +252,7 @@ class SingleFlight(Generic[V]):
         if loop is not self._loop:
             # A read of that loop may still go on, and would no longer hear of writes.
             self.overtake_all(lambda _: True)
-            self._loop, self._tasks = loop, set()
+            self._loop, self._tasks, self._late = loop, set(), {}
 
     async def _run(self, key: Hashable, call: SharedCall[V], work: Callable[[SharedCall[V]], Awaitable[V]]) -> None:
         # Only this task and the tasks that it starts see the change.
@@ -224,9 +267,17 @@ class SingleFlight(Generic[V]):
     def _end(self, key: Hashable, call: SharedCall[V], task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         self._forget(key, call)  # A task that is cancelled early never enters `_run`.
+        if call in (late := self._late.get(key, [])):
+            late.remove(call)
+            if not late:
+                del self._late[key]
         if not call.is_answered:
             call.fail(Unavailable("the load was cancelled, and nothing was stored: try again"))
 
     def _forget(self, key: Hashable, call: SharedCall[V]) -> None:
         if self._calls.get(key) is call:
             del self._calls[key]
+
+
+def _asks_for_itself() -> Misuse:
+    return Misuse("the loader of a value asks for that value itself, which would never end")

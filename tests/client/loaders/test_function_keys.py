@@ -7,6 +7,7 @@ import functools
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from importlib.machinery import ModuleSpec
@@ -19,8 +20,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorumcache import SyncClient
 from quorumcache.client.loaders.function_keys import KNOWN_FUNCTIONS_MAX, Keys, Known
 from quorumcache.errors import Misuse
+from quorumcache.testing import LocalCluster
 
 SHOP = """
 import functools
@@ -349,3 +352,39 @@ def test_flags_without_a_name_have_different_keys() -> None:
         READ = 1
 
     assert len({key(lambda rights: 0, Rights(bits)) for bits in (0, 1, 2, 4)}) == 4
+
+
+@pytest.fixture
+def idle_client() -> SyncClient:
+    cluster = LocalCluster()
+    return SyncClient(cluster.signed, key=cluster.writers["default"])
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from Python 3.14 on")
+def test_a_function_may_name_types_that_only_type_checkers_import(idle_client: SyncClient) -> None:
+    text = "def price(session: Session, item: str = 'tea') -> list[int]: ..."
+    exec(compile(text, "<shop>", "exec", dont_inherit=True), scope := {"__name__": "shop"})
+    price = idle_client.cached(scope["price"], key="price:{item}", serializer="annotation")
+    assert (price.key_of(None), price._cached._operations.serializer.loads(b"[1]")) == ("price:tea", [1])
+
+
+def test_a_class_method_invalidates_the_key_that_it_reads(idle_client: SyncClient) -> None:
+    class Shop:
+        @classmethod
+        @idle_client.cached(key="page:{kind}")
+        def page(cls, kind: str = "new") -> None: ...
+
+        @idle_client.cached(key="{cls.__name__}:{kind}")
+        @classmethod
+        def own(cls, kind: str = "new") -> None: ...
+
+        @classmethod
+        @idle_client.cached(key="{cls.__name__}:{kind}")
+        def unknown(cls, kind: str = "new") -> None: ...
+
+    class Stall(Shop): ...
+
+    assert (Shop.page.key_of("old"), Shop().page.key_of()) == ("page:old", "page:new")
+    assert (Shop.own.key_of("old"), Stall.own.key_of(), Stall().own.key_of()) == ("Shop:old", "Stall:new", "Stall:new")
+    with pytest.raises(Misuse, match="below cached") if sys.version_info >= (3, 13) else nullcontext():
+        assert Stall.unknown.key_of("old") == "Stall:old"

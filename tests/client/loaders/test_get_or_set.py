@@ -643,8 +643,8 @@ async def test_cached_refuses_unsuitable_functions(client: Client) -> None:
     for function in (generate, generate_async):
         with pytest.raises(Misuse, match=r"is a generator: .* Let it return a list"):
             client.cached()(function)
-    with pytest.raises(Misuse, match="below @classmethod"):
-        client.cached()(classmethod(generate))  # type: ignore[call-overload]
+    with pytest.raises(Misuse, match="below @staticmethod"):
+        client.cached()(staticmethod(generate))  # type: ignore[call-overload]
     with pytest.raises(Misuse, match="not for a int"):
         client.cached()(7)  # type: ignore[call-overload]
     with pytest.raises(Misuse, match="which is no parameter"):

@@ -6,14 +6,20 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import anyio
 import pytest
 
 import sim
-from quorumcache import DeadlineExceeded
+from quorumcache import DeadlineExceeded, Misuse
+from quorumcache.client.loaders.get_or_set import LATE_RUNS_MAX
 from quorumcache.client.loaders.run import loader_in_this_loop
+from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.runtime.loader_limit import BACKGROUND_RUNS_MAX, LOGGED_ERRORS_MAX
+from quorumcache.driver.runtime.unstored import KEY_STREAK_MAX
+from quorumcache.testing import LocalCluster
+from tests.support.monitoring import until
 
 STALE = {"ttl": 1, "stale": "1h", "eagerness": 0}
 
@@ -120,6 +126,114 @@ async def test_a_busy_key_recovers_from_a_hung_run_with_one_further_run(cache, b
         await asyncio.sleep(0.07)
     assert set((await asyncio.gather(*calls, return_exceptions=True))[10:]) == {"tea"}
     assert len(runs) == 2
+
+
+@simulated
+async def test_a_blocking_loader_that_is_slower_than_its_timeout_fills_its_key_with_few_runs(cache, blocking):
+    runs = []
+
+    def query(key):
+        runs.append(key)
+        time.sleep(3)
+        return "tea"
+
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(40))
+    in_pool = cache.cached(query, ttl=600, key="{key}", timeout=0.2, eagerness=0)
+    in_background = cache.cached(query, ttl=600, key="{key}", timeout=0.2, eagerness=0, background=True)
+    in_caller = partial(asyncio.to_thread, blocking.cached(query, ttl=600, key="{key}", timeout=0.2, eagerness=0))
+    for key, function in [("pool", in_pool), ("background", in_background), ("caller", in_caller)]:
+        calls = []
+        for _ in range(40):
+            calls.append(asyncio.ensure_future(function(key)))
+            await asyncio.sleep(0.1)
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        assert ({type(each) for each in results[:25]}, set(results[32:])) == ({DeadlineExceeded}, {"tea"})
+        assert runs.count(key) == LATE_RUNS_MAX
+
+
+@simulated
+async def test_a_worker_finds_its_late_result_with_its_next_call(cache, blocking):
+    def work():
+        with pytest.raises(DeadlineExceeded):
+            blocking.get_or_set("k", lambda: time.sleep(3) or "late", 600, timeout=0.2)
+        return blocking.get("k")
+
+    assert await asyncio.to_thread(work) == "late"
+
+
+@simulated
+async def test_a_late_result_does_not_undo_a_write_or_a_delete(cache, blocking):
+    query = cache.cached(lambda key: time.sleep(20) or "late", ttl=600, key="{key}", timeout=0.2)
+    calls = asyncio.gather(*map(query, ["own", "other", "set", "kept"]), return_exceptions=True)
+    await asyncio.sleep(1)
+    await asyncio.gather(cache.delete("own"), cache.set("set", "new"), asyncio.to_thread(blocking.delete, "other"))
+    await calls
+    assert await cache.get_many(["own", "other", "set", "kept"]) == {"set": "new", "kept": "late"}
+    assert cache.counts["results_overtaken"] == 3
+
+
+@simulated
+async def test_the_error_of_a_late_run_is_counted(cache, blocking):
+    with pytest.raises(DeadlineExceeded):
+        await cache.cached(lambda: time.sleep(1) or 1 / 0, key="k", timeout=0.2)()
+    assert cache.counts["loader_errors_hidden"] == 1
+
+
+@simulated
+async def test_an_async_loader_finishes_within_its_background_timeout_after_its_callers_have_left(cache, blocking):
+    runs = []
+
+    @cache.cached(ttl=600, key="{seconds}", timeout=0.2, eagerness=0, background=True, background_timeout=5)
+    async def report(seconds):
+        runs.append(seconds)
+        return await asyncio.sleep(seconds, "tea")
+
+    for _ in range(4):
+        for seconds in (3, 9):
+            with pytest.raises(DeadlineExceeded):
+                await report(seconds)
+    await asyncio.sleep(10)
+    assert (runs, await report(3), await cache.get("9")) == ([3, 9], "tea", None)
+    with pytest.raises(Misuse, match="needs background=True"):
+        cache.cached(background_timeout=5)
+
+
+@pytest.mark.parametrize("background", [False, True])
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+@pytest.mark.parametrize("result", [None, b"x" * 200])
+async def test_a_result_that_cannot_be_kept_ends_the_old_value(namespace, background, result):
+    spaces = [NamespaceInfo("exact", "exact", value_bytes_max=100)]
+    async with LocalCluster(tls=False, max_skew=0.02, value_bytes_max=100, namespaces=spaces) as cluster:
+        cache, options = await cluster.client(namespace=namespace), STALE | {"keep_none": False}
+        await cache.get_or_set("role", slow(0, b"admin"), **options)
+        await asyncio.sleep(1.1)
+        await cache.get_or_set("role", slow(0, result), background=background, **options)
+        await asyncio.sleep(0.3)
+        with pytest.raises(ZeroDivisionError):
+            await cache.get_or_set("role", lambda: 1 / 0, background=background, **options)
+        await cache.get_or_set("role", slow(0, b"guest"), **options)
+        assert await cache.get("role") == b"guest"
+
+
+async def test_a_key_whose_results_are_never_stored_gives_one_warning(client, caplog):
+    async def self_defeating():
+        await client.delete("secret")
+        return b"v"
+
+    for count in range(1, 2 * KEY_STREAK_MAX):
+        await client.get_or_set("secret", self_defeating)
+        await client.get_or_set(f"other{count}", slow(0, b"v"))
+        assert client.counts["results_overtaken"] == count
+        assert caplog.text.count("run again and again") == (count >= KEY_STREAK_MAX)
+    assert "secret" not in caplog.text
+
+
+async def test_a_result_that_an_outage_keeps_out_is_counted(failing_cluster):
+    cache = await failing_cluster.client()
+    for node in (0, 1):
+        await failing_cluster.kill(node)
+    assert await cache.get_or_set("k", slow(0, b"v")) == b"v"
+    await until(lambda: cache.counts["results_unavailable"] == 1)
 
 
 @simulated
@@ -244,6 +358,8 @@ async def test_a_hidden_error_counts_once_for_each_run_and_does_not_flood_the_lo
         await asyncio.sleep(0.05)
     assert client.counts["loader_errors_hidden"] == LOGGED_ERRORS_MAX + 2
     assert caplog.text.count("failed with ConnectionResetError") == LOGGED_ERRORS_MAX
+
+
 
 
 async def test_a_loader_for_another_loop_ends_before_its_caller(client):
