@@ -22,7 +22,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo up lab test test-all test-thorough test-ci test-nightly test-slow test-lowest test-postgres test-programs test-like-redis test-deploy test-machine attack fuzz check docs reference bench sim likely-seeds model soak coverage notebooks notebooks-save
+.PHONY: help install demo up lab test test-all test-thorough test-ci test-nightly test-slow test-lowest test-newest test-postgres test-programs test-like-redis test-deploy test-machine attack fuzz check docs reference bench sim likely-seeds model soak coverage notebooks notebooks-save
 
 help:  ## Show this list.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -62,6 +62,13 @@ test-slow: $(READY)  ## Run all tests that CI leaves out: long loads, browsers, 
 
 test-lowest: $(READY)  ## Test with the lowest versions of the dependencies, and each extra by itself.
 	.ci/lowest $(PY) $(ARGS)
+
+test-newest:  ## Run make test with the newest Python of conda-forge, in a copy of the checkout. Needs micromamba.
+	rm -rf build/newest && mkdir -p build/newest/checkout
+	micromamba create --quiet --yes --prefix $(CURDIR)/build/newest/python --override-channels --channel conda-forge python
+	git ls-files -z | tar --null -cf - -T - | tar -xf - -C build/newest/checkout
+	build/newest/python/bin/python --version
+	CFLAGS=-O0 $(MAKE) -C build/newest/checkout test PYTHON=$(CURDIR)/build/newest/python/bin/python
 
 test-postgres: $(READY)  ## Run the tests that need a PostgreSQL server; it is installed where it is missing.
 	$(PY) -m pytest -q -m postgres $(ARGS)
@@ -116,7 +123,7 @@ sim: $(READY)  ## Run seeds of both simulators; make sim ARGS="--help" for more.
 	$(if $(ARGS),,$(PY) -m sim.product seeds --count 100)
 	$(if $(ARGS),,$(PY) -m sim.product seeds --workload day --count 30)
 	$(if $(ARGS),,$(PY) -m sim.product seeds --workload recipes --count 10)
-	$(if $(ARGS),,for each in agents workers workers-day faulty-day outbox in-use redis-in-use; do $(PY) -m sim.product seeds --workload $$each --count 10 || exit; done)
+	$(if $(ARGS),,for each in hits agents workers workers-day faulty-day outbox in-use redis-in-use; do $(PY) -m sim.product seeds --workload $$each --count 10 || exit; done)
 
 likely-seeds: $(READY)  ## Find again the seeds that the tests try first for each mutant.
 	$(PY) -m tests.sim.likely_seeds --jobs 2 $(ARGS)

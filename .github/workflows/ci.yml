@@ -37,5 +37,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
-      - run: make test PYTHON=python3.14
+          python-version: "3.15"
+      - run: make test PYTHON=python3.15

@@ -9,7 +9,6 @@ import copy
 import os
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
-from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
@@ -20,15 +19,7 @@ from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import Merge, SiblingsHandle
 from quorumcache.client.collections.watches import watch_of
-from quorumcache.client.connecting import connection_for
-from quorumcache.client.environment import (
-    FOLLOWERS,
-    Follower,
-    expect_namespace,
-    is_in_environment,
-    note_part,
-    redirect_for,
-)
+from quorumcache.client.environment import connect
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator, ResultSource
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Policy, get_or_set, policy_of
@@ -178,31 +169,19 @@ class Client(Generic[V]):
         try:
             name, wait = ("timeout", timeout) if connect_timeout is None else ("connect_timeout", connect_timeout)
             limits = seconds_of(wait, name), integer_of(outage_loaders_max, "outage_loaders_max", 1)
-            place = cluster if agent is None else agent
             if agent is not None and (compress or any(each is not None for each in (cluster, key, data_keys))):
                 raise Misuse("with an agent, leave out cluster, key, data_keys and compress: they are its options")
-            follower = Follower(limits, verify, key if isinstance(key, SigningKey) else None)
-            if (redirect := redirect_for(place)) is not None:
-                connection, keyring = redirect.new_connection()
-                follower.connect = partial(connection_for, cluster, agent, key, data_keys, limits, compress, verify)
-            else:
-                connection, keyring = connection_for(cluster, agent, key, data_keys, limits, compress, verify)
-                follower.keyring = keyring
-            if redirect is not None or is_in_environment(place):
-                FOLLOWERS[connection] = follower
+            connection = connect(cluster, agent, key, data_keys, limits, compress, verify)
         finally:
             del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
         if call_timeout is not None:
             seconds_of(call_timeout, "call_timeout")
-        expect_namespace(connection, namespace)
         self._operations = Operations(
-            connection, keyring, Settings(namespace, serializer, strict, timeout=call_timeout), LargeValues()
+            connection, connection.keyring, Settings(namespace, serializer, strict, timeout=call_timeout), LargeValues()
         )
         #: The decorated functions of each namespace. The clients from `namespace` share this dict.
         self._known_functions: defaultdict[str, Known] = defaultdict(Known)
-        self._couriers = Couriers()
-        note_part(connection, self._operations)
-        note_part(connection, self._couriers)
+        self._couriers = Couriers(connection)
 
     @classmethod
     async def connect(
@@ -329,12 +308,10 @@ class Client(Generic[V]):
 
         Raises Misuse if there is no such namespace.
         """
-        expect_namespace(self._operations.connection, name)
         other, timeout = copy.copy(self), timeout if call_timeout is None else call_timeout
         other._operations = self._operations.with_settings(
             name=name, serializer=serializer, ttl=ttl, timeout=timeout, attempts=attempts, trace=trace, strict=strict
         )
-        note_part(other._operations.connection, other._operations)
         return other
 
     def within(self, namespace: str) -> Self:
@@ -793,7 +770,6 @@ class Client(Generic[V]):
         return decorator if function is None else decorator(function)
 
     def _decorator(self, policy: Policy, key: KeyMaker | None, serializer: ResultSource) -> Decorator:
-        expect_namespace(self._operations.connection, policy.lock)
         return Decorator(self._operations, policy, key, self._known_functions[self.namespace_name], serializer)
 
     def near(
@@ -801,7 +777,7 @@ class Client(Generic[V]):
     ) -> NearCache:
         """Return a near cache, which keeps values in this process. By default it is never stale. See `NearCache`."""
         near = NearCache(self, staleness=staleness, entries_max=entries_max, bytes_max=bytes_max)
-        note_part(self._operations.connection, near)
+        self._operations.connection.on_restart(near.clear)
         return near
 
     def outbox(

@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.values.keyring import Keyring, secrets_of
+from quorumcache.driver.values.keyring import secrets_of
 from quorumcache.driver.worker.address import AgentAddress
-from quorumcache.driver.worker.engine import AgentConnection, WorkerEngine
+from quorumcache.driver.worker.engine import WorkerEngine, open_channel
 from quorumcache.driver.worker.keyring import AgentKeyring
 from quorumcache.driver.worker.view import AgentView
 from quorumcache.errors import ConfigurationError, KeyFileError, Misuse
@@ -53,8 +53,8 @@ def connection_for(
     limits: tuple[float, int],
     compress: bool,
     verifies: bool,
-) -> tuple[Connection, Keyring | None]:
-    """Return the connection for these arguments of `Client`, and its data keys. Raises as `Client` does."""
+) -> Connection:
+    """Return the connection for these arguments of `Client`. Raises as `Client` does."""
     if agent is not None:
         return to_agent(agent, limits, verifies=verifies)
     try:
@@ -66,7 +66,9 @@ def connection_for(
         del key, data_keys  # Keep them out of the traceback.
     if problem:
         raise KeyFileError(problem)
-    return to_nodes(signed, file, writer, limits, compress=compress, verifies=verifies), keyring
+    connection = to_nodes(signed, file, writer, limits, compress=compress, verifies=verifies)
+    connection.keyring = keyring
+    return connection
 
 
 def load_cluster(
@@ -110,12 +112,16 @@ def to_nodes(
     """Return a connection with its own sessions. `limits` are the arguments of `Connection`."""
     # A worker must not load the network code.
     from quorumcache.driver.runtime.engine import Engine
-    from quorumcache.driver.runtime.node_connection import NodeConnection
+    from quorumcache.driver.runtime.node_connection import open_sessions
 
-    return NodeConnection(Engine(signed, key, compress=compress, cluster_file=file, verifies=verifies), *limits)
+    return Connection(
+        Engine(signed, key, compress=compress, cluster_file=file, verifies=verifies), open_sessions, *limits
+    )
 
 
-def to_agent(agent: str | os.PathLike[str], limits: tuple[float, int], *, verifies: bool) -> tuple[Connection, Keyring]:
-    """Return a connection to an agent, and its data keys."""
+def to_agent(agent: str | os.PathLike[str], limits: tuple[float, int], *, verifies: bool) -> Connection:
+    """Return a connection to an agent."""
     view = AgentView(agent if isinstance(agent, AgentAddress) else AgentAddress(agent), verifies)
-    return AgentConnection(WorkerEngine(view), *limits), AgentKeyring(view)
+    connection = Connection(WorkerEngine(view), open_channel, *limits)
+    connection.keyring = AgentKeyring(view)
+    return connection

@@ -1,98 +1,70 @@
-"""Knows the clients that take their cluster from the environment, so that a test can give them its own.
+"""Connects the clients that take their cluster from the environment. Under a test, they get the test's cluster.
 
-quorumcache/testing/redirect.py does that. Outside tests, this module only keeps weak references.
+At the start and the end of a test, such a client starts afresh: quorumcache/testing/redirect.py connects it again.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-import sys
-import traceback
+import re
 from collections.abc import Callable
-from dataclasses import dataclass, field
-from importlib import import_module
-from typing import Final, Protocol
-from weakref import WeakKeyDictionary, WeakSet
+from functools import partial
+from typing import Any, Final
+from weakref import WeakKeyDictionary
 
-from quorumcache.client.connecting import VARIABLES
+from quorumcache import early_clients
+from quorumcache.client.connecting import VARIABLES, connection_for
+from quorumcache.client.sandbox import SANDBOXES, current_sandbox, without_cluster
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.values.keyring import Keyring
-from quorumcache.wire.keys import SigningKey
+from quorumcache.errors import QuorumCacheError
 
 #: A test sets this for its subprocesses. It has the shell's paths of clusters and agents, one on each line.
 HIDDEN_VARIABLE: Final = "QUORUMCACHE_HIDDEN_BY_TEST"
+#: Finds the paths that tests make. A real cluster's path may have the same prefix.
+_TESTS_PATH: Final = re.compile(rf"quorumcache-test-[0-9a-f]{{16}}\b|{early_clients.NO_CLUSTER}")
+#: The connections that follow the environment, each with a function that reads it again.
+FOLLOWERS: Final[WeakKeyDictionary[Connection, Callable[[], Connection]]] = WeakKeyDictionary()
 _log: Final = logging.getLogger("quorumcache.client")
-
-
-@dataclass
-class Follower:
-    """The arguments of such a client, and its objects that depend on the cluster."""
-
-    limits: tuple[float, int]
-    verifies: bool
-    key: SigningKey | None
-    #: The data keys outside tests.
-    keyring: Keyring | None = field(default=None, repr=False)
-    #: For a client that was made under a redirect: returns its connection and data keys outside tests.
-    connect: Callable[[], tuple[Connection, Keyring | None]] | None = field(default=None, repr=False)
-    parts: WeakSet[object] = field(default_factory=WeakSet)
-
-
-class Redirector(Protocol):
-    """The part of `Redirect` that clients and the plugin for pytest call."""
-
-    def set_variables(self) -> None: ...
-    def covers(self, place: object) -> bool: ...
-    def new_connection(self) -> tuple[Connection, Keyring | None]: ...
-    def adopt(self, connection: Connection, part: object) -> None: ...
-    def expect_namespace(self, connection: Connection, name: str) -> None: ...
-
-
-FOLLOWERS: Final[WeakKeyDictionary[Connection, Follower]] = WeakKeyDictionary()
-#: The last one is in force.
-REDIRECTS: Final[list[Redirector]] = []
 
 
 def is_in_environment(place: object) -> bool:
     """Return whether the argument `cluster` or `agent` is left out, or is the text of an environment variable."""
-    return place is None or (type(place) is str and place in os.environ.values())
+    if type(place) is not str or not place:
+        return place is None
+    hidden = os.environ.get(HIDDEN_VARIABLE, "").splitlines()
+    return place in os.environ.values() or place in hidden or _TESTS_PATH.search(place) is not None
 
 
-def redirect_for(place: object) -> Redirector | None:
-    """Return the redirect that a client with this argument has to follow, if any."""
-    is_early = place is None and not os.environ.get(VARIABLES["cluster"]) and _is_imported_for_tests()
-    if is_early or (HIDDEN_VARIABLE in os.environ and not REDIRECTS):
-        import_module("quorumcache.testing.redirect")  # It adds the first redirect.
-    return REDIRECTS[-1] if is_early or (REDIRECTS and REDIRECTS[-1].covers(place)) else None
+def is_redirected(place: object) -> bool:
+    """Return whether a test takes the place of this argument `cluster` or `agent` at the moment."""
+    return is_in_environment(place) and current_sandbox() is not None
 
 
-def note_part(connection: Connection, part: object) -> None:
-    """Record that `part` has to follow `connection` to another cluster."""
-    if (follower := FOLLOWERS.get(connection)) is not None:
-        follower.parts.add(part)
-        if REDIRECTS:
-            REDIRECTS[-1].adopt(connection, part)
-
-
-def expect_namespace(connection: Connection, name: str | None) -> None:
-    """Let a client that waits for its test's cluster accept a namespace."""
-    if REDIRECTS and isinstance(name, str):
-        REDIRECTS[-1].expect_namespace(connection, name)
-
-
-def _is_imported_for_tests() -> bool:
-    """Return whether a module is being run by pytest, or beside the simulator. No cluster exists that early."""
-    if "pytest" not in sys.modules and "sim.runner" not in sys.modules:
-        return False
-    frames = [
-        (each.f_globals.get("__name__", ""), each.f_code.co_name) for each, _ in traceback.walk_stack(sys._getframe())
-    ]
-    callers = [name for module, name in frames if module.partition(".")[0] not in ("quorumcache", "typing")]
-    if callers[:1] != ["<module>"] and "exec_module" not in callers:
-        return False
-    if any(module.startswith("_pytest.") for module, _ in frames):
-        return True
-    if has_simulator := "sim.runner" in sys.modules:
+def connect(
+    cluster: Any, agent: Any, key: Any, data_keys: Any, limits: tuple[float, int], compress: bool, verifies: bool
+) -> Connection:
+    """Return the connection for these arguments of `Client`. Raises as `Client` does."""
+    outside = partial(connection_for, cluster, agent, key, data_keys, limits, compress, verifies)
+    again = partial(_connect_now, outside)
+    del key, data_keys  # Keep them out of the traceback.
+    if not is_in_environment(place := cluster if agent is None else agent):
+        return outside()
+    is_early = place is None and early_clients.allowed_by and not os.environ.get(VARIABLES["cluster"])
+    if is_early and early_clients.allowed_by == "sim.check" and current_sandbox() is None:
         _log.warning("%s is not set, so this client works only under sim.check", VARIABLES["cluster"])
-    return has_simulator
+    connection = again() if is_early or is_redirected(place) else outside()
+    FOLLOWERS[connection], connection.restarts = again, {}
+    if SANDBOXES:
+        SANDBOXES[-1].kept.append(connection)
+    return connection
+
+
+def _connect_now(outside: partial[Connection]) -> Connection:
+    _, _, key, _, limits, _, verifies = outside.args
+    if (sandbox := current_sandbox()) is not None:
+        return sandbox.connection(key, limits, verifies)
+    try:
+        return outside()
+    except QuorumCacheError as error:  # Its calls raise the error. The end of a test must not.
+        return without_cluster(str(error), limits)

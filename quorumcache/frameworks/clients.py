@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from quorumcache.client import SyncClient
 from quorumcache.client.connecting import VARIABLES, options_in_environment
-from quorumcache.client.environment import redirect_for
+from quorumcache.client.environment import is_redirected
 from quorumcache.errors import Misuse
 from quorumcache.files.founding import writer_key_paths
 from quorumcache.frameworks.entries import Entries
@@ -71,7 +71,7 @@ def _open(options: Mapping[str, Any]) -> Entries:
             f"cluster in Flask), or in {VARIABLES['cluster']}"
         )
     lacks_key = "key" not in given and "agent" not in given
-    if lacks_key and redirect_for(cluster) is None:
+    if lacks_key and not is_redirected(cluster):
         given["key"] = _only_key_of(cluster)
     return Entries(SyncClient(cluster, **given).namespace(timeout=given.get("timeout"), attempts=attempts), lock)
 

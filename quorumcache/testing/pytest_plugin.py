@@ -8,18 +8,26 @@ The word PYTEST_DONT_REWRITE allows an import of this module before pytest loads
 from __future__ import annotations
 
 import asyncio
+import threading
 import warnings
 from collections.abc import AsyncIterator, Iterator
 from importlib.util import find_spec
-from typing import Any
+from typing import Any, Final
 
 import pytest
 
 from quorumcache.client import Client
-from quorumcache.client.environment import REDIRECTS
 from quorumcache.client.sync.client import SyncClient
+from quorumcache.early_clients import HIDE_OPTION
 from quorumcache.testing.local import LIAR_JUDGES, LocalCluster
 from quorumcache.testing.redirect import Redirect
+
+pytest_plugins: Final = ["quorumcache.early_clients"]
+_CLUSTERS: Final = ("quorumcache_sync_cluster", "quorumcache_cluster")
+#: The redirects of the running test.
+_REDIRECTS: Final[list[Redirect]] = []
+#: The redirect of an ended test that still hides the shell's cluster, with the threads that tests have left running.
+_LINGERING: Final[list[tuple[Redirect, list[threading.Thread]]]] = []
 
 
 class NoLieWarning(UserWarning):
@@ -37,29 +45,69 @@ def warn_if_no_lie(node: int, behaviour: str, told: int) -> None:
         )
 
 
-def pytest_configure() -> None:
-    """Begin to judge the lying nodes of all clusters."""
+def pytest_configure(config: pytest.Config) -> None:
+    """Begin to judge the lying nodes of all clusters, and hide the shell's cluster if the project wants that."""
     LIAR_JUDGES.append(warn_if_no_lie)
+    if config.getini(HIDE_OPTION):
+        config.add_cleanup(Redirect().begin().end)
 
 
 def pytest_unconfigure() -> None:
-    """Undo `pytest_configure`."""
+    """Stop judging lying nodes."""
     LIAR_JUDGES.remove(warn_if_no_lie)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Start the test's cluster before its other fixtures. Their setup and cleanup would reach the shell's cluster."""
+    _stop_lingering()
+    if isinstance(item, pytest.Function) and any(name in item.fixturenames for name in _CLUSTERS):
+        definitions = item._fixtureinfo.name2fixturedefs
+        wider = {name for name, found in definitions.items() if found and found[-1].scope != "function"}
+        item.fixturenames.sort(key=lambda name: (name not in wider, name not in _CLUSTERS))
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_call() -> None:
     """Also hide a cluster that a later fixture has put into the environment."""
-    for redirect in REDIRECTS[1:]:  # The first one is outside tests.
+    for redirect in _REDIRECTS:
         redirect.set_variables()
 
 
-@pytest.fixture(autouse=True)
-def _quorumcache_first(request: pytest.FixtureRequest) -> None:
-    """Start the test's cluster before its other fixtures. Their setup and cleanup would reach the shell's cluster."""
-    for name in request.fixturenames:
-        if name in ("quorumcache_sync_cluster", "quorumcache_cluster"):
-            request.getfixturevalue(name)
+def pytest_fixture_post_finalizer() -> None:
+    """Show the shell's cluster again as soon as the threads of earlier tests have ended."""
+    _stop_lingering()
+
+
+def _begin(redirect: Redirect) -> Redirect:
+    _REDIRECTS.append(redirect.begin())
+    return redirect
+
+
+def _end(redirect: Redirect, threads_before: list[threading.Thread], config: pytest.Config) -> None:
+    """End `redirect`. If the test has left threads running, it goes on hiding the shell's cluster from them."""
+    _REDIRECTS.remove(redirect)
+    left = [each for each in threading.enumerate() if each not in threads_before and not _is_own(each)]
+    if _LINGERING:
+        _LINGERING[0][1].extend(left)
+    is_decided = _LINGERING or config.getini(HIDE_OPTION) is not None
+    if is_decided or not (left and redirect.hides_any):
+        redirect.end()
+        return
+    redirect.hide_instead(
+        f"the shell's cluster is hidden while a thread of an earlier test runs ({left[0].name}). End that thread, "
+        f"or set {HIDE_OPTION} = false"
+    )
+    _LINGERING.append((redirect, left))
+
+
+def _is_own(thread: threading.Thread) -> bool:
+    return thread.name.startswith("quorumcache") and thread.name != "quorumcache loader"
+
+
+def _stop_lingering() -> None:
+    if _LINGERING and not _REDIRECTS and not any(thread.is_alive() for thread in _LINGERING[0][1]):
+        _LINGERING.pop()[0].end()
 
 
 @pytest.fixture
@@ -69,12 +117,14 @@ def quorumcache_options() -> dict[str, Any]:
 
 
 @pytest.fixture
-def quorumcache_sync_cluster(quorumcache_options: dict[str, Any]) -> Iterator[LocalCluster]:
+def quorumcache_sync_cluster(
+    quorumcache_options: dict[str, Any], request: pytest.FixtureRequest
+) -> Iterator[LocalCluster]:
     """Provide a new cluster of four nodes (f = 1) in a thread. It serves both blocking and async clients."""
     with LocalCluster(**quorumcache_options) as cluster:
-        redirect = Redirect(cluster.signed, cluster.writers).begin()
+        threads, redirect = threading.enumerate(), _begin(Redirect(cluster.signed, cluster.writers))
         yield cluster
-        redirect.end()
+        _end(redirect, threads, request.config)
 
 
 @pytest.fixture
@@ -87,12 +137,18 @@ if find_spec("pytest_asyncio"):
     import pytest_asyncio
 
     @pytest_asyncio.fixture
-    async def quorumcache_cluster(quorumcache_options: dict[str, Any]) -> AsyncIterator[LocalCluster]:
+    async def quorumcache_cluster(
+        quorumcache_options: dict[str, Any], request: pytest.FixtureRequest
+    ) -> AsyncIterator[LocalCluster]:
         """Provide a new cluster of four nodes (f = 1) in this process for each test."""
         async with LocalCluster(**quorumcache_options) as cluster:
-            redirect = Redirect(cluster.signed, cluster.writers, asyncio.get_running_loop()).begin()
+            threads, redirect = (
+                threading.enumerate(),
+                _begin(Redirect(cluster.signed, cluster.writers, asyncio.get_running_loop())),
+            )
             yield cluster
-            await asyncio.to_thread(redirect.end)  # Closing a client needs the nodes, which run in this loop.
+            # Closing a client needs the nodes, which run in this loop.
+            await asyncio.to_thread(_end, redirect, threads, request.config)
 
     @pytest_asyncio.fixture
     async def quorumcache_client(quorumcache_cluster: LocalCluster) -> AsyncIterator[Client]:

@@ -22,10 +22,13 @@ class Patches:
 
     def set(self, owner: Any, name: str, value: Any) -> None:
         """Replace an attribute of a class or module. Raises AttributeError if it does not exist."""
-        before = vars(owner).get(name, _MISSING)
         if not hasattr(owner, name):
             raise AttributeError(f"{owner!r} has no {name}: the mutant no longer fits the core")
-        self._undo.append((owner, name, before))
+        self.add(owner, name, value)
+
+    def add(self, owner: Any, name: str, value: Any) -> None:
+        """Do `set` for an attribute that need not exist."""
+        self._undo.append((owner, name, vars(owner).get(name, _MISSING)))
         setattr(owner, name, value)
 
     def wrap(self, owner: Any, name: str, make: Callable[[Any], Any]) -> None:

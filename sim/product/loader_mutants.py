@@ -7,6 +7,7 @@ from functools import partial
 
 from quorumcache.client.loaders import get_or_set
 from quorumcache.client.loaders.run import LoaderRun
+from quorumcache.driver.namespace.lease import Lease
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
 from quorumcache.driver.runtime.single_flight import SingleFlight
 from sim.mutants.base import Catalogue, Patches
@@ -38,3 +39,23 @@ def _background_run_unlimited(patches: Patches) -> None:
 @add("loaders: a cached value hides an error without a trace")
 def _hidden_error_uncounted(patches: Patches) -> None:
     patches.set(LoaderLimit, "note_hidden", lambda self, call, error: None)
+
+
+@add("loaders: a run does not connect if a blocking driver has read the key", workload="hits")
+def _run_without_connection(patches: Patches) -> None:
+    patches.set(get_or_set, "_needs_connection", lambda operations, read: False)
+
+
+@add("loaders: the result of a late run is dropped", workload="hits")
+def _late_result_dropped(patches: Patches) -> None:
+    patches.set(SingleFlight, "make_late", SingleFlight.abandon)
+
+
+@add("loaders: a key has any number of late runs", workload="hits")
+def _late_runs_unlimited(patches: Patches) -> None:
+    patches.set(get_or_set, "LATE_RUNS_MAX", 1000)
+
+
+@add("loaders: a refresh that finds nothing leaves the old value", workload="hits")
+def _old_value_outlasts_refresh(patches: Patches) -> None:
+    patches.set(Lease, "drop", lambda self, slot: asyncio.sleep(0))

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import sim
-from quorumcache import Misuse, OutcomeUnknown, SyncClient, Unavailable
+from quorumcache import Misuse, OutcomeUnknown, SyncClient, Unavailable, early_clients
+from quorumcache.client.environment import FOLLOWERS
 from quorumcache.core.config import to_toml
-from quorumcache.driver.runtime.node_connection import NodeConnection
 from quorumcache.files.key_files import write_key_file
 from quorumcache.testing import LocalCluster
 from quorumcache.testing.redirect import Redirect
@@ -22,6 +22,7 @@ from tests.support.agents import LocalAgent
 
 ROOT = Path(__file__).parents[2]
 PATH = {"PYTHONPATH": str(ROOT)}
+ENTRY_POINT = "quorumcache.early_clients"
 PLUGIN = "quorumcache.testing.pytest_plugin"
 APP = """
 import os
@@ -105,7 +106,8 @@ def test_no_fixture():
         with app.cache, app.worker, SyncClient(serializer="json") as fresh:
             assert [cache.get("price") for cache in (app.cache, app.worker, fresh)] == [42] * 3
         return
-    for call in (SyncClient, app.visits.add, app.later.add, lambda: backend.get("k")):
+    calls = (app.visits.add, app.later.add, lambda: app.price(1), lambda: SyncClient().get("k"))
+    for call in (*calls, lambda: backend.get("k")):
         with pytest.raises(Misuse, match="QUORUMCACHE_CLUSTER"):
             call()
 """
@@ -160,7 +162,7 @@ def shell(no_shell, tmp_path, monkeypatch):
 
 def run_pytest(*arguments):
     environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"} | PATH
-    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *arguments]
+    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", ENTRY_POINT, *arguments]
     done = subprocess.run(command, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -179,6 +181,110 @@ def test_clients_of_modules_follow_the_fixtures(request, where, workers):
 @pytest.mark.thorough
 def test_the_tests_of_the_fastapi_example_pass(shell):
     run_pytest(shutil.copytree(ROOT / "examples/fastapi-shop", "example"))
+
+
+def test_pytest_loads_the_early_module_by_itself(pytestconfig):
+    assert pytestconfig.pluginmanager.get_plugin(ENTRY_POINT) is early_clients
+
+
+EARLIER_PLUGIN = """
+import pytest
+from app import cache
+
+@pytest.fixture(autouse=True)
+def empty_cache(request):
+    if "quorumcache_sync_cluster" in request.fixturenames:
+        cache.delete("price")
+
+@pytest.fixture(scope="module")
+def price_outside():
+    yield cache.get("price")
+    assert cache.get("price") == 42
+"""
+LEFT_THREAD = """
+import threading, pytest
+from app import cache
+from quorumcache import Misuse
+
+go, errors = threading.Event(), []
+
+def late_job():
+    go.wait()
+    with pytest.raises(Misuse, match="thread of an earlier test") as raised:
+        cache.set("price", 0)
+    errors.append(raised)
+
+job = threading.Thread(target=late_job, daemon=True)
+
+def test_first(price_outside, quorumcache_sync_cluster):
+    assert (price_outside, cache.get("price")) == (42, None)
+    job.start()
+
+def test_second(quorumcache_sync_cluster):
+    cache.set("price", 1)
+
+def test_third():
+    go.set()
+    job.join()
+    assert errors
+
+def test_fourth():
+    assert cache.get("price") == 42
+"""
+HIDDEN = """
+import subprocess, sys, pytest
+import app
+from quorumcache import Misuse
+
+def test_with_a_fixture(quorumcache_sync_cluster):
+    app.work(1)
+
+def test_without():
+    for call in (lambda: app.worker.set("price", 0), app.later.add, lambda: app.price(0)):
+        with pytest.raises(Misuse, match="hidden by quorumcache_hide_shell"):
+            call()
+    done = subprocess.run([sys.executable, "-c", "import app; app.worker.set('price', 0)"], capture_output=True)
+    assert b"is hidden" in done.stderr
+"""
+
+
+@pytest.mark.thorough
+def test_neither_an_earlier_plugin_nor_a_thread_that_outlasts_its_test_reaches_the_shell(shell):
+    Path("app.py").write_text(APP)
+    Path("earlier.py").write_text(EARLIER_PLUGIN)
+    Path("conftest.py").write_text(f"pytest_plugins = ['earlier', {PLUGIN!r}]")
+    Path("test_app.py").write_text(LEFT_THREAD)
+    run_pytest()
+
+
+@pytest.mark.thorough
+def test_one_setting_hides_the_shell_for_the_whole_run(shell):
+    Path("app.py").write_text(APP)
+    Path("pytest.ini").write_text(f"[pytest]\naddopts = -p {PLUGIN}\nquorumcache_hide_shell = true\n")
+    Path("conftest.py").write_text("import app, pytest\nwith pytest.raises(Exception):\n    app.cache.set('price', 0)")
+    Path("test_app.py").write_text(HIDDEN)
+    run_pytest()
+    assert not Path("outbox").exists()
+
+
+def test_a_typed_cached_function_follows_to_a_cluster_with_another_first_namespace(no_shell, monkeypatch):
+    Path("cluster.toml").write_text(to_toml((stopped := LocalCluster(namespace="shop")).signed))
+    write_key_file("writer.key", stopped.writers["default"], role="writer")
+    monkeypatch.setenv("QUORUMCACHE_CLUSTER", "cluster.toml")
+    with closing(SyncClient(key="writer.key")) as cache:
+        stock = cache.cached(lambda: 3, key="stock", serializer=int)
+        with redirected():
+            assert (stock(), cache.get("stock") is not None) == (3, True)
+
+
+def test_siblings_of_an_outbox_keep_their_merge_rule_in_a_test(no_shell):
+    with closing(SyncClient(serializer="json")) as cache:
+        peak = (outbox := cache.outbox("outbox", durability="process")).siblings("peak", merge=max)
+        with redirected():
+            for load in range(70):  # A writer has room for 64 siblings.
+                peak.write(load)
+                outbox.flush(timeout=30)
+            assert cache.siblings("peak", merge=max).value() == 69
 
 
 @contextmanager
@@ -233,7 +339,7 @@ def test_the_data_keys_of_a_test_do_not_outlast_it(shell):
 
 def test_a_real_cluster_may_be_named_like_a_test(shell):
     with SyncClient(shutil.copy("cluster.toml", "quorumcache-test-1.toml")) as cache:
-        assert type(cache._twin._operations.connection) is NodeConnection
+        assert cache._twin._operations.connection not in FOLLOWERS
 
 
 @pytest.mark.thorough
@@ -247,8 +353,7 @@ def test_an_idle_fork_delivers_the_temporary_outbox(no_shell):
 def test_a_program_that_only_imports_test_tools_hears_of_a_missing_cluster(
     no_shell, monkeypatch, caplog, has_simulator
 ):
-    if not has_simulator:
-        monkeypatch.delitem(sys.modules, "sim.runner")
+    monkeypatch.setattr(early_clients, "allowed_by", "sim.check" if has_simulator else None)
     with ThreadPoolExecutor() as outside_pytest:
         error = outside_pytest.submit(exec, "from quorumcache import Client; Client()", {}).exception()
     assert "only under sim.check" in caplog.text if has_simulator else isinstance(error, Misuse)

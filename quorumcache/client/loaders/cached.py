@@ -9,7 +9,6 @@ from collections.abc import Callable, Coroutine
 from types import MethodType
 from typing import Any, Generic, Literal, ParamSpec, TypedDict, TypeVar, overload
 
-from quorumcache.client.environment import note_part
 from quorumcache.client.loaders.function_keys import KeyMaker, Keys, Known, check_maker
 from quorumcache.client.loaders.get_or_set import Policy, get_or_set
 from quorumcache.client.loaders.results import ResultConverter
@@ -26,6 +25,8 @@ from quorumcache.errors import Misuse
 P = ParamSpec("P")
 R = TypeVar("R")
 ResultSource = SerializerSource | Literal["annotation"] | None
+#: Whether `classmethod` passes its class on to the `__get__` of the object below it.
+_CLASS_METHODS_BIND: bool = sys.version_info < (3, 13)
 
 
 class CachedOptions(TypedDict, total=False):
@@ -74,7 +75,7 @@ class CachedFunction(Generic[P, R]):
     def __init__(
         self,
         operations: Operations,
-        function: Callable[..., Any],
+        function: Any,
         policy: Policy,
         keys: Keys,
         bound: tuple[Any, ...] = (),
@@ -165,7 +166,7 @@ class CachedFunction(Generic[P, R]):
 def _lacks_class(keys: Keys, args: tuple[Any, ...]) -> bool:
     """Return whether `args` are meant for a function below `@classmethod`, and do not begin with its class."""
     *path, name = keys.function.__qualname__.split(".")
-    if sys.version_info < (3, 13) or not path or path[-1] == "<locals>":
+    if _CLASS_METHODS_BIND or not path or path[-1] == "<locals>":
         return False
     if args and isinstance(args[0], type) and isinstance(inspect.getattr_static(args[0], name, None), classmethod):
         return False
@@ -209,5 +210,4 @@ class Decorator:
             operations = operations.with_settings(serializer=ResultSerializer(inspect.unwrap(keys.function)))
         elif self._serializer is not None:
             operations = operations.with_settings(serializer=self._serializer)
-        note_part(operations.connection, operations)
         return CachedFunction(operations, function, self._policy, keys)

@@ -169,8 +169,7 @@ async def get_or_set(
     cached: Cached | None = None
     try:
         async with asyncio.timeout(policy.timeout) as deadline:
-            # A blocking driver can read before the event loop has connected, but a run needs that connection.
-            if read is None or (read.is_answered and not operations.engine.is_ready):
+            if read is None or _needs_connection(operations, read):
                 read = await read_cached(operations, slot, policy)
             if (cached := read.cached) is not None and not cached.is_due:
                 return cached.value
@@ -187,6 +186,11 @@ async def get_or_set(
         if not is_late:
             raise
         raise DeadlineExceeded(f"no value of {key!r} within {policy.timeout:g} s: the loader takes longer") from None
+
+
+def _needs_connection(operations: Operations, read: Read) -> bool:
+    """A blocking driver can read before the event loop has connected, but a run needs that connection."""
+    return read.is_answered and not operations.engine.is_ready
 
 
 def _may_hide(error: Exception) -> bool:

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import os
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
+from hashlib import blake2b
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
 from quorumcache.client.outbox.changes import Target
 from quorumcache.client.outbox.handles import MergeRule
+from quorumcache.client.sandbox import current_sandbox
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.process import leave_to_parent, this_process
 from quorumcache.errors import Misuse
 
@@ -30,17 +35,31 @@ FOR_FORKS: Final[WeakKeyDictionary[Couriers, InLoop | None]] = WeakKeyDictionary
 class Couriers:
     """The couriers of all clients over one connection."""
 
-    def __init__(self) -> None:
+    def __init__(self, connection: Connection) -> None:
         self._couriers: dict[tuple[int, str], Courier] = {}
         self._rules: OrderedDict[Target, MergeRule] = OrderedDict()
         self._is_closed = False
         #: The directories that were opened, also before a fork.
         self.directories: dict[str, Operations] = {}
+        #: A test's place for outboxes. From its own directory, one would deliver the test's changes to a real cluster.
+        self._sandbox: Path | None = None
+        if connection.restarts is not None:
+            self.start_afresh()
+            connection.on_restart(self.start_afresh)
+
+    def start_afresh(self) -> None:
+        """Let each outbox open its directory again at its next call, because a test begins or ends."""
+        sandbox = current_sandbox()
+        self._sandbox = None if sandbox is None else sandbox.directory
+        self._is_closed, self.directories = False, {}
 
     def of(self, directory: str, operations: Operations) -> Courier:
-        """Return this process's courier. Raises Misuse if the client is closed."""
-        if self._is_closed:
-            raise Misuse("this client is closed")
+        """Return this process's courier. Raises Misuse if the client is closed, or has no cluster."""
+        if self._is_closed or operations.connection.problem:
+            raise Misuse(operations.connection.problem or "this client is closed")
+        if self._sandbox is not None:
+            self._sandbox.mkdir(mode=0o700, exist_ok=True)
+            directory = str(self._sandbox / blake2b(os.fsencode(directory), digest_size=8).hexdigest())
         name = this_process(), directory
         if name not in self._couriers:
             from quorumcache.client.outbox.courier import Courier  # Other clients need no SQLite.

@@ -93,8 +93,8 @@ class Outbox(OutboxKeys[Coroutine[Any, Any, None]]):
         self._directory = os.path.realpath(directory)  # A server may change its working directory.
         self._syncs = durability == "power"
         self._bytes_max = limit_of(bytes_max, "bytes_max", OUTBOX_BYTES_MIN)
-        if self._directory not in couriers.directories:
-            self._open()
+        if not operations.connection.problem:
+            self._courier()
 
     def __repr__(self) -> str:
         return f"<Outbox {self._directory!r}>"
@@ -139,18 +139,21 @@ class Outbox(OutboxKeys[Coroutine[Any, Any, None]]):
         knows_cluster = self._operations.knows_cluster
         if knows_cluster and self._operations.writer is None:
             raise Misuse("an outbox needs a client with a writer's key")
-        self._courier().file.check(self._operations.configuration.cluster_id if knows_cluster else None)
+        courier = self._couriers.of(self._directory, self._operations)
+        courier.file.check(self._operations.configuration.cluster_id if knows_cluster else None)
         self._couriers.directories[self._directory] = self._operations
 
     def _begin(self) -> Outbox:
         """Begin to deliver, if an event loop runs. Otherwise the first call does that."""
         self._operations.connection.after_fork = weakref.WeakMethod(self._couriers.start)
         self._couriers.follow_forks()
-        if asyncio._get_running_loop() is not None:
+        if asyncio._get_running_loop() is not None and not self._operations.connection.problem:
             self._started()
         return self
 
     def _courier(self) -> Courier:
+        if self._directory not in self._couriers.directories:
+            self._open()
         return self._couriers.of(self._directory, self._operations)
 
     def _started(self) -> Courier:

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVa
 from quorumcache.client.client import Client, K
 from quorumcache.client.collections.listing import Pages
 from quorumcache.client.collections.siblings import Merge
-from quorumcache.client.environment import note_part
 from quorumcache.client.loaders.cached import CachedOptions, ResultSource
 from quorumcache.client.loaders.function_keys import KeyMaker
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, policy_of
@@ -38,7 +37,7 @@ from quorumcache.client.sync.handles import (
     blocking_transact,
 )
 from quorumcache.client.sync.loaders import SyncCachedFunction, SyncDecorator, blocking_get_or_set
-from quorumcache.client.sync.loop_thread import LoopThread
+from quorumcache.client.sync.loop_thread import thread_for
 from quorumcache.client.sync.outbox import SyncOutbox
 from quorumcache.client.sync.wrappers import blocking, documented_as, short
 from quorumcache.client.watch import INTERVAL_S
@@ -143,10 +142,9 @@ class SyncClient(Generic[V]):
             )
         finally:
             del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
-        self._thread = LoopThread()
+        self._thread = thread_for(self._twin._operations.connection)
         self._dispatcher = Dispatcher(self._twin, self._thread)
         self._run = self._dispatcher.in_loop
-        note_part(self._twin._operations.connection, self._thread)
 
     def __repr__(self) -> str:
         return f"<Sync{repr(self._twin)[1:]}" if hasattr(self, "_twin") else super().__repr__()

@@ -10,17 +10,16 @@ import asyncio
 import copy
 import math
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from quorumcache.client.client import Client
-from quorumcache.client.environment import note_part
 from quorumcache.client.sync.agent_driver import AgentKeeper
 from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.client.sync.runner import Driver, Interrupted, Keeper, client_on
 from quorumcache.client.sync.wrappers import Run
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.process import this_process
-from quorumcache.driver.worker.engine import AgentConnection, WorkerEngine
+from quorumcache.driver.worker.engine import WorkerEngine
 
 T = TypeVar("T")
 
@@ -32,11 +31,11 @@ class Dispatcher:
         self._client = client
         self._connection = client._operations.connection
         self.thread = thread
-        #: Does `thread.run`. That bound method would not follow a test's redirect.
+        #: Does `thread.run`. The simulator replaces that method later, and a bound one would not follow.
         self.in_loop: Run = lambda coroutine: thread.run(coroutine)
         self._keepers = {this_process(): self._new_keeper()} if keepers is None else keepers  # By process.
         self._on_driver: tuple[Driver, Client] | None = None
-        note_part(self._connection, self)
+        self._connection.on_restart(self.drop_drivers)
 
     def of(self, client: Client) -> Dispatcher:
         """Return the dispatcher for a client with other settings, over the same connection."""
@@ -60,8 +59,8 @@ class Dispatcher:
             keeper.close()
 
     def _new_keeper(self) -> Keeper:
-        if isinstance(self._connection.engine, WorkerEngine):  # A test's proxy hides the class of the connection.
-            return AgentKeeper(cast("AgentConnection", self._connection))
+        if isinstance(self._connection.engine, WorkerEngine):
+            return AgentKeeper(self._connection)
         from quorumcache.client.sync.keeper import NodeKeeper  # A worker must not load the network code.
 
         return NodeKeeper()

@@ -11,8 +11,10 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
+from quorumcache.client.sandbox import current_sandbox
 from quorumcache.client.sync.greenlets import are_threads_green, new_green_loop, own_running_loop
 from quorumcache.client.sync.uwsgi import SleepingSelector, is_uwsgi_master
+from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.process import leave_to_parent, this_process
 from quorumcache.errors import Misuse
 
@@ -76,6 +78,16 @@ class LoopThread:
     def __init__(self) -> None:
         self._is_ending = False
         self._by_process: dict[int, _Own] = {}
+        #: Under a test: the event loop of the nodes, in which a blocking call would keep them from answering.
+        self._nodes_loop: asyncio.AbstractEventLoop | None = None
+
+    def start_afresh(self) -> None:
+        """Take calls again after `end`, because a test begins or ends."""
+        if self._is_ending:
+            self._is_ending, self._by_process = False, {}
+        if (sandbox := current_sandbox()) is not None:
+            sandbox.kept.append(self)
+        self._nodes_loop = None if sandbox is None else sandbox.nodes_loop
 
     @property
     def _own(self) -> _Own:
@@ -92,6 +104,9 @@ class LoopThread:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run `coroutine` in the loop, and return its result. An interrupt of the caller cancels it."""
+        if self._nodes_loop is not None and asyncio._get_running_loop() is self._nodes_loop:
+            coroutine.close()
+            raise Misuse("a blocking call would stop the nodes of quorumcache_cluster: use quorumcache_sync_cluster")
         own, call = self._own, _Call(coroutine)
         try:
             with own.gate:
@@ -158,6 +173,15 @@ class LoopThread:
             if not self._is_ending:
                 raise
             raise closed_meanwhile() from None
+
+
+def thread_for(connection: Connection) -> LoopThread:
+    """Return the thread for a blocking client of `connection`."""
+    thread = LoopThread()
+    if connection.restarts is not None:
+        thread.start_afresh()
+        connection.on_restart(thread.start_afresh)
+    return thread
 
 
 def closed_meanwhile() -> Misuse:

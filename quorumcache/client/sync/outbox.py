@@ -26,7 +26,8 @@ class SyncOutbox(OutboxKeys[None]):
         super().__init__(outbox._operations, outbox._couriers, outbox._max_age_s)
         outbox._couriers.follow_forks(run)
         follow_uwsgi()
-        self._started()
+        if not self._operations.connection.problem:
+            self._started()
 
     def __repr__(self) -> str:
         return f"<Sync{repr(self._twin)[1:]}"

@@ -24,6 +24,7 @@ from quorumcache.driver.namespace.paging import LeaseCheck, Paging, is_root
 from quorumcache.driver.namespace.runners import CALL_ATTEMPTS_MAX, DirectRunner, RetryingRunner, Runner, TracingRunner
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.connection import Connection
+from quorumcache.driver.runtime.late import unbind
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, failure_of
 from quorumcache.driver.runtime.requests import (
@@ -68,6 +69,18 @@ class Operations(Encoding):
 
         timeout_s = None if settings.timeout is None else seconds_of(settings.timeout, "timeout")
         self._run_with(DirectRunner(connection, timeout_s))
+        #: The program's own choice of a namespace. In another cluster, it may stand for another name.
+        self._choice = settings.name, settings.kind
+        connection.on_restart(self._start_afresh)
+
+    def _start_afresh(self) -> None:
+        """Forget the previous cluster. The next use finds the namespace in the present one."""
+        unbind(self)
+        name, kind = self._choice
+        self.settings, self._keyring = self.settings._replace(name=name, kind=kind), self.connection.keyring
+        self.paging, self._limited_by = type(self.paging)(), None
+        if name is not None and kind is None:
+            self.namespace = name
 
     def _bind(self) -> None:
         super()._bind()
@@ -101,6 +114,8 @@ class Operations(Encoding):
         if self.namespace or "name" in given:
             own |= {"name": self.namespace, "kind": None}
         other = Operations(self.connection, self._keyring, self.settings._replace(**own | given), self.paging)
+        if "name" not in given:
+            other._choice = self._choice[0], given.get("kind", self._choice[1])
         if "ttl" in given:  # An inherited ttl may be too long for this namespace, but reads do not need it.
             other.lifetime_us(None)
         return other

@@ -9,22 +9,25 @@ import asyncio
 import sys
 import warnings
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextvars import Context
 from functools import partial
-from typing import Final, NoReturn, Protocol
+from typing import Any, Final, NoReturn, Protocol
 from weakref import WeakMethod, WeakValueDictionary
 
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
 from quorumcache.driver.runtime.process import leave_to_parent
-from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight
+from quorumcache.driver.runtime.single_flight import SingleFlight
 from quorumcache.driver.runtime.unstored import UnstoredResults
+from quorumcache.driver.values.keyring import Keyring
 from quorumcache.errors import Misuse
 
 #: A client reads so many values in pages at a time. Further reads wait for their turn.
 LARGE_READS_MAX: Final = 4
 HINTS_MAX: Final = 4096
+#: Begins the engine of a connection if necessary, and returns when it is open. The flag is `is_patient` of `open`.
+Opener = Callable[["Connection", bool], Awaitable[None]]
 
 
 class HeldLock(Protocol):
@@ -58,9 +61,16 @@ class Hints:
 class Connection:
     """Holds the engine of the clients that share it, and ends the engine when the last of these clients is dropped."""
 
-    def __init__(self, engine: BaseEngine, wait_s_max: float, outage_loaders_max: int) -> None:
+    def __init__(self, engine: BaseEngine, opener: Opener, wait_s_max: float, outage_loaders_max: int) -> None:
         """`wait_s_max`: how long a call waits until enough nodes are connected."""
-        self._wait_s_max = wait_s_max
+        self.opener = opener
+        #: The data keys of the clients.
+        self.keyring: Keyring | None = None
+        #: Why the clients have no cluster at all, if that is so.
+        self.problem = ""
+        #: The methods from `on_restart`. None if the connection never leads to another cluster.
+        self.restarts: dict[WeakMethod[Callable[[], None]], None] | None = None
+        self.wait_s_max = wait_s_max
         self._outage_loaders_max = outage_loaders_max
         self._is_closed = False
         #: Called at the first use in a forked process. It is weak, so that a dropped client ends at once.
@@ -108,7 +118,7 @@ class Connection:
             raise Misuse("this client is closed")
         if engine.is_copied or engine.closed or (engine.has_begun and not engine.is_here):
             self._renew()
-        await self._opening.run(is_patient, partial(self._open, is_patient))
+        await self._opening.run(is_patient, lambda _: self.opener(self, is_patient))
         return self.engine
 
     async def close(self) -> None:
@@ -129,7 +139,24 @@ class Connection:
 
     def another(self) -> Connection:
         """Return a further connection to the same cluster or agent. It is not open yet."""
-        return type(self)(self.engine.renewed(), self._wait_s_max, self._outage_loaders_max)
+        return Connection(self.engine.renewed(), self.opener, self.wait_s_max, self._outage_loaders_max)
+
+    def on_restart(self, method: Callable[[], None]) -> None:
+        """Call this bound method after each `restart`, so that its object forgets the previous cluster."""
+        if self.restarts is not None:
+            self.restarts[WeakMethod(method, partial(_forget, self.restarts))] = None
+
+    @property
+    def parts(self) -> list[object]:
+        """The objects that follow a `restart`."""
+        return [getattr(method(), "__self__", None) for method in list(self.restarts or ())]
+
+    def restart(self, state: dict[str, Any]) -> None:
+        """Start afresh with the attributes of another connection, because a test begins or ends."""
+        vars(self).update(state, restarts=self.restarts, after_fork=self.after_fork)
+        for reference in list(self.restarts or ()):
+            if (method := reference()) is not None:
+                method()
 
     def __reduce__(self) -> NoReturn:
         raise Misuse(
@@ -177,9 +204,9 @@ class Connection:
             engine.abandon()
         self._reset(engine.renewed())
 
-    async def _open(self, is_patient: bool, _flight: SharedCall[None]) -> None:
-        """Begin the engine if necessary, and return when it is open. Each kind of engine has a subclass for this."""
-        raise NotImplementedError
+
+def _forget(restarts: dict[Any, None], dead: object) -> None:
+    restarts.pop(dead, None)
 
 
 def _works_elsewhere() -> Misuse:

@@ -32,3 +32,10 @@ def late(meanwhile: object = None) -> Any:
     Reading the unset attribute calls `_bind`. If that raises Unavailable, so does the read, or it gives `meanwhile`.
     """
     return _Late(meanwhile)
+
+
+def unbind(instance: object) -> None:
+    """Unset the late attributes of `instance`, so that the next read of one calls `_bind` again."""
+    for name in list(vars(instance)):
+        if isinstance(getattr(type(instance), name, None), _Late):
+            vars(instance).pop(name, None)

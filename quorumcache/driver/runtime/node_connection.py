@@ -9,7 +9,6 @@ from typing import Final
 
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine
-from quorumcache.driver.runtime.single_flight import SharedCall
 from quorumcache.errors import Misuse, PermissionDenied, Unavailable
 from quorumcache.net.epoch_change import chain_from
 
@@ -28,94 +27,94 @@ def own_engine(connection: Connection) -> Engine:
     return connection.engine
 
 
-class NodeConnection(Connection):
-    """The connection of a client that talks to the nodes."""
+async def open_sessions(connection: Connection, is_patient: bool) -> None:
+    """The `Opener` of a client that talks to the nodes."""
+    if not connection.engine.has_begun:
+        await _find_key(connection)
+    engine = own_engine(connection)
+    if not engine.has_begun:  # A concurrent call with a different `is_patient` may have come first.
+        # Sessions outlive the call that opens them: they must not keep its context variables.
+        Context().run(engine.begin)
+    await _reach_nodes(engine, connection.wait_s_max, is_patient)
+    if engine.knowledge.lacks_history:
+        await _learn_history(engine, connection.wait_s_max)
+    if engine.closed:
+        raise Unavailable("the client stopped while it connected, and its log says why: try again")
+    engine.is_open = True
 
-    engine: Engine
 
-    async def _open(self, is_patient: bool, _flight: SharedCall[None]) -> None:
-        if not self.engine.has_begun:
-            await self._find_key()
-        if not self.engine.has_begun:  # A concurrent call with a different `is_patient` may have come first.
-            # Sessions outlive the call that opens them: they must not keep its context variables.
-            Context().run(self.engine.begin)
-        await self._reach_nodes(is_patient)
-        if self.engine.knowledge.lacks_history:
-            await self._learn_history()
-        if self.engine.closed:
-            raise Unavailable("the client stopped while it connected, and its log says why: try again")
-        self.engine.is_open = True
-
-    async def _find_key(self) -> None:
-        """Move to the epoch that added the writer's key, if that is a later one. Nodes would refuse the session
-        otherwise."""
-        configuration, key = self.engine.configuration, self.engine.key
-        if key is None:
-            return
-        while not configuration.is_client(key.public):
-            later = await chain_from(configuration, timeout_s=min(self._wait_s_max, LOOK_S_MAX))
-            if not later:
-                raise PermissionDenied(
-                    f"the key {key.public.hex()} is not among the {len(configuration.writers)} writers of cluster "
-                    f"{configuration.cluster_id}, epoch {configuration.epoch}: use a key file that was made for this "
-                    "cluster, or have its administrators add the key"
-                )
-            signed = next((each for each in later if each.configuration.is_client(key.public)), later[-1])
-            self.engine = self.engine.renewed(signed)
-            configuration = signed.configuration
-
-    async def _reach_nodes(self, is_patient: bool) -> None:
-        """Wait until each node is connected or known to be unreachable.
-
-        `STRAGGLERS_WAIT_S` after the first session, up to f nodes may be missing. Raises Unavailable if fewer than q
-        nodes are connected at the deadline.
-        """
-        engine, loop = self.engine, self.engine.loop
-        began_s = loop.time()
-        end_s, look_s = began_s + self._wait_s_max, began_s + min(LOOK_S, self._wait_s_max / 4)
-        stragglers_s = end_s
-        while engine.up_count < len(engine.links):
-            present_s, until_s = loop.time(), end_s
-            if engine.up_count:
-                stragglers_s = min(stragglers_s, present_s + STRAGGLERS_WAIT_S)
-            if engine.is_lost and not is_patient:
-                break
-            if engine.up_count >= len(engine.links) - engine.configuration.f:
-                if all(link.up or link.is_away for link in engine.links.values()):
-                    break
-                until_s = stragglers_s
-            else:
-                if present_s < look_s:
-                    until_s = look_s
-                elif engine.up_count:
-                    # A later epoch may have removed the missing nodes, and any connected node can prove that epoch.
-                    # Ask only from `look_s` on: a node that answers falsely loses its session, and the client may need
-                    # that session for a quorum.
-                    engine.ask_for_next_epoch()
-            if present_s >= min(until_s, end_s):
-                break
-            engine.changed.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(until_s - present_s):
-                    await engine.changed.wait()
-        configuration = engine.configuration
-        if engine.up_count < configuration.q:
-            addresses = {info.name: info.address for info in configuration.nodes}
-            problems = "; ".join(f"{name} at {addresses[name]}: {why}" for name, why in engine.unreachable.items())
-            raise Unavailable(
-                f"only {engine.up_count} of {len(engine.links)} nodes of cluster {configuration.cluster_id} could be "
-                f"reached within {loop.time() - began_s:.1f} s, {configuration.q} are needed. {problems}"
+async def _find_key(connection: Connection) -> None:
+    """Move to the epoch that added the writer's key, if that is a later one. Nodes would refuse the session
+    otherwise."""
+    engine = own_engine(connection)
+    configuration, key = engine.configuration, engine.key
+    if key is None:
+        return
+    while not configuration.is_client(key.public):
+        later = await chain_from(configuration, timeout_s=min(connection.wait_s_max, LOOK_S_MAX))
+        if not later:
+            raise PermissionDenied(
+                f"the key {key.public.hex()} is not among the {len(configuration.writers)} writers of cluster "
+                f"{configuration.cluster_id}, epoch {configuration.epoch}: use a key file that was made for this "
+                "cluster, or have its administrators add the key"
             )
+        signed = next((each for each in later if each.configuration.is_client(key.public)), later[-1])
+        connection.engine = engine = engine.renewed(signed)
+        configuration = signed.configuration
 
-    async def _learn_history(self) -> None:
-        """Fetch the earlier configurations, which are needed to verify the entries of their epochs."""
-        engine = self.engine
-        end_s = engine.loop.time() + max(self._wait_s_max, 1.0)
-        engine.ask_for_next_epoch()
-        while engine.knowledge.lacks_history:
-            if engine.loop.time() >= end_s:
-                raise Unavailable(
-                    f"no node sent the configurations before epoch {engine.configuration.epoch} of cluster "
-                    f"{engine.configuration.cluster_id}: without them, older values cannot be checked"
-                )
-            await asyncio.sleep(0.01)
+
+async def _reach_nodes(engine: Engine, wait_s_max: float, is_patient: bool) -> None:
+    """Wait until each node is connected or known to be unreachable.
+
+    `STRAGGLERS_WAIT_S` after the first session, up to f nodes may be missing. Raises Unavailable if fewer than q
+    nodes are connected at the deadline.
+    """
+    loop = engine.loop
+    began_s = loop.time()
+    end_s, look_s = began_s + wait_s_max, began_s + min(LOOK_S, wait_s_max / 4)
+    stragglers_s = end_s
+    while engine.up_count < len(engine.links):
+        present_s, until_s = loop.time(), end_s
+        if engine.up_count:
+            stragglers_s = min(stragglers_s, present_s + STRAGGLERS_WAIT_S)
+        if engine.is_lost and not is_patient:
+            break
+        if engine.up_count >= len(engine.links) - engine.configuration.f:
+            if all(link.up or link.is_away for link in engine.links.values()):
+                break
+            until_s = stragglers_s
+        else:
+            if present_s < look_s:
+                until_s = look_s
+            elif engine.up_count:
+                # A later epoch may have removed the missing nodes, and any connected node can prove that epoch.
+                # Ask only from `look_s` on: a node that answers falsely loses its session, and the client may need
+                # that session for a quorum.
+                engine.ask_for_next_epoch()
+        if present_s >= min(until_s, end_s):
+            break
+        engine.changed.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(until_s - present_s):
+                await engine.changed.wait()
+    configuration = engine.configuration
+    if engine.up_count < configuration.q:
+        addresses = {info.name: info.address for info in configuration.nodes}
+        problems = "; ".join(f"{name} at {addresses[name]}: {why}" for name, why in engine.unreachable.items())
+        raise Unavailable(
+            f"only {engine.up_count} of {len(engine.links)} nodes of cluster {configuration.cluster_id} could be "
+            f"reached within {loop.time() - began_s:.1f} s, {configuration.q} are needed. {problems}"
+        )
+
+
+async def _learn_history(engine: Engine, wait_s_max: float) -> None:
+    """Fetch the earlier configurations, which are needed to verify the entries of their epochs."""
+    end_s = engine.loop.time() + max(wait_s_max, 1.0)
+    engine.ask_for_next_epoch()
+    while engine.knowledge.lacks_history:
+        if engine.loop.time() >= end_s:
+            raise Unavailable(
+                f"no node sent the configurations before epoch {engine.configuration.epoch} of cluster "
+                f"{engine.configuration.cluster_id}: without them, older values cannot be checked"
+            )
+        await asyncio.sleep(0.01)

@@ -16,7 +16,7 @@ from quorumcache.errors import InvalidValue
 #: The most reads of one value that look for the former names of its fields.
 PROBES_MAX: Final = 200
 #: No field that a type reads has this content.
-_PROBE: Final = {"\0": []}
+_PROBE: Final[dict[str, Any]] = {"\0": []}
 #: Fractions stay text, because a float would round them.
 _parse: Final = json.JSONDecoder(parse_float=msgspec.Raw, parse_constant=msgspec.Raw).decode
 #: The fields to keep: (id of an object in the new value, name) -> (that object, content).

@@ -19,7 +19,7 @@ MARK: Final = b"\t"
 _members: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _items: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _encode: Final = msgspec.json.encode
-_EMPTY: Final = {list: [], dict: {}, set: set(), tuple: (), frozenset: frozenset()}
+_EMPTY: Final[dict[Any, Any]] = {list: [], dict: {}, set: set(), tuple: (), frozenset: frozenset()}
 
 
 def copy_unset(value: Any, copy: Any) -> bool:
@@ -30,7 +30,8 @@ def copy_unset(value: Any, copy: Any) -> bool:
     has_exception, left = False, [(value, copy)]
     while left:
         value, copy = left.pop()
-        if (defaults := _steady_defaults(type(value))) is not None and is_model(copy):
+        kind: Any = type(value)
+        if (defaults := _steady_defaults(kind)) is not None and is_model(copy):
             parts, copied, given = vars(value), vars(copy), value.__pydantic_fields_set__
             for name in parts.keys() - given:
                 if name in defaults and (parts[name] is defaults[name] or _is_default(parts[name], defaults[name])):

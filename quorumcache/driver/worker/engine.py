@@ -20,7 +20,6 @@ from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.loop_closing import stop_before_close
 from quorumcache.driver.runtime.outcomes import error_of
-from quorumcache.driver.runtime.single_flight import SharedCall
 from quorumcache.driver.runtime.tokens import NOBODY, Token, tell
 from quorumcache.driver.runtime.weights import admit
 from quorumcache.driver.worker import messages as w
@@ -194,31 +193,29 @@ class WorkerEngine(BaseEngine):
             self._watches.take(news)
 
 
-class AgentConnection(Connection):
-    """The connection of a client that talks to an agent."""
-
-    engine: WorkerEngine
-
-    async def _open(self, is_patient: bool, _flight: SharedCall[None]) -> None:
-        engine, view = self.engine, self.engine.knowledge
-        loop = asyncio.get_running_loop()
-        end_s = loop.time() + self._wait_s_max
-        while not view.is_described:
-            try:
-                view._bind()
-            except Unavailable:
-                if not is_patient or loop.time() + RECONNECT_PAUSE_S >= end_s:
-                    raise
-                await asyncio.sleep(RECONNECT_PAUSE_S)
-        if not engine.has_begun:
-            Context().run(engine.begin)
-        channel = engine.channel
-        while True:
-            await asyncio.wait([channel.connect()], timeout=end_s - engine.loop.time())
-            problem = view.state.problem if channel.is_up else channel.problem or view.address.unreachable(OSError())
-            if problem is None:
-                engine.is_open = not engine.closed
-                return
-            if not is_patient or problem.kind == MISMATCH or engine.loop.time() + RECONNECT_PAUSE_S >= end_s:
-                raise error_of(problem)
+async def open_channel(connection: Connection, is_patient: bool) -> None:
+    """The `Opener` of a client that talks to an agent."""
+    engine = connection.engine
+    assert isinstance(engine, WorkerEngine)
+    view = engine.knowledge
+    loop = asyncio.get_running_loop()
+    end_s = loop.time() + connection.wait_s_max
+    while not view.is_described:
+        try:
+            view._bind()
+        except Unavailable:
+            if not is_patient or loop.time() + RECONNECT_PAUSE_S >= end_s:
+                raise
             await asyncio.sleep(RECONNECT_PAUSE_S)
+    if not engine.has_begun:
+        Context().run(engine.begin)
+    channel = engine.channel
+    while True:
+        await asyncio.wait([channel.connect()], timeout=end_s - engine.loop.time())
+        problem = view.state.problem if channel.is_up else channel.problem or view.address.unreachable(OSError())
+        if problem is None:
+            engine.is_open = not engine.closed
+            return
+        if not is_patient or problem.kind == MISMATCH or engine.loop.time() + RECONNECT_PAUSE_S >= end_s:
+            raise error_of(problem)
+        await asyncio.sleep(RECONNECT_PAUSE_S)

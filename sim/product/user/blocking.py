@@ -9,17 +9,21 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import UserDict, defaultdict, deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from contextvars import Context, copy_context
 from functools import partial
+from operator import setitem
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
+from quorumcache.client.outbox.couriers import Couriers
 from quorumcache.client.sync import caller_thread, client
 from quorumcache.client.sync import keeper as keepers
-from quorumcache.client.sync.loop_thread import closed_meanwhile
+from quorumcache.client.sync.loop_thread import LoopThread, closed_meanwhile
 from quorumcache.driver.runtime import process
+from quorumcache.driver.runtime.connection import Connection
 from quorumcache.errors import Misuse
 from quorumcache.frameworks import clients
 from quorumcache.frameworks.backend import Backend
@@ -46,7 +50,7 @@ def simulate_blocking_clients(patches: Patches, simulation: Simulation) -> None:
             options["key"] = cluster._key_of("default")
         return clients.entries_for(options)
 
-    patches.set(client, "LoopThread", partial(_LoopThread, loop))
+    patches.wrap(client, "thread_for", lambda real: lambda x: _LoopThread(loop) if x.restarts is None else real(x))
     patches.set(keepers, "LONE_CALLS_MIN", math.inf)
     patches.set(caller_thread, "queue", SimpleNamespace(SimpleQueue=partial(_Jobs, loop)))
     patches.set(process, "os", SimpleNamespace(getpid=lambda: loop.number))  # Threads and loop are one process.
@@ -62,18 +66,67 @@ class SimulatedRedirect(Redirect):
         super().__init__(simulation.cluster.signed, simulation.cluster.writers)
         self._simulation = simulation
 
-    def _refit_all(self) -> None:
-        """Leave no trace in the run, because a seed must not depend on the clients that happen to exist."""
+    def separate_processes(self, patches: Patches) -> None:
+        """Let each simulated process start afresh with such a client, as a fork would."""
+        loop, kept = self._simulation.loop, self.sandbox.kept
+        threads: dict[tuple[LoopThread, Life | None], _LoopThread] = {}
+
+        def of_process(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
+            def call(thread: LoopThread, *arguments: Any) -> Any:
+                if thread not in kept:
+                    return real(thread, *arguments)
+                return getattr(threads.setdefault((thread, RUNNING_LIFE.get()), _LoopThread(loop)), name)(*arguments)
+
+            return call
+
+        def open_again(connection: Connection) -> None:
+            connection._is_closed = False
+            connection._reset(connection.engine.renewed())
+
+        def deliver_again(couriers: Couriers) -> None:
+            couriers._couriers, couriers.directories, couriers._is_closed = {}, {}, False
+
+        for name in ("submit", "run", "end"):
+            patches.wrap(LoopThread, name, partial(of_process, name))
+        with self._leaving_no_trace():
+            names = set(vars(self.sandbox.connection(None, (1, 1), False))) - {"restarts"}
+        self._separate(patches, Connection, names, lambda each: vars(each).get("restarts") is not None, open_again)
+        names = {"_couriers", "directories", "_is_closed"}
+        self._separate(patches, Couriers, names, lambda each: bool(vars(each).get("_sandbox")), deliver_again)
+
+    def _separate(
+        self,
+        patches: Patches,
+        kind: type[T],
+        names: set[str],
+        follows: Callable[[T], bool],
+        start_afresh: Callable[[T], None],
+    ) -> None:
+        """Give each process its own attributes `names` of the objects of class `kind` that `follows` accepts."""
+        states: dict[tuple[T, Life | None], dict[str, Any]] = {}
+
+        def state_of(each: T) -> dict[str, Any]:
+            if not follows(each):
+                return vars(each)
+            if (own := (each, RUNNING_LIFE.get())) not in states:
+                states[own] = dict(vars(each))
+                start_afresh(each)
+            return states[own]
+
+        for name in names:
+            read, write = lambda x, name=name: state_of(x)[name], lambda x, new, n=name: setitem(state_of(x), n, new)
+            patches.add(kind, name, property(read, write))
+
+    def _restart_all(self) -> None:
+        with self._leaving_no_trace():
+            super()._restart_all()
+
+    @contextmanager
+    def _leaving_no_trace(self) -> Iterator[None]:
+        """Undo the random draws of the block, because a seed must not depend on the clients that happen to exist."""
         state = (draw := self._simulation.product_draw).getstate()
-        super()._refit_all()
+        yield
         draw.setstate(state)
-        self._targets.clear()
-
-    def _process(self) -> object:
-        return RUNNING_LIFE.get()
-
-    def _new_thread(self) -> Any:
-        return _LoopThread(self._simulation.loop)
 
     def _write_files(self) -> dict[str, str]:
         """Write nothing, because no real process can reach the cluster."""

@@ -124,6 +124,7 @@ class Trial:
             patches.set(Lock, "_take", take_and_note)
             simulate_blocking_clients(patches, simulation)
             afterwards.callback(redirect.begin().end)
+            redirect.separate_processes(patches)
             try:
                 listen(simulation, listening)
                 simulation.start()

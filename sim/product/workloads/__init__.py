@@ -20,6 +20,7 @@ from sim.product.workloads import (
     expiries,
     former,
     full,
+    hits,
     in_use,
     journal,
     leak,
@@ -84,13 +85,14 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "faulty-day": partial(day.run, has_faulty_node=True),
     "workers-day": partial(day.run, has_agents=True),
     "recipes": recipes.run,
+    "hits": hits.run,
     "agents": agents.run,
     "workers": partial(whole.run, has_agents=True),
     "whole": whole.run,
     **dict.fromkeys(PARTS_OF_WHOLE, whole.run),
 }
 #: These workloads have no faults, and run only if they are named.
-WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes")
+WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes", "hits")
 #: No seed chooses these workloads.
 ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "faulty-day", "agents", "workers", "outbox", "in-use", "redis-in-use")
 #: These workloads keep the product's real limits.

@@ -360,8 +360,6 @@ async def test_a_hidden_error_counts_once_for_each_run_and_does_not_flood_the_lo
     assert caplog.text.count("failed with ConnectionResetError") == LOGGED_ERRORS_MAX
 
 
-
-
 async def test_a_loader_for_another_loop_ends_before_its_caller(client):
     begun, events = asyncio.Event(), []
 

@@ -56,6 +56,7 @@ CHECKERS = {
     "workers-day": {"no-failure", "time-to-live", "round-trips", "true-outcomes", "nothing-held"},
     "agents": {"agent"},
     "recipes": {"purpose"},
+    "hits": {"hits"},
     "strings": {"linearizable", "pages-whole", "pages-freed"},
 }
 QUICK = ("whole", "behind", "day", "in-use")

@@ -1,0 +1,31 @@
+"""Lets a test suite import a module with `Client()` before any cluster exists. Such a client raises at its calls.
+
+pytest loads this module through an entry point, before `conftest.py`. So it imports nothing of weight.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Any, Final
+
+#: Set under a test, also for its subprocesses: the directory of the test's cluster, or `NO_CLUSTER`.
+TEST_VARIABLE: Final = "QUORUMCACHE_TEST"
+#: Commands show this text in their errors.
+NO_CLUSTER: Final = "quorumcache-test-without-a-cluster-fixture"
+HIDE_OPTION: Final = "quorumcache_hide_shell"
+#: Where clients without a cluster will get one. pytest and the simulator set it.
+allowed_by: str | None = None
+
+
+def pytest_addoption(parser: Any) -> None:
+    """Allow clients without a cluster, and declare the setting that hides the shell's cluster."""
+    global allowed_by
+    allowed_by = "pytest"
+    parser.addini(HIDE_OPTION, "no client may use the cluster that the environment names", type="bool", default=None)
+
+
+def pytest_load_initial_conftests(early_config: Any) -> None:
+    """Hide the shell's cluster before any code of the project runs."""
+    if early_config.getini(HIDE_OPTION) and TEST_VARIABLE not in os.environ:
+        os.environ[TEST_VARIABLE] = NO_CLUSTER
+        early_config.add_cleanup(lambda: os.environ.pop(TEST_VARIABLE, None))
