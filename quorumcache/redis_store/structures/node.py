@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from itertools import accumulate
-from os.path import commonprefix
+from itertools import accumulate, takewhile
 from typing import Annotated, Final
 
 import msgspec
@@ -100,6 +99,7 @@ def split(node: Node, page_bytes: int) -> tuple[list[Node], list[bytes]]:
         )
         at = max(bisect_right(ends, ends[-1] // 2), 1)
         left, right = Node(0, keys[:at], node.values[:at]), Node(0, keys[at:], node.values[at:])
-        separator = keys[at][: len(commonprefix([keys[at - 1], keys[at]])) + 1]  # noqa: RUF071
+        common = takewhile(lambda pair: pair[0] == pair[1], zip(keys[at - 1], keys[at], strict=False))
+        separator = keys[at][: len(list(common)) + 1]
     (left_parts, left_keys), (right_parts, right_keys) = split(left, page_bytes), split(right, page_bytes)
     return left_parts + right_parts, [*left_keys, separator, *right_keys]
