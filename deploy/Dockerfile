@@ -5,6 +5,7 @@ COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY quorumcache quorumcache
 COPY sim sim
 COPY notebooks notebooks
+COPY docs docs
 RUN python -m venv /opt/quorumcache \
     && /opt/quorumcache/bin/pip install --no-cache-dir --constraint constraints.txt '.[cli,scripts]'
 

@@ -40,6 +40,7 @@ from sim.exercises.cart import grade_cart
 from sim.exercises.grade import Grade
 from sim.exercises.reader import grade_reader
 from sim.mutants import MUTANTS
+from sim.mutants.base import Patches
 from sim.results import Run
 from sim.settings import BadSetting, SimConfig
 from sim.study.cache_trace import CacheTrace
@@ -97,6 +98,7 @@ __all__ = [
     "Lie",
     "Op",
     "OtherCode",
+    "Patches",
     "Proposal",
     "Run",
     "Scheme",

@@ -112,6 +112,7 @@ def _parser(program: str) -> argparse.ArgumentParser:
 _HELP = {
     "nodes": "how many nodes, at least 3f+1",
     "f": "how many faulty nodes each group tolerates",
+    "quorum": "how many nodes make a quorum, in place of 2f+1",
     "clients": "how many correct clients",
     "operations": "how many operations all clients begin while faults happen",
     "faults": "how many faults the seed draws, such as crashes and cuts; with 0 it draws no liar either",
@@ -172,6 +173,7 @@ def _settings(parser: argparse.ArgumentParser) -> None:
         ("timeline", str),
         ("trace", str),
         ("mutant", str),
+        ("quorum", int),
         ("latencies", str),
         ("places", str),
         ("client-places", str),

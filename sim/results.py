@@ -6,7 +6,7 @@ import threading
 import time
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -21,6 +21,7 @@ from sim.engine.plan import Plan, liars_in
 from sim.mutants import applied
 from sim.runner import Engine
 from sim.settings import BadSetting, SimConfig
+from sim.variants import varied
 from sim.world.record import Access, Op, Violation
 
 # Runs of one process take turns, because mutants and some features patch the core for the whole process.
@@ -101,12 +102,17 @@ class Run:
 
 
 def run(
-    config: SimConfig, seed: int, *, plan: Plan | None = None, checkers: tuple[type[Checker], ...] | None = None
+    config: SimConfig,
+    seed: int,
+    *,
+    plan: Plan | None = None,
+    checkers: tuple[type[Checker], ...] | None = None,
+    prepare: Callable[[Engine], None] | None = None,
 ) -> Run:
-    """Run one seed. `plan` replaces the plan that the seed gives.
+    """Run one seed. `plan` replaces the plan that the seed gives. `prepare` gets the engine before it runs.
 
     `checkers` judge the run. The default is `config.checkers`, or else all checkers. With more than f Byzantine nodes,
-    these are only the checkers whose violations clients can see.
+    or with a changed protocol, these are only the checkers whose violations clients can see.
     """
     began = time.perf_counter()
     plan = plan or plan_for(config, seed)
@@ -115,17 +121,19 @@ def run(
         checkers = MAJORITY_CHECKERS
     if checkers is None:
         is_beyond_f = config.over and len(liars_in(plan)) > config.f
-        checkers = SEEN_BY_CLIENTS if is_beyond_f else ALL
+        checkers = SEEN_BY_CLIENTS if is_beyond_f or config.is_varied else ALL
     with engine_for(config, seed, plan, checkers) as engine:
         start_us = engine.now_us
+        if prepare is not None:
+            prepare(engine)
         engine.run()
         return result_of(engine, start_us, began, checkers)
 
 
 @contextmanager
 def engine_for(config: SimConfig, seed: int, plan: Plan, checkers: tuple[type[Checker], ...]) -> Iterator[Engine]:
-    """Yield an engine that has not run yet. The core has the bug `config.mutant` until the block ends."""
-    with ONE_RUN, applied(config.mutant):
+    """Yield an engine that has not run yet. The core has the changes of `config` until the block ends."""
+    with ONE_RUN, applied(config.mutant), varied(config):
         yield Engine(config, seed, plan, checkers=checkers)
 
 

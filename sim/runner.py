@@ -11,6 +11,7 @@ A run has these phases:
 
 from __future__ import annotations
 
+import traceback
 from contextlib import nullcontext
 from typing import Any
 
@@ -37,7 +38,7 @@ from sim.scripts.director import Director
 from sim.settings import SCRIPT_NEEDS, Needs, SimConfig
 from sim.world.nodes import REPAIR_INTERVAL_US, REPAIR_PATIENCE_US
 from sim.world.primary import QUIET_US
-from sim.world.record import Op
+from sim.world.record import Op, Violation
 from sim.world.small_limits import small_limits
 
 # After the faults, each node has time to compare its shards with each of its peers this often.
@@ -74,7 +75,19 @@ class Engine(Cluster):
         is_half_full = SCRIPT_NEEDS.get(self.plan.drama, Needs()).is_half_full
         self.room.is_ample = not (may_lack_room or is_half_full or "tight" in self.features)
         with watched, small_limits(self.plan.features, self.world.random("limits"), is_half_full=is_half_full):
-            self._run()
+            try:
+                self._run()
+            except Exception as error:
+                if not self.config.is_varied or self.config.variant is not None:
+                    raise
+                self._note_crash(error)
+
+    def _note_crash(self, error: Exception) -> None:
+        """Record an error as a violation. The core relies on quorums of 2f+1, so another size can make it fail."""
+        place = traceback.extract_tb(error.__traceback__)[-1].name
+        text = f"with a quorum of {self.config.quorum}, {place} raises {type(error).__name__}"
+        self.record.violations.append(Violation("crash", self.world.now_us, text))
+        self.digest = self.record.digest([])
 
     def _run(self) -> None:
         for process in self.clients:

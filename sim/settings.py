@@ -99,7 +99,7 @@ _MEMORY_MIB_MIN: Final = 0.5
 _ONLY_WITH_PROGRAM: Final = ("writers", "namespaces", "time_s_max", "events_max", "memory_mib", "costs", "cores")
 _NOT_WITH_PROGRAM: Final = (
     *("majority", "clients", "operations", "byzantine_writers", "pieces", "keys", "crypto", "wire", "features", "also"),
-    *("schemes", "drama", "max_skew_ms", "workload", "mutant", "checkers"),
+    *("schemes", "drama", "max_skew_ms", "workload", "mutant", "checkers", "quorum", "variant"),
 )
 #: The timeline of a program can name so many clients.
 _NAMED_CLIENTS_MAX: Final = 100
@@ -183,6 +183,10 @@ class SimConfig:
     workload: Workload | None = None
     #: The name of a known bug (sim/mutants/). It switches off one rule of the protocol.
     mutant: str | None = None
+    #: How many nodes make a quorum, for reads, writes and certificates. None: 2f+1. Other sizes break promises.
+    quorum: int | None = None
+    #: A function that takes a `Patches`, and replaces parts of the core for this run.
+    variant: Callable[[Any], object] | None = None
     #: Run a majority quorum that trusts its nodes, not our protocol (sim/engine/majority.py). It tolerates no liar, so
     #: this sets f to 0 and allows any number of Byzantine nodes.
     majority: bool = False
@@ -228,6 +232,8 @@ class SimConfig:
                 f"Give --nodes {3 * self.f + 1} or more, or a smaller --f"
             )
         _within("nodes", self.nodes, 1, 100)
+        if self.quorum is not None:
+            _within("quorum", self.quorum, 1, 3 * self.f + 1)
         _within("clients", self.clients, 1, 1000)
         _within("operations", self.operations, 1, 10_000_000)
         _within("faults", self.faults, 0, 100_000)
@@ -303,6 +309,11 @@ class SimConfig:
             return {node_of(node, self.nodes): lie for node, lie in zip(self.liars, self.lies or (), strict=False)}
 
     @property
+    def is_varied(self) -> bool:
+        """True if `quorum` or `variant` changes the protocol."""
+        return self.variant is not None or self.quorum not in (None, 2 * self.f + 1)
+
+    @property
     def is_control(self) -> bool:
         """True if `faults=0` keeps the seed from drawing any disturbance."""
         return self.features is None and not (self.faults or self.own_faults or self.drama)
@@ -326,7 +337,7 @@ class SimConfig:
                 raise BadSetting('cores has no effect while work takes no time: give costs, such as costs="reference"')
 
     def _fit_to_majority(self) -> None:
-        for name in ("byzantine_writers", "schemes", "drama", "mutant", "pieces", "also"):
+        for name in ("byzantine_writers", "schemes", "drama", "mutant", "quorum", "pieces", "also"):
             if getattr(self, name):
                 raise BadSetting(f"{name} needs our protocol: leave out either {name} or majority")
         for feature in self.features or ():
@@ -486,6 +497,12 @@ def _workload(value: Any) -> Any:
     return value
 
 
+def _variant(value: Any) -> Any:
+    if not callable(value):
+        raise BadSetting(f"variant: {value!r:.80} is not a function. For the name of a known bug, use `mutant`")
+    return value
+
+
 def _checkers(value: Any) -> tuple[type[Checker], ...]:
     if not isinstance(value, list | tuple):
         raise BadSetting(f"checkers: {value!r:.80} is not a list")
@@ -521,6 +538,7 @@ _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
     "namespaces": _namespaces,
     **{name: partial(_names, name) for name in ("writers", "places", "client_places")},
     "workload": _workload,
+    "variant": _variant,
     "checkers": _checkers,
     "latencies": latencies_of,
 }

@@ -13,6 +13,8 @@ import pytest
 
 FOLDER = Path(__file__).parents[1] / "notebooks"
 BYTES_MAX = 200_000
+#: JupyterLab shows so many characters beside its list of files.
+LINE_CHARS_MAX = 92
 each_notebook = pytest.mark.parametrize("path", sorted(FOLDER.glob("*.ipynb")), ids=lambda path: path.stem)
 
 
@@ -42,6 +44,12 @@ def test_a_notebook_has_a_question_one_cell_to_change_and_an_exercise(path: Path
     assert cells[-1]["source"][0] == "## Exercise\n"
     texts = "".join(line for cell in cells if cell["cell_type"] == "markdown" for line in cell["source"])
     assert [link for link in re.findall(r"\]\(([^)#]+)", texts) if not (FOLDER / link).exists()] == []
+
+
+@each_notebook
+def test_no_line_of_code_runs_off_a_screen_of_1200_pixels(path: Path) -> None:
+    cells = [cell for cell in json.loads(path.read_text(encoding="utf-8"))["cells"] if cell["cell_type"] == "code"]
+    assert [line for cell in cells for line in cell["source"] if len(line.rstrip()) > LINE_CHARS_MAX] == []
 
 
 @pytest.mark.slow

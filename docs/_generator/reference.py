@@ -41,7 +41,7 @@ WIDTH_MAX: Final = 88
 HANDED_OUT: Final = (
     *(client.Lock, client.Transaction, client.Watch, client.Trace, client.Outbox),
     *(sim.Study, sim.Stage, sim.Checker, sim.Op, sim.SimulatedCluster),
-    *(sim.Liar, sim.ByzantineWriter, sim.Proposal, sim.Run, sim.Grade),
+    *(sim.Liar, sim.ByzantineWriter, sim.Proposal, sim.Run, sim.Grade, sim.Patches),
 )
 #: Users need only these members. The others are for the simulator itself.
 SHOWN_MEMBERS: Final[dict[type, tuple[str, ...]]] = {
@@ -49,6 +49,7 @@ SHOWN_MEMBERS: Final[dict[type, tuple[str, ...]]] = {
     sim.Liar: ("forge", "replay", "keys_read_by"),
     sim.ByzantineWriter: ("propose", "members", "prepare", "commit", "later"),
     sim.Proposal: (),
+    sim.Patches: ("set", "wrap", "wrap_answer"),
 }
 #: The names of `sim` that can have no docstring.
 SIM_VALUES: Final = {
@@ -110,7 +111,7 @@ PYTHON_PAGES: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
             *(sim.check, sim.calm, sim.process, sim.SimulatedCluster, sim.measure_costs, sim.Costs),
             *(sim.run, sim.Study, sim.sweep, sim.replay, sim.save_table, sim.read_table),
             *(sim.plot_latency, sim.plot_sweep, sim.mark_faults, sim.Call, sim.steady, sim.CacheTrace, sim.Stage),
-            *(sim.Checker, sim.Op, sim.Lab, sim.grade_reader, sim.grade_cart, sim.Grade),
+            *(sim.Checker, sim.Op, sim.Patches, sim.Lab, sim.grade_reader, sim.grade_cart, sim.Grade),
             *(sim.SimConfig, sim.Run, sim.Liar, sim.ByzantineWriter, sim.Proposal, sim.BadSetting, sim.OtherCode),
             *SIM_VALUES,
         ),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-import re
+import shutil
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -18,7 +18,8 @@ from quorumcache.errors import Misuse
 _ROOT: Final = Path(__file__).parents[2]
 #: The folder of the notebooks in an installed wheel, and in a checkout.
 _FOLDERS: Final = (_ROOT / "sim" / "notebooks", _ROOT / "notebooks")
-_MANUAL_LINK: Final = re.compile(r"\[([^\[\]\n]+)\]\(\.\./(docs/[^)#]+)[^)]*\)")
+#: The copy of the manual, beside the copies of the notebooks.
+_MANUAL: Final = "quorumcache-manual"
 
 
 def lab(
@@ -27,7 +28,8 @@ def lab(
 ) -> None:
     """Copy the notebooks into a directory, and open them in JupyterLab.
 
-    A notebook that is there already stays as it is. Delete it to get a fresh copy.
+    A notebook that is there already stays as it is. Delete it to get a fresh copy. The notebooks link to a copy of
+    the manual in `quorumcache-manual`, which is renewed each time.
 
     Example: [bold]quorumcache lab lessons[/bold]
     """
@@ -38,9 +40,11 @@ def lab(
         directory.mkdir(parents=True, exist_ok=True)
         for notebook in notebooks:
             _copy(notebook, directory / notebook.name)
+        manual, ignored = notebooks[0].parents[1] / "docs", shutil.ignore_patterns("_*")
+        shutil.copytree(manual, directory / _MANUAL, ignore=ignored, copy_function=shutil.copyfile, dirs_exist_ok=True)
     except OSError as fault:
         raise Misuse(
-            f"the notebooks cannot be copied to {directory}: {fault.strerror}. Name another directory"
+            f"the notebooks cannot be copied to {directory}: {fault.strerror or fault}. Name another directory"
         ) from None
     say(f"{directory} has the {len(notebooks)} notebooks.")
     if start:
@@ -48,8 +52,7 @@ def lab(
 
 
 def _copy(notebook: Path, copy: Path) -> None:
-    # The manual is not beside the copy, so a link to it would be dead.
-    text = _MANUAL_LINK.sub(r"\1 (`\2` in quorumcache's source)", notebook.read_text(encoding="utf-8"))
+    text = notebook.read_text(encoding="utf-8").replace("](../docs/", f"]({_MANUAL}/")
     if not os.path.lexists(copy):
         copy.write_text(text, encoding="utf-8")
     elif copy.read_text(encoding="utf-8", errors="replace") != text:

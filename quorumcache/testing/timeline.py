@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import unicodedata
 import warnings
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
@@ -138,20 +139,30 @@ class LinkEnds(NamedTuple):
 
     def _names_on(self, side: str) -> list[str]:
         """Return the names on one side of a split. That of a place may have spaces or commas."""
-        places = "|".join(map(re.escape, sorted(self.places, key=len, reverse=True)))
+        known, side = set(map(_looks_of, self.places)) - {""}, _looks_of(side)
+        places = "|".join(map(re.escape, sorted(known, key=lambda place: (-len(place), place))))
         parts = re.split(rf"(?<![^ ,])(?<!client )({places})(?![^ ,])", side) if places else [side]
-        return [name for part in parts for name in ([part] if part in self.places else _names_in(part))]
+        return [name for part in parts for name in ([part] if part in known else _names_in(part))]
+
+    def place_of(self, name: str) -> str | None:
+        """Return the place that has this name, or else the one whose name looks the same. Raises Misuse for several."""
+        if name in self.places:
+            return name
+        alike = [place for place in self.places if _looks_of(place) == _looks_of(name)]
+        if len(alike) > 1:
+            raise Misuse(f"the places {alike[0]!a:.40} and {alike[1]!a:.40} look the same: rename one")
+        return alike[0] if alike else None
 
     def _name_of(self, name: str) -> str:
         if _QUOTED.fullmatch(name):
             with suppress(ValueError):
                 name = json.loads(name)
-            if name not in self.places:
+            if (place := self.place_of(name)) is None:
                 raise Misuse(f"there is no place {name!r:.40}; only places of a graph stand in quotes")
-            return label_of(name)
+            return label_of(place)
         processes = (*(f"n{number}" for number in range(self.nodes)), *(f"client {number}" for number in self.clients))
-        if name in self.places and name not in processes:
-            return label_of(name)
+        if name not in processes and (place := self.place_of(name)) is not None:
+            return label_of(place)
         if client := _CLIENT.fullmatch(name.replace(" ", "")):
             if int(client[1]) not in self.clients:
                 raise Misuse(f"a timeline can name client {self.clients.start} to client {self.clients.stop - 1}")
@@ -164,6 +175,12 @@ class LinkEnds(NamedTuple):
 def label_of(place: str) -> str:
     """Return the name of a place in a `LinkFault`. It has quotes if it looks like that of a node or client."""
     return f'"{place}"' if _PROCESS.fullmatch(place) else place
+
+
+def _looks_of(name: str) -> str:
+    """Return `name` as a reader sees it: with one form of each accent, single spaces, and no invisible characters."""
+    visible = (each for each in unicodedata.normalize("NFC", name) if unicodedata.category(each) != "Cf")
+    return " ".join("".join(visible).split())
 
 
 def _escaped(text: str) -> str:
@@ -308,7 +325,7 @@ def parse_timeline(
             if ends is not None and (is_of_link or (verb, rest) == ("heal", "")):
                 _follow_link(at_us, verb, rest, ends, links)
             if not (is_of_link or has_ended):
-                events.append(_event(at_us, verb, rest, nodes, lies, clients))
+                events.append(_event(at_us, verb, rest, nodes, lies, clients, ends or LinkEnds(nodes)))
                 _follow(events[-1], spans, nodes)
         except Misuse as problem:
             shown = re.sub(r"\\u(00[0-7][0-9a-f])", lambda escape: chr(int(escape[1], 16)), sentence)
@@ -369,7 +386,7 @@ def _follow_link(at_us: int, verb: str, rest: str, ends: LinkEnds, links: list[L
         span.end_us = at_us
 
 
-def _event(at_us: int, verb: str, rest: str, count: int, lies: Collection[str], clients: int) -> Event:
+def _event(at_us: int, verb: str, rest: str, count: int, lies: Collection[str], clients: int, ends: LinkEnds) -> Event:
     lie, shift_us = "", 0
     if verb == "let" and (told := _LET.fullmatch(rest)):
         verb, rest, lie = "lie", told[1], told[2] or _DEFAULT_LIE
@@ -384,6 +401,9 @@ def _event(at_us: int, verb: str, rest: str, count: int, lies: Collection[str], 
     names = _names_in(rest)
     if not names and verb != "heal":
         raise Misuse("name the nodes, such as n0 n1")
+    for name in names:
+        if not _PROCESS.fullmatch(name.replace("client", "client ")) and ends.place_of(name) is not None:
+            raise Misuse(f"{name[:40]} is a place, but this event takes nodes, such as n0. To cut it off, use split")
     numbers = tuple(dict.fromkeys(_number_of(name, count, clients) for name in names))
     if verb in ("wipe", "lie", "shift") and max(numbers) >= count:
         raise Misuse("a client can only be killed, paused, cut or healed")

@@ -14,7 +14,7 @@ _MISSING: Final = object()
 
 
 class Patches:
-    """Replaces attributes of classes and modules, until `undo`."""
+    """Replaces attributes of classes and modules for one run. A `variant` gets one."""
 
     def __init__(self) -> None:
         self._undo: list[tuple[Any, str, Any]] = []
@@ -23,7 +23,7 @@ class Patches:
     def set(self, owner: Any, name: str, value: Any) -> None:
         """Replace an attribute of a class or module. Raises AttributeError if it does not exist."""
         if not hasattr(owner, name):
-            raise AttributeError(f"{owner!r} has no {name}: the mutant no longer fits the core")
+            raise AttributeError(f"{owner!r} has no {name}: the patch does not fit this version of the core")
         self.add(owner, name, value)
 
     def add(self, owner: Any, name: str, value: Any) -> None:

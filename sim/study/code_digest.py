@@ -36,7 +36,7 @@ _DECIDING: Final = {
     ),
     _SIMULATOR: (
         *("adversary", "checkers", "engine", "mutants", "scripts", "world", "results.py", "runner.py", "settings.py"),
-        *("study/cache_trace.py", "study/percentiles.py", "study/tables.py"),
+        *("call_costs.py", "variants.py", "study/cache_trace.py", "study/percentiles.py", "study/tables.py"),
     ),
 }
 _SCALARS: Final = (type(None), bool, int, float, str, bytes)

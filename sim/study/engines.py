@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from sim import results, tracing
+from sim import call_costs, results, tracing
 from sim.engine.plan import Plan
 from sim.settings import BadSetting, SimConfig
 
@@ -15,7 +15,7 @@ from sim.settings import BadSetting, SimConfig
 def run_of(config: SimConfig, seed: int, plan: Plan | None = None) -> results.Run:
     """Run one seed. `plan` replaces the plan that the seed gives."""
     if config.program is None:
-        return results.run(config, seed, plan=plan)
+        return results.run(config, seed, plan=plan, prepare=call_costs.measure)
     if plan is not None:
         raise BadSetting("a run has either a program or a plan: leave one of them out")
     from sim.product.user.recorded_run import record_program

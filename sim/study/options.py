@@ -9,6 +9,7 @@ from quorumcache.testing.calls import Workload
 from sim.adversary.writers import Scheme
 from sim.checkers import Checker
 from sim.engine.description import Description
+from sim.mutants.base import Patches
 
 
 class Settings(Description, total=False):
@@ -30,6 +31,8 @@ class Settings(Description, total=False):
     messages_max: int
     workload: Workload | None
     mutant: str | None
+    quorum: int | None
+    variant: Callable[[Patches], object] | None
     majority: bool
     checkers: Sequence[type[Checker]] | None
     program: Callable[[Any], Any] | None

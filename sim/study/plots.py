@@ -183,7 +183,7 @@ def _name_faults(ax: Axes, faults: pd.DataFrame) -> float:
     rows: list[list[tuple[float, float, float, str]]] = []
     free_s: list[float] = []
     for (start_us, end_us, kind), those in faults.groupby(["start_us", "end_us", "kind"], observed=True):
-        targets = [str(target).replace("node ", "n") for target in those["target"]]
+        targets = [tables.label_of(str(target)) for target in those["target"]]
         separator = ", " if any(" -" in target for target in targets) else " "
         text = short(f"{kind} {separator.join(targets)}")
         start_s, end_s = start_us / 1e6, min(end_us / 1e6, high_s)
@@ -256,7 +256,7 @@ def messages(
         for row in at.values():
             ax.axhline(row, color="#bbbbbb", lw=0.5, zorder=0)
         liars = {f"node {node}" for node in trace.liars}
-        ax.set_yticks(list(at.values()), [f"{name} (liar)" if name in liars else name for name in at])
+        ax.set_yticks(list(at.values()), [tables.label_of(name) + " (liar)" * (name in liars) for name in at])
         ax.tick_params(axis="y", length=0)
         ax.spines[["left", "top", "right"]].set_visible(False)
         ax.set(xlabel="time since the operation began (ms)", ylim=(-nodes - 0.4, 1.6))

@@ -29,7 +29,7 @@ from sim.world.costs import Costs
 from sim.world.latencies import Latencies
 from sim.world.topology import Topology
 
-_OWN_SETTINGS: Final = ("own_lies", "own_schemes", "own_faults", "checkers", "workload", "program")
+_OWN_SETTINGS: Final = ("own_lies", "own_schemes", "own_faults", "checkers", "workload", "program", "variant")
 _INCLUDED_PARTS: Final[dict[str, Any]] = {name_of(part): part for part in (*ALL, steady)}
 
 
@@ -74,7 +74,7 @@ def parse_recipe(text: str, where: str) -> Recipe:
 def own_parts(config: SimConfig) -> list[Any]:
     """Return the functions and classes in the settings."""
     parts = (*config.own_lies, *config.own_schemes, *config.own_faults, *(config.checkers or ()), config.workload)
-    return [part for part in (*parts, config.program) if part is not None and part not in ALL]
+    return [part for part in (*parts, config.program, config.variant) if part is not None and part not in ALL]
 
 
 def code_of(config: SimConfig, digest_of: Callable[[object], str] = source_digest) -> str:

@@ -213,7 +213,7 @@ class Study:
     def _repr_html_(self) -> str:
         raw, row = self.raw, self.summary()
         liars = ", ".join(
-            f"node {n} ({' '.join(x) or 'honest'})" for n, x in zip(raw.plan.byzantine, raw.plan.lies, strict=True)
+            f"n{n} ({' '.join(x) or 'honest'})" for n, x in zip(raw.plan.byzantine, raw.plan.lies, strict=True)
         )
         lines = {
             "seed": raw.seed,
@@ -252,7 +252,7 @@ def run(
     A `program`, as for `check`, replaces the operations that the seed draws. Its failure is a violation.
 
     `checkers` judge the run, and `()` turns all checks off. The default is all checkers. With more than f Byzantine
-    nodes, the default is only the checkers whose violations clients can see.
+    nodes, or with `quorum` or `variant`, the default is only the checkers whose violations clients can see.
     """
     first: object = config
     if not isinstance(first, SimConfig | None):

@@ -10,6 +10,7 @@ import os
 import pickle
 import platform
 import sys
+import warnings
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from dataclasses import fields
@@ -28,6 +29,7 @@ from sim.study.code_digest import SIMULATOR_DIGEST, loaded_digest
 from sim.study.engines import run_of
 from sim.study.options import Settings
 from sim.study.recipe import OtherCode, Recipe, code_of, own_parts, settings_of
+from sim.variants import patched_by_hand
 from sim.world.topology import topology_of
 
 if TYPE_CHECKING:
@@ -59,8 +61,8 @@ def sweep(
       `distributed.Client` or cluster, or any `concurrent.futures.Executor`.
     - `progress=False` hides the progress, which otherwise goes to stderr.
 
-    The columns are the settings of the grid, the seed, those of `Study.summary`, `code`, `recipe`, versions, and all
-    settings as `config_*`. Raises BadSetting, and OtherCode if a worker has other code than this process.
+    docs/reference/simulator-columns.md defines the columns. Raises BadSetting, and OtherCode if a worker has other code
+    than this process.
     """
     tables.pandas()
     chosen = [int(seed) for seed in seeds]
@@ -73,15 +75,21 @@ class Point:
 
     def __init__(self, asked: Mapping[str, Any], config: SimConfig) -> None:
         self.asked = {name: _shown(value) for name, value in asked.items()}
-        lists = (value if isinstance(value, list | tuple) else [value] for value in asked.values())
-        for part in itertools.chain.from_iterable(lists):
-            for name, argument in part.keywords.items() if isinstance(part, partial) else ():
-                self.asked.setdefault(name, _shown(argument))
+        self._parts = [part for part in own_parts(config) if isinstance(part, partial)]
         self.code = code_of(config)
         self.loaded = code_of(config, loaded_digest)
         self.settings = settings_of(config)
         self.columns = {f"config_{each.name}": _shown(getattr(config, each.name)) for each in fields(config)}
         self.packed = _packed(config)
+
+    def parameters(self, taken: Collection[str]) -> dict[str, Any]:
+        """Return the keywords of the user's functions as cells. A taken name gets that of its function in front."""
+        cells: dict[str, Any] = {}
+        for part in self._parts:
+            for name, argument in part.keywords.items():
+                is_taken = name in taken or name in self.asked or name in cells
+                cells[f"{name_of(part.func)}_{name}" if is_taken else name] = _shown(argument)
+        return cells
 
 
 def table_of(
@@ -91,12 +99,16 @@ def table_of(
     if jobs is not None and jobs < 1:
         raise BadSetting(f"jobs = {jobs} is not allowed; it must be 1 or more")
     tasks = [(_platform(), point.loaded, point.packed, seed, plan) for point, seed, plan in runs]
+    if (executor is not None or jobs != 1) and (patched := patched_by_hand()):
+        advice = "which the workers of a sweep do not see: patch it in a function, and give that as `variant`"
+        warnings.warn(f"this process has patched {patched[0]}, {advice}", stacklevel=3)
     ready = _results(tasks, executor, jobs)
     rows: list[dict[str, Any]] = [{}] * len(tasks)
     for number, row in ready if progress is False else counted(ready, len(tasks), "runs"):
         point, seed, plan = runs[number]
         recipe = Recipe(point.code, seed, row["digest"], point.settings, plan)
-        rows[number] = {**point.asked, "seed": seed, **row, "code": point.code, "recipe": str(recipe)}
+        results = {"seed": seed, **row, "code": point.code, "recipe": str(recipe)}
+        rows[number] = point.asked | point.parameters(results) | results
         rows[number] |= {f"version_{name}": version for name, version in versions().items()} | point.columns
     table = tables.pandas().DataFrame(rows)
     for name in table.columns[table.dtypes == "object"]:

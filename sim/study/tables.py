@@ -5,12 +5,14 @@ Times are microseconds of true time since the run began. pandas is imported only
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from quorumcache.core.model import slot_parts
 from quorumcache.testing.timeline import FAULTS_TABLE, OPS_TABLE, OPS_TYPES
+from sim.call_costs import mean_costs
 from sim.checkers.base import describe
 from sim.results import Run
 from sim.settings import BadSetting, without_numpy
@@ -38,7 +40,7 @@ def pandas() -> Any:
 
 
 def process_name(found: Run, process: int) -> str:
-    """Return a process's name for tables and plots: "node 0", "client 2", or "adversary 0" (a Byzantine writer)."""
+    """Return a process's name for tables: "node 0", "client 2", or "adversary 0" (a Byzantine writer)."""
     nodes, clients = found.config.nodes + found.plan.spares, found.config.clients
     if process < nodes:
         return f"node {process}"
@@ -47,6 +49,11 @@ def process_name(found: Run, process: int) -> str:
     if process == nodes + clients + found.plan.byzantine_writers:
         return "administrator"
     return f"adversary {process - nodes - clients}"
+
+
+def label_of(process: str) -> str:
+    """Return the label in figures for a result of `process_name`. Nodes are "n0" and so on, as in timelines."""
+    return re.sub(r"^node (?=\d+$)", "n", process)
 
 
 def ops(found: Run) -> pd.DataFrame:
@@ -156,9 +163,7 @@ def lies(found: Run, told: list[Lie]) -> pd.DataFrame:
 def summary(found: Run) -> dict[str, Any]:
     """Return the run as one row: outcomes and latencies of operations during the faults, and further counts.
 
-    `available` is the share of operations that succeeded or ended with a miss. It leaves out operations whose
-    client crashed. A percentile is NaN if it has too few samples. A number or text that a program returns is in
-    `value`, and those of a dict are in `value_NAME`.
+    docs/reference/simulator-columns.md defines the columns.
     """
     asked = [op for op in found.ops if op.phase == "faults" and not (op.outcome == PENDING and "crashed" in op.detail)]
     outcomes = {name: sum(op.outcome == name for op in asked) for name in ("ok", "miss", "failed", "unknown", PENDING)}
@@ -170,6 +175,7 @@ def summary(found: Run) -> dict[str, Any]:
         took_ms = sorted((op.end_us - op.start_us) / 1000 for op in asked if op.end_us is not None and op.kind in kinds)
         for percent in (50, 99):
             row[f"{name}_p{percent}_ms"] = percentile(took_ms, percent / 100)
+        row |= {f"{name}_{cost}": mean for cost, mean in mean_costs([op for op in asked if op.kind in kinds]).items()}
     row["messages"] = found.message_count
     row["faults_done"] = found.fault_count
     row["violations"] = len(found.violations)

@@ -30,6 +30,10 @@ _TABLE_FORMS: Final = (
 _FROM_COLUMN: Final = re.compile(r"(from|source|src|origin)(place|region|site|city)?")
 _TO_COLUMN: Final = re.compile(r"(to|target|destination|dest|dst)(place|region|site|city)?")
 _TIME_COLUMN: Final = re.compile(r"(roundtrip(time)?|rtt|latency|ping)(in)?(ms|milliseconds)?|ms|milliseconds")
+#: The labels that spreadsheets and pandas give to a row or column that sums the others up.
+_SUMMARY: Final = re.compile(
+    r"(grand |sub)?totals?|sum|average|avg|mean|median|min(imum)?|max(imum)?|all|gesamt|summe|[合总]计|平均值?"
+)
 _NO_FIGURE: Final = ("", "-", "–", "—", "nan", "n/a", "na")
 #: Two places, and the round trip from the first to the second in milliseconds.
 RoundTrip = tuple[str, str, float]
@@ -66,14 +70,14 @@ def latencies_of(source: Any) -> Latencies:
         path = _INCLUDED.get(str(source)) or Path(source)
         rows, separator = _rows_of(path)
         # Spreadsheets that write semicolons also write a thousand as 1.000.
-        return _checked(_in_rows(rows, str(path)), str(path), unclear=".," if separator == ";" else ",")
+        return _checked(_in_rows(rows, str(path)), str(path), unclear=".," if separator == ";" else ",", is_sheet=True)
     if isinstance(source, Mapping) and all(isinstance(pair, tuple) and len(pair) == 2 for pair in source):
         return _checked(((*pair, ms) for pair, ms in source.items()), "latencies")
     if hasattr(source, "itertuples"):
         is_named = all(isinstance(name, str) for name in source.index)
         head = [*(("",) if is_named else ()), *source.columns]
         rows = [[str(cell) for cell in row] for row in (head, *source.itertuples(index=is_named))]
-        return _checked(_in_rows(rows, "latencies"), "latencies")
+        return _checked(_in_rows(rows, "latencies"), "latencies", is_sheet=True)
     if isinstance(source, list | tuple) and all(isinstance(row, list | tuple) and len(row) == 3 for row in source):
         return _checked(source, "latencies")
     raise Misuse('latencies: give "azure", a CSV file, a DataFrame, or a dict such as {("a", "b"): 80}')
@@ -133,7 +137,7 @@ def _is_trip(row: Sequence[str]) -> bool:
     return len(row) == 3 and bool(_MILLISECONDS.fullmatch(row[2])) and not _MILLISECONDS.fullmatch(row[1])
 
 
-def _checked(cells: Iterable[Sequence[Any]], where: str, unclear: str = ",") -> Latencies:
+def _checked(cells: Iterable[Sequence[Any]], where: str, unclear: str = ",", *, is_sheet: bool = False) -> Latencies:
     """Return the table of these cells. A character of `unclear` may separate decimals or thousands."""
     found: dict[tuple[str, str], float] = {}
     spellings: dict[str, str] = {}
@@ -143,6 +147,10 @@ def _checked(cells: Iterable[Sequence[Any]], where: str, unclear: str = ",") -> 
             continue
         if not (isinstance(here, str) and isinstance(there, str) and here and there):
             raise Misuse(f"{pair}: each place needs a name. {_TABLE_FORMS}")
+        if is_sheet and (label := next((x for x in (here, there) if _SUMMARY.fullmatch(x.strip(" :").casefold())), "")):
+            raise Misuse(
+                f"{where}: {label!r:.40} looks like a summary of other cells, not a place. Remove or rename it"
+            )
         here, there = (spellings.setdefault(unicodedata.normalize("NFKC", x).casefold(), x) for x in (here, there))
         if (grouped := _GROUPED_DIGITS.fullmatch(text)) and grouped[1] in unclear:
             raise Misuse(f"{pair}: {text} can be read in two ways. Write it with fewer decimals, or as plain digits")

@@ -1,6 +1,7 @@
 """The simulator and the notebooks work in a user's directory, and a directory has only one `up`."""
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -17,8 +18,12 @@ def test_lab_copies_missing_notebooks_and_keeps_changed_ones(
 ) -> None:
     command = ["lab", str(tmp_path / "lessons"), "--no-start"]
     assert run(command) == 0
-    changed, deleted, *others = sorted(tmp_path.glob("lessons/*"))
-    assert not [path for path in others if "](../" in str(json.loads(path.read_bytes()))]
+    changed, deleted, *others = sorted(tmp_path.glob("lessons/*.ipynb"))
+    cells = [cell for path in others for cell in json.loads(path.read_bytes())["cells"]]
+    texts = "".join(line for cell in cells if cell["cell_type"] == "markdown" for line in cell["source"])
+    links = set(re.findall(r"\]\(([^)#]+)", texts))
+    assert any(link.endswith(".md") for link in links)
+    assert [link for link in links if not (tmp_path / "lessons" / link).exists()] == []
     changed.write_text("mine")
     deleted.unlink()
     assert run(command) == 0

@@ -9,7 +9,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 BUILT = ROOT / "build/machine"
-_SOURCE = "quorumcache sim notebooks deploy pyproject.toml constraints.txt README.md LICENSE"
+_SOURCE = "quorumcache sim notebooks docs deploy pyproject.toml constraints.txt README.md LICENSE"
 
 
 def shell(script: str, directory: Path = ROOT) -> str:

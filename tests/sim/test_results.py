@@ -114,7 +114,7 @@ def test_pictures_are_drawn(study: sim.Study) -> None:
     assert any(text.get_text() == "healed" for text in latency.get_legend().get_texts())
     messages = study.plot_messages()
     assert [label.get_text() for label in messages.get_yticklabels()][1:] == [
-        f"node {i} (liar)" if i in study.plan.byzantine else f"node {i}" for i in range(4)
+        f"n{i} (liar)" if i in study.plan.byzantine else f"n{i}" for i in range(4)
     ]
     part = study.plot_messages(0, until_ms=0.1)
     assert len(part.texts) < len(study.plot_messages(0).texts)

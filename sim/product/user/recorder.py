@@ -17,6 +17,7 @@ from quorumcache.driver.runtime.engine import Engine
 from quorumcache.driver.runtime.increments import Adder
 from quorumcache.wire import codec
 from quorumcache.wire.frame import Sealer
+from sim.call_costs import Meter
 from sim.mutants.base import Patches
 from sim.product.network import Socket
 from sim.product.user.simulation import Simulation
@@ -35,7 +36,7 @@ class Recorder:
         self.lies: list[Lie] = []
         #: The slots of each request of a client, by the client's address and the request's id.
         self.slots: dict[tuple[int, int], frozenset[bytes]] = {}
-        self._watch = watch
+        self._watch, self._meter = watch, Meter()
         self._open: dict[object, Op] = {}
         #: By the id of each frame that has not been sent yet: the frame, the time of its making, and its payload.
         self._frames: dict[int, tuple[bytes, int, bytes]] = {}
@@ -106,6 +107,10 @@ class Recorder:
         elif isinstance(outcome, o.Unchanged | o.Conflict):
             op.detail = type(outcome).__name__.lower()
 
+    def _open_at(self, address: int) -> list[Op]:
+        client = address - len(self.simulation.nodes) + 1
+        return [op for op in self._open.values() if op.client == client] if client > 0 else []
+
     def _on_lie(self, name: str, request: m.Request, effect: str, honest: m.Reply | None) -> None:
         simulation = self.simulation
         liar, node = simulation.liars[name], simulation.address_of(name)
@@ -129,6 +134,7 @@ class Recorder:
             messages += codec.decode_requests(payload) if socket in network.askers else codec.decode_replies(payload)
         for message in messages:
             rows.append([sent_us, 0, source, target, KIND_OF[type(message)], message.id])
+            self._meter.note(source, target, message, partial(self._open_at, source))
             if isinstance(message, m.Request) and source >= len(self.simulation.nodes):
                 self.slots[source, message.id] = frozenset(slots_of(message))
             lie = self._unsent_lies.pop((source, target, message.id), (None, None))

@@ -35,7 +35,7 @@ function choose(operation) {
     steps = steps.filter((step) => own.has(step) || (step.source === undefined && isDuring(step)));
   }
   const involved = new Set(steps.flatMap((step) => [step.source, step.target]));
-  const isNode = (process) => story.processes[process].startsWith("node");
+  const isNode = (process) => story.processes[process].startsWith("n");
   const taking = [...story.processes.keys()].filter((process) => involved.has(process) || isNode(process));
   lanes = [...taking.filter((process) => !isNode(process)), ...taking.filter(isNode)];
   byId("operation").value = operation;

@@ -13,7 +13,7 @@ from sim.results import Run
 from sim.settings import BadSetting
 from sim.study.engines import trace_of
 from sim.study.stepper.contents import Contents, key_text, value_text
-from sim.study.tables import faults, outcome_of, process_name
+from sim.study.tables import faults, label_of, outcome_of, process_name
 from sim.world.record import KIND_OF, MESSAGE_KINDS, MISS, OK, Op
 
 #: This many messages make a file of about 5 MB.
@@ -118,8 +118,8 @@ class _Teller:
         #: By (time of sending, source, target, kind, id): the message's gist, the name of its lie, and the truth.
         self._said: dict[tuple[int, ...], tuple[str, str, str]] = {}
         self.trace = trace_of(found, self._watch)
-        self.names = [process_name(found, process) for process in sorted(found.graph.nodes)]
-        self.nodes = [name for name in self.names if name.startswith("node")]
+        self.names = [label_of(process_name(found, process)) for process in sorted(found.graph.nodes)]
+        self.nodes = [name for name in self.names if name.startswith("n")]
         self.ops = [op for op in found.ops if op.start_us <= last_us and (op.end_us or last_us) >= first_us]
         self._ops_in: dict[tuple[int, bytes], list[Op]] = defaultdict(list)
         for op in self.ops:
@@ -159,7 +159,8 @@ class _Teller:
             is_reply = name.endswith("Reply") or name in ("Pong", "Reject")
             is_down = next((state for time_us, state in states[target] if time_us <= arrived_us), "") == "down"
             label = f"{name} {gist}".rstrip()
-            text = f"{self.names[source].capitalize()} sends {label} to {self.names[target]}."
+            sender = self.names[source] if source < len(self.nodes) else self.names[source].capitalize()
+            text = f"{sender} sends {label} to {self.names[target]}."
             if lie:
                 text += f" This is the lie “{lie}”. {truth}"
             if not arrived_us:
@@ -193,7 +194,7 @@ class _Teller:
         for lie in self.trace.lies:
             if lie.effect == "silent":
                 ignores = f"ignores {lie.asked} from {self.names[lie.target]}"
-                text = f"Node {lie.node} {ignores}. This is the lie “{lie.lie}”."
+                text = f"n{lie.node} {ignores}. This is the lie “{lie.lie}”."
                 ops = self._served.get((lie.target, lie.id), [])
                 yield Step(lie.time_us - self._found.start_us, "silence", ignores, text, lie.node, lie=lie.lie, ops=ops)
 
@@ -213,13 +214,13 @@ class _Teller:
         """Yield the start and end of each fault, each change of a node's state, and the end of all faults."""
         found = self._found
         for fault in faults(found).itertuples():
-            label = " ".join(filter(None, (fault.kind, fault.target, fault.detail)))
+            label = " ".join(filter(None, (fault.kind, label_of(str(fault.target)), fault.detail)))
             yield Step(int(fault.start_us), "fault", label, f"Fault: {label}.")
             if fault.end_us > fault.start_us:
-                label = " ".join(filter(None, (fault.kind, fault.target)))
+                label = " ".join(filter(None, (fault.kind, label_of(str(fault.target)))))
                 yield Step(int(fault.end_us), "fault", f"end of {label}", f"End of the fault: {label}.")
         for time_us, node, state in found.states:
-            yield Step(time_us - found.start_us, "fault", f"node {node} is {state}", f"Node {node} is {state}.")
+            yield Step(time_us - found.start_us, "fault", f"n{node} is {state}", f"n{node} is {state}.")
         if found.healed_us and found.faults:
             text = "All faults of the network and of correct nodes end."
             yield Step(found.healed_us - found.start_us, "fault", "faults end", text)

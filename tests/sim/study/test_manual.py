@@ -37,6 +37,13 @@ def test_own_experiments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.thorough
+def test_variants(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    table = run_page("simulator/variants.md", tmp_path, monkeypatch)["table"]
+    assert list(table["answers"]) == [2, 3]
+    assert table["read_p50_ms"][0] < table["read_p50_ms"][1]
+
+
+@pytest.mark.thorough
 def test_timelines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     played = run_page("simulator/timelines.md", tmp_path, monkeypatch)["played"]
     assert list(played.faults["kind"]) == ["cut", "cut", "lie"]

@@ -55,7 +55,7 @@ def test_a_reader_steps_through_a_run_whose_texts_are_html(browser: webdriver.Ch
     assert text("position").startswith("Step 1 of ")
 
     press("x")
-    assert text("text") == f"Client 0 sends ReadFull {KEY} to node 0. The network loses the message."
+    assert text("text") == f"Client 0 sends ReadFull {KEY} to n0. The network loses the message."
     assert browser.find_elements("css selector", "#diagram .lost .cross")
     browser.find_element("id", "lie").click()
     assert f"ReadFullReply “{VALUE}” to client 1. This is the lie “{NAME}”." in text("text")
