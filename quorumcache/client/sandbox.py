@@ -37,7 +37,7 @@ class Sandbox:
     directory: Path = Path(NO_CLUSTER)
     #: The event loop of the nodes, if the test runs in it too.
     nodes_loop: asyncio.AbstractEventLoop | None = None
-    reason: str = f"the shell's cluster is hidden by {HIDE_OPTION}, or from a subprocess of a test"
+    reason: str = f"the environment's cluster is hidden by {HIDE_OPTION}, or by a test. To name another, give a Path"
     #: Parts of clients. If a test drops a client without closing it, the test's end does that.
     kept: list[object] = field(default_factory=list)
 

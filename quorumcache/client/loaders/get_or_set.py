@@ -185,7 +185,10 @@ async def get_or_set(
             return cached.value
         if not is_late:
             raise
-        raise DeadlineExceeded(f"no value of {key!r} within {policy.timeout:g} s: the loader takes longer") from None
+        why = "the loader takes longer"
+        if caller is not None and caller.awaits_late_runs:
+            why = f"{LATE_RUNS_MAX} earlier runs of its loader have not ended, so no further one has begun"
+        raise DeadlineExceeded(f"no value of {key!r} within {policy.timeout:g} s: {why}") from None
 
 
 def _needs_connection(operations: Operations, read: Read) -> bool:
@@ -204,6 +207,7 @@ class _Caller:
         self._operations, self._slot, self._loader, self._policy = operations, slot, loader, policy
         #: The last run that this caller has begun or joined.
         self.call: SharedCall[bytes | None] | None = None
+        self.awaits_late_runs = False
 
     def has_to_wait(self, due: Cached, read: Read) -> bool:
         """Return whether the caller needs a fresher value than `due`. If not, see to it that a run renews the value."""
@@ -235,8 +239,9 @@ class _Caller:
             elif self._has_late_room:
                 break
             else:
-                self.call = loads.late(self._slot)[-1]
+                self.call, self.awaits_late_runs = loads.late(self._slot)[-1], True
                 await loads.await_late(self._slot)
+                self.awaits_late_runs = False
                 read = await read_cached(operations, self._slot, self._policy)
                 if read.cached is not None and not read.cached.is_expired:
                     return read.cached.value

@@ -1,4 +1,7 @@
-"""Remembers where the objects of a transaction came from, so that unknown fields stay with their object."""
+"""Remembers where the objects of a transaction came from, so that unknown fields stay with their object.
+
+A copy does not know its original. It gets the unknown fields of its key, unless it looks more like another key's value.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from typing import Any
 from quorumcache.driver.values.envelope import present
 from quorumcache.driver.values.serializers import Serializer
 from quorumcache.driver.values.typed import TypedSerializer
+from quorumcache.driver.values.unknown_fields import tree_of
 from quorumcache.errors import InvalidValue
 
 
@@ -17,7 +21,9 @@ class Origins:
         self._typed = serializer if isinstance(serializer, TypedSerializer) else None
         #: The id of an object -> the object, which keeps that id in use, and its serialized form.
         self._objects: dict[int, tuple[Any, bytes]] = {}
+        #: A serialized value -> the text of its unknown fields, and its known ones.
         self._unknown: dict[bytes, bytes] = {}
+        self._known: dict[bytes, dict[str, Any]] = {}
 
     def note(self, value: Any, stored: bytes) -> None:
         """Record that `value` was read from the bytes `stored`."""
@@ -27,21 +33,46 @@ class Origins:
     def source_of(self, value: Any, replaced: bytes | None) -> bytes | None:
         """Return the serialized value whose unknown fields `value` keeps, if it takes the place of `replaced`.
 
-        Raises InvalidValue for a new object that may stem from several values with different unknown fields.
+        Raises InvalidValue if `value` seems to stem from another key's value, which has other unknown fields.
         """
-        if (origin := self._objects.get(id(value))) is not None:
-            return origin[1]
-        others = {data for _, data in self._objects.values()} - {replaced}
-        own = self._unknown_in(replaced) if replaced and others else b""
-        if own and any(self._unknown_in(other) != own for other in others):
-            raise InvalidValue(
-                "nothing was written, because the key has fields that this program's type lacks, and the new object "
-                "may stem from another key: change the object that the transaction's get has returned, and set that"
-            )
-        return replaced
+        origin = self._objects.get(id(value))
+        source = replaced if origin is None else origin[1]
+        if self._typed is None or not source or len(self._objects) < 2 or not (own := self._unknown_in(source)):
+            return source
+        new = _fields_in(self._typed.dumps(value))
+        for other in (data for _, data in self._objects.values() if self._unknown_in(data) != own):
+            if _stems_from(new, self._known_in(other), self._known_in(source), is_copy=origin is None):
+                raise InvalidValue(
+                    "nothing was written, because the value seems to have parts of another key's value, and these "
+                    "differ in fields that this program's type lacks: move whole objects as the transaction's get has "
+                    "returned them, or let the release that knows the fields make the change"
+                )
+        return source
 
     def _unknown_in(self, data: bytes) -> bytes:
         assert self._typed is not None
         if data not in self._unknown:
             self._unknown[data] = self._typed.unknown_in(data)
         return self._unknown[data]
+
+    def _known_in(self, data: bytes) -> dict[str, Any]:
+        assert self._typed is not None
+        if data not in self._known:
+            self._known[data] = _fields_in(self._typed.dumps(self._typed.loads(data)))
+        return self._known[data]
+
+
+def _fields_in(data: bytes) -> dict[str, Any]:
+    tree = tree_of(data)
+    return tree[""] if isinstance(tree[""], dict) else tree
+
+
+def _stems_from(new: dict[str, Any], other: dict[str, Any], own: dict[str, Any], *, is_copy: bool) -> bool:
+    """Return whether `new` has taken a nested object from `other`, or is a copy that is more like it than `own`."""
+    lead = 0
+    for name, part in new.items():
+        is_others, is_own = part == other.get(name), part == own.get(name)
+        if is_others and not is_own and isinstance(part, dict | list) and part:
+            return True
+        lead += (is_others - is_own) * (2 if isinstance(part, str) else 1)  # Numbers are often equal by chance.
+    return is_copy and lead > 0

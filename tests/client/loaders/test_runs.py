@@ -148,7 +148,7 @@ async def test_a_blocking_loader_that_is_slower_than_its_timeout_fills_its_key_w
             await asyncio.sleep(0.1)
         results = await asyncio.gather(*calls, return_exceptions=True)
         assert ({type(each) for each in results[:25]}, set(results[32:])) == ({DeadlineExceeded}, {"tea"})
-        assert runs.count(key) == LATE_RUNS_MAX
+        assert (runs.count(key), "4 earlier runs" in str(results[20])) == (LATE_RUNS_MAX, True)
 
 
 @simulated

@@ -3,7 +3,7 @@
 import json
 import typing
 from contextlib import nullcontext
-from dataclasses import dataclass, field, make_dataclass
+from dataclasses import dataclass, field, make_dataclass, replace
 from datetime import UTC, datetime, time
 from decimal import Decimal
 from enum import IntEnum, StrEnum
@@ -173,13 +173,35 @@ async def test_unknown_fields_move_with_their_object_or_the_transaction_is_refus
     assert await newer.get_many(["a", "b"]) == (seats if is_copied else {"a": seats["b"], "b": NEW})
 
 
-async def test_new_objects_keep_unknown_fields_that_are_the_same_in_all_keys(client: Client) -> None:
-    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Old))
-    await newer.set_many({"a": NEW, "b": NEW | {"n": 2}})
+@dataclass(frozen=True)
+class Account:
+    name: str
+    balance: int
+
+
+@dataclass
+class Car:
+    owner: Old
+
+
+async def test_a_transfer_between_frozen_records_keeps_the_unknown_fields_of_each(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    ada, bob = {"name": "ada", "balance": 10, "vip": True}, {"name": "bob", "balance": 0, "vip": False}
+    await newer.set_many({"a": ada, "b": bob})
     async with older.transaction() as t:
         for key, account in (await t.get_many(["a", "b"])).items():
-            t.set(key, Old(account.n + 1))
-    assert await newer.get_many(["a", "b"]) == {"a": NEW | {"n": 2}, "b": NEW | {"n": 3}}
+            t.set(key, replace(account, balance=10 - account.balance))
+    assert await newer.get_many(["a", "b"]) == {"a": ada | {"balance": 0}, "b": bob | {"balance": 10}}
+
+
+async def test_a_swap_of_nested_objects_with_unknown_fields_is_refused(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Car))
+    await newer.set_many({"a": {"owner": NEW}, "b": {"owner": {"n": 2, "blocked": False}}})
+    async with older.transaction() as t:
+        first, second = await t.get("a"), await t.get("b")
+        first.owner, second.owner = second.owner, first.owner
+        with pytest.raises(InvalidValue, match="another key"):
+            t.set("a", first)
 
 
 def test_a_model_whose_serializer_needs_all_fields_is_stored_without_marks() -> None:
