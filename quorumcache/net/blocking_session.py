@@ -94,10 +94,10 @@ class BlockingSession:
         if key is not None:
             self._send_message(proof(self._channel, key.sign))
 
-    def send(self, encoded: bytes) -> None:
-        """Send one request, or keep in `unsent` what the socket does not take. Raises OSError."""
-        self._owed_count += 1
-        self._send_message(self._channel.sealer.seal(codec.join([encoded])))
+    def send(self, *encoded: bytes) -> None:
+        """Send requests in one frame, or keep in `unsent` what the socket does not take. Raises OSError."""
+        self._owed_count += len(encoded)
+        self._send_message(self._channel.sealer.seal(codec.join(encoded)))
 
     def flush(self) -> None:
         """Send as much of `unsent` as the socket takes. Raises OSError."""
