@@ -22,6 +22,7 @@ from quorumcache.core.config.model import EXACT
 from quorumcache.core.messages import SCAN_KEYS_MAX
 from quorumcache.core.model import (
     DELETE,
+    HASH_BYTES,
     METADATA_BYTES_MAX,
     PUT,
     SALT_BYTES,
@@ -98,10 +99,22 @@ class Requests:
                 if self.type_of(slot) in FIELD_TYPES or self.configuration.is_primary(slot):
                     return r.ReadEntry(slot)
                 return r.ReadCopy(self._copies, Copy(slot, digest, _CURRENT, expires_at_us, writer=writer))
+            case w.CheckCopies(checks):
+                return r.ConfirmCopies(self._copies, self._copies_of(checks))
             case _:
                 self._check_plain(message)
         plain: r.Request = message
         return plain
+
+    def _copies_of(self, checks: list[w.CheckCopy]) -> list[Copy]:
+        """Return the copies for one confirmation. A worker that knows only an earlier epoch may mix groups."""
+        configuration = self.configuration
+        for each in checks:
+            self.type_of(each.slot, (EXACT, "register"))
+            require(len(each.digest) == HASH_BYTES, "digest")
+        if len(configuration.groups) > 1 and len({configuration.group_of(each.slot).id for each in checks}) > 1:
+            raise PermissionDenied("the copies belong to several groups now: read their keys")
+        return [Copy(each.slot, each.digest, None, each.expires_at_us, writer=each.writer) for each in checks]
 
     def _check_plain(self, request: object) -> None:
         match request:

@@ -9,6 +9,7 @@ import copy
 import os
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
@@ -48,9 +49,11 @@ from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.exact.transaction import Transaction, transact
 from quorumcache.driver.exact.update import Update
 from quorumcache.driver.listing import LIMIT, Page
+from quorumcache.driver.namespace import scoped
 from quorumcache.driver.namespace.lease import touch
 from quorumcache.driver.namespace.operations import Operations, Settings
 from quorumcache.driver.namespace.paging import is_root
+from quorumcache.driver.namespace.scope import SCOPE, Scope, as_barrier, block, forget_reads, raise_failures, settle
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
@@ -282,6 +285,7 @@ class Client(Generic[V]):
         Outboxes first deliver for up to 5 s. A forked process leaves the sessions of its parent open.
         """
         try:
+            await settle(self._operations)
             await self._couriers.close()
         finally:
             await self._operations.connection.close()
@@ -451,7 +455,12 @@ class Client(Generic[V]):
         """
         operations = self._operations
         slot = operations.slot(key)
-        outcome = await operations.read(slot, with_proof)
+        if SCOPE.get() is None:
+            outcome = await operations.read(slot, with_proof)
+        elif with_proof:
+            outcome = await _read_with_proof(operations, slot)
+        else:
+            (outcome,) = await scoped.read(operations, [slot])
         if type(outcome) is Found and is_root(outcome.salted) and not with_proof:
             outcome = await operations.whole(slot, outcome)
         if type(outcome) is Found:
@@ -478,8 +487,8 @@ class Client(Generic[V]):
         if not wanted:
             return {}
         slots = [self._operations.slot(key) for key in wanted]
-        found = []
-        for key, slot, outcome in zip(wanted, slots, await self._operations.read_values(slots), strict=True):
+        found, read = [], Operations.read_values if SCOPE.get() is None else scoped.read_values
+        for key, slot, outcome in zip(wanted, slots, await read(self._operations, slots), strict=True):
             if type(outcome) is Found:
                 found.append((key, (slot, outcome)))
             else:
@@ -501,14 +510,10 @@ class Client(Generic[V]):
     async def _remaining_s(self, key: Key, strict: bool | None) -> float | None:
         operations = self._operations
         slot = operations.slot(key)
-        outcome = await operations.read(slot)
-        if type(outcome) is not Found:
-            operations.check_miss(outcome, strict)
-            return None
-        if is_root(outcome.salted):
-            operations.paging.note(slot, operations.bytes_of(slot, outcome))
-        return operations.left_s(operations.present(slot, outcome).ends_us)
+        outcome = await operations.read(slot) if SCOPE.get() is None else (await scoped.read(operations, [slot]))[0]
+        return operations.remaining_s(slot, outcome, strict)
 
+    @as_barrier
     async def read(self, key: Key) -> Outcome:
         """Read the key, and return the outcome: Found (its header has the stamp), Missed or Failed. For audits."""
         slot = self._operations.slot(key)
@@ -520,6 +525,7 @@ class Client(Generic[V]):
 
     # --- writing ---
 
+    @as_barrier
     async def write(self, key: Key, value: V, *, ttl: Duration | None = None) -> Outcome:
         """Set the key's value, and return the outcome: Written (with its stamp) or Failed. For audits."""
         operations = self._operations
@@ -540,14 +546,14 @@ class Client(Generic[V]):
         """
         operations = self._operations
         data = operations.encode_whole(value)
-        check_written(await operations.write_value(operations.slot(key), PUT, data, operations.expiry(ttl)))
+        check_written(await scoped.write_one(operations, key, PUT, data, operations.expiry(ttl)))
 
     async def delete(self, key: Key) -> None:
         """Delete the key. It need not exist. Raises as `set` does.
 
         Counters, sets, maps and siblings are in other namespaces, and stay: use `client.counter(key).delete()`.
         """
-        check_written(await self._operations.write_value(self._operations.slot(key), DELETE, b"", 0))
+        check_written(await scoped.write_one(self._operations, key, DELETE, b"", 0))
 
     async def set_many(self, items: Mapping[K, V], *, ttl: Duration | None = None) -> None:
         """Set many keys at once, which costs much less than one after the other. Each key succeeds or fails separately.
@@ -560,16 +566,18 @@ class Client(Generic[V]):
         operations = self._operations
         expires_at_us = operations.expiry(ttl)
         writes = [(operations.slot(key), operations.encode_whole(value)) for key, value in items.items()]
-        check_all_written(list(items), await operations.write_values(writes, PUT, expires_at_us))
+        keys: list[Key] = list(items)
+        check_all_written(keys, await scoped.write(operations, keys, writes, PUT, expires_at_us))
 
     async def delete_many(self, keys: Iterable[Key]) -> None:
         """Delete many keys at once. Raises as `set_many` does."""
         wanted = distinct_keys(keys)
         if not wanted:
             return
-        outcomes = await self._operations.write_values([(self._operations.slot(key), b"") for key in wanted], DELETE, 0)
-        check_all_written(wanted, outcomes)
+        writes = [(self._operations.slot(key), b"") for key in wanted]
+        check_all_written(wanted, await scoped.write(self._operations, wanted, writes, DELETE, 0))
 
+    @as_barrier
     async def touch(self, key: Key, ttl: Duration | None) -> bool:
         """Give the key a new time to live. Return False if the key does not exist. `ttl`: as in `set`.
 
@@ -643,6 +651,7 @@ class Client(Generic[V]):
         """Delete all keys of the namespace, and return how many there were. Raises as `delete_prefix` does."""
         return await delete_listed(self._operations, b"")
 
+    @as_barrier
     async def sweep(self) -> int:
         """Free the pages of values above 1 MiB that no key has any longer, and return their number.
 
@@ -818,8 +827,34 @@ class Client(Generic[V]):
         """
         return Outbox(self._operations, self._couriers, directory, durability, max_age, bytes_max)._begin()
 
+    def scope(self, *, defer_writes: bool = False) -> AbstractAsyncContextManager[None]:
+        """Return a block for the calls of one request. Its first read takes a round trip, and most later ones none.
+
+            async with client.scope():
+                user = await client.get("session:7")
+                menu = await client.get("menu")
+
+        A read shows all writes that were complete at the block's start or its last barrier, and the block's own. It is
+        at most a second old. Each call that does more than read or overwrite a plain or exact key is a barrier.
+
+        With `defer_writes`, `set`, `set_many`, `delete` and `delete_many` do not wait. The next barrier or the block's
+        end waits for them, and raises their errors. The block also covers the clients from `namespace`.
+        """
+        return block(partial(Scope, (self._operations.connection,), defer_writes, is_in_callers_loop=True))
+
+    async def barrier(self) -> None:
+        """Wait for the scope's deferred writes, raise their errors, and let later reads ask the nodes again.
+
+        Call this after you take a database's lock, and before you release it or send a job to a queue. Outside a scope
+        it does nothing.
+        """
+        await settle(self._operations)
+        forget_reads()
+        raise_failures()
+
     # --- compare-and-set and locks ---
 
+    @as_barrier
     async def add(self, key: Key, value: V, *, ttl: Duration | None = None) -> int | None:
         """Set the key only if it has no value. Return the fencing token, or None if the key has a value.
 
@@ -829,6 +864,7 @@ class Client(Generic[V]):
         """
         return await compare_and_set.add(self._operations, key, value, ttl)
 
+    @as_barrier
     async def cas(self, key: Key, expected: V, new: V, *, ttl: Duration | None = None) -> int | None:
         """Set the key to `new` only if its value is `expected`. Return the fencing token, or None if the value differs.
 
@@ -836,6 +872,7 @@ class Client(Generic[V]):
         """
         return await compare_and_set.cas(self._operations, key, expected, new, ttl)
 
+    @as_barrier
     async def incr(self, key: Key, by: int = 1, *, ttl: Duration | None = None) -> int:
         """Add `by` to the key's integer atomically, and return the sum. The integer is stored as decimal text.
 
@@ -845,6 +882,7 @@ class Client(Generic[V]):
         """
         return await compare_and_set.incr(self._operations, key, by, ttl)
 
+    @as_barrier
     async def append(self, key: Key, data: bytes) -> int:
         """Append `data` to the key's value atomically, and return the new length in bytes.
 
@@ -932,3 +970,8 @@ class Client(Generic[V]):
         their order, grouping or repetition: `quorumcache.testing.check_merge` tries that.
         """
         return SiblingsHandle(self._operations, key, ttl, merge)
+
+
+@as_barrier
+async def _read_with_proof(operations: Operations, slot: bytes) -> Outcome:
+    return await operations.read(slot, True)

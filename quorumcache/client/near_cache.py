@@ -15,6 +15,8 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
 from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.driver.namespace.copy_reads import CopyReads
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import as_barrier
+from quorumcache.driver.namespace.scoped import await_own_writes
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.outcomes import values_of
 from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight
@@ -143,6 +145,7 @@ class NearCache:
         self._asked.append(unwritten)
         start_s = self._clock()
         try:
+            await await_own_writes(self._operations, list(far.values()))
             outcomes = await self._operations.read_values(list(far.values()))
         finally:
             # Compare by identity: `list.remove` could remove an equal set of another call.
@@ -163,6 +166,7 @@ class NearCache:
         """Set the key's value; see `Client.set`. The value in memory is forgotten, also if this fails."""
         await self.set_many({key: value}, ttl=ttl)
 
+    @as_barrier
     async def set_many(self, items: Mapping[Key, Any], *, ttl: Duration | None = None) -> None:
         """Set many keys at once; see `Client.set_many`."""
         slots = [self._operations.slot(key) for key in items]
@@ -176,6 +180,7 @@ class NearCache:
         """Delete the key; see `Client.delete`."""
         await self.delete_many([key])
 
+    @as_barrier
     async def delete_many(self, keys: Iterable[Key]) -> None:
         """Delete many keys at once; see `Client.delete_many`."""
         wanted = distinct_keys(keys)
@@ -237,6 +242,7 @@ class NearCache:
 
     async def _read(self, slot: bytes, call: SharedCall[LocalEntry]) -> LocalEntry:
         # Staleness counts from the start of the read, because the value was current at some time after that.
+        await await_own_writes(self._operations, [slot])
         start_s = self._clock()
         outcome = await self._operations.whole(slot, await self._operations.read(slot))
         near = self._near(slot, outcome, start_s)

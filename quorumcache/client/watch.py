@@ -32,6 +32,7 @@ from quorumcache.core.types.base import field_name, is_base_slot, tombstone_of
 from quorumcache.driver.cursor import as_given, listing_name, prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.line import unrefused
@@ -154,6 +155,7 @@ class Watch:
             if expired:
                 self._ready.append(Gap("keys may have expired while no watch was running"))
 
+    @as_barrier
     async def __aenter__(self) -> Self:
         if self._watching is None:
             await self._begin()
@@ -188,6 +190,7 @@ class Watch:
             raise StopAsyncIteration
         return taken
 
+    @as_barrier
     async def next(self, timeout: Duration | None = None) -> Change | Gap | None:
         """Return the next change or gap. None if none comes within `timeout`, or if the watch is closed.
 

@@ -22,6 +22,7 @@ from quorumcache.core.model import DELETE, slot_of, slot_parts
 from quorumcache.driver.cursor import as_given, make_cursor, origin_of, prefix_bytes, read_cursor
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import check_all_written, error_of
 from quorumcache.driver.runtime.requests import (
@@ -120,6 +121,7 @@ class Pages:
         self._cursor: str | None = None
         self._has_ended = False
 
+    @as_barrier
     async def next(self) -> list[Key] | None:
         """Return the keys of the next page, or None after the last page."""
         if self._has_ended:
@@ -149,6 +151,7 @@ async def _open_listing(operations: Operations, cursor: str | None = None, *, to
     return await stored_keys(operations, cursor, to_delete=to_delete)
 
 
+@as_barrier
 async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable[[bytes], object] = bool) -> int:
     """Delete the keys that begin with `prefix` and that `is_wanted` accepts. Return their number."""
     if prefix and operations.hides_keys:

@@ -20,6 +20,7 @@ from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.backing.through import ReadThrough, check_store
 from quorumcache.client.client import Client
 from quorumcache.client.home import Home, drop_task
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.process import leave_to_parent
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, key_bytes, limit_of, seconds_of
 from quorumcache.errors import (
@@ -207,6 +208,7 @@ class WriteBehind(ReadThrough):
 
     # --- writing ---
 
+    @as_barrier
     async def set(self, key: Key, value: Any) -> None:
         """Set the key's value. When this returns, the write survives this process, and will reach the database.
 
@@ -215,18 +217,22 @@ class WriteBehind(ReadThrough):
         """
         await self._write([(key, value, False)])
 
+    @as_barrier
     async def delete(self, key: Key) -> None:
         """Delete the key from the database and the cache. Guarantees and errors are those of `set`."""
         await self._write([(key, None, True)])
 
+    @as_barrier
     async def set_many(self, items: Mapping[Key, Any]) -> None:
         """Set many keys. The queue takes all of them or none. Raises as `set` does."""
         await self._write([(key, value, False) for key, value in items.items()])
 
+    @as_barrier
     async def delete_many(self, keys: Iterable[Key]) -> None:
         """Delete many keys. Guarantees and errors are those of `set_many`."""
         await self._write([(key, None, True) for key in distinct_keys(keys)])
 
+    @as_barrier
     async def flush(self, timeout: Duration | None = None) -> None:
         """Wait until each write that was acknowledged so far is in the database, or is a dead letter.
 

@@ -11,6 +11,7 @@ from typing import Final
 
 from quorumcache.client.client import Client
 from quorumcache.client.home import Home, drop_task
+from quorumcache.driver.namespace.scope import context_without_scope
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.values.arguments import Key, key_bytes
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
@@ -58,7 +59,7 @@ class Repairs:
             name = key_bytes(key)
             self._keys[name] = self._keys.get(name, 0) + 1
         if self._keys and (self._task is None or self._task.done()):
-            self._task = asyncio.get_running_loop().create_task(self._repair())
+            self._task = asyncio.get_running_loop().create_task(self._repair(), context=context_without_scope())
 
     def forget(self, key: Key) -> None:
         """Cancel the repair of `key`, because the cache has got a later write."""

@@ -19,6 +19,7 @@ from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.client import Client
 from quorumcache.client.home import Home
 from quorumcache.driver.namespace.lease import Lease, time_of
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
 from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight, new_turn
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, key_bytes, limit_of, seconds_of
@@ -79,6 +80,7 @@ class ReadThrough:
             raise Misuse("this client has no writer's key, so it cannot store loaded values: give it key=...")
         client.check_ttl(ttl)
         self._client = client
+        self._operations = client._operations
         self._source = source
         self._ttl = ttl
         self._copies = Copies(client._operations, ttl)
@@ -121,6 +123,7 @@ class ReadThrough:
     @overload
     async def get(self, key: Key, default: T) -> Any | T: ...
 
+    @as_barrier
     async def get(self, key: Key, default: Any = None) -> Any:
         """Return the key's value from the cache, or else from the database. Return `default` if neither has one.
 
@@ -137,6 +140,7 @@ class ReadThrough:
         data = await self._load_once(key, cached or Copy())
         return default if data is None else self._value_in(data)
 
+    @as_barrier
     async def get_many(self, keys: Iterable[Key]) -> dict[Key, Any]:
         """Return a dict of the keys that have a value. Raises as `get` does.
 
@@ -163,6 +167,7 @@ class ReadThrough:
                 found[key] = self._value_in(data)
         return found
 
+    @as_barrier
     async def invalidate(self, key: Key) -> None:
         """Delete the key from the cache only, so that the next `get` asks the database. Raises as `Client.delete`."""
         self._enter()
@@ -381,6 +386,7 @@ class WriteThrough(ReadThrough):
         finally:
             await self._repairs.stop()
 
+    @as_barrier
     async def set(self, key: Key, value: Any) -> None:
         """Set the key's value. The database has it when this returns.
 
@@ -389,14 +395,17 @@ class WriteThrough(ReadThrough):
         """
         await self._write([(key, value, False)])
 
+    @as_barrier
     async def delete(self, key: Key) -> None:
         """Delete the key from the database and the cache; raises as `set` does."""
         await self._write([(key, None, True)])
 
+    @as_barrier
     async def set_many(self, items: Mapping[Key, Any]) -> None:
         """Set many keys: one transaction of the store. Raises as `set` does."""
         await self._write([(key, value, False) for key, value in items.items()])
 
+    @as_barrier
     async def delete_many(self, keys: Iterable[Key]) -> None:
         """Delete many keys; raises as `set_many` does."""
         await self._write([(key, None, True) for key in distinct_keys(keys)])

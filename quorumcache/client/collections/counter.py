@@ -10,6 +10,7 @@ from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FieldEntry
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.outcomes import check_written
 from quorumcache.driver.runtime.requests import (
     AddToCounter,
@@ -26,6 +27,7 @@ class CounterHandle(Handle):
 
     type: ClassVar[str] = "counter"
 
+    @as_barrier
     async def add(self, amount: int = 1) -> None:
         """Add `amount`, which may be negative. When this returns, every reader sees it.
 
@@ -41,12 +43,14 @@ class CounterHandle(Handle):
     increment = add
 
     @always_strict
+    @as_barrier
     async def value(self, default: int = 0, *, strict: bool = True) -> int:
         """Return the sum, or `default` if the key does not exist."""
         found = await self._found()
         return default if found is None else self._value_of(found.fields or [])
 
     @always_strict
+    @as_barrier
     async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return the sum with the key's generation, or None if the key does not exist."""
         found = await self._found()
@@ -56,6 +60,7 @@ class CounterHandle(Handle):
         return int(_COUNTER.value_of(fields))
 
 
+@as_barrier
 async def read_counters(operations: Operations, keys: Iterable[Key]) -> dict[Key, int]:
     """Return the sum of each counter in `keys`."""
     if not (wanted := distinct_keys(keys)):

@@ -28,6 +28,7 @@ from quorumcache.core.types.base import (
 from quorumcache.core.types.ranges import COUNT, Range
 from quorumcache.driver.listing import NO_FIELD
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.late import late
 from quorumcache.driver.runtime.line import unrefused
@@ -92,10 +93,12 @@ class Handle:
     # --- the whole key ---
 
     @always_strict
+    @as_barrier
     async def exists(self, *, strict: bool = True) -> bool:
         """Return whether the key exists."""
         return await self._base_found() is not None
 
+    @as_barrier
     async def delete(self) -> None:
         """Delete the key with all its fields. It need not exist.
 
@@ -103,6 +106,7 @@ class Handle:
         """
         await self._delete()
 
+    @as_barrier
     async def ttl(self) -> float | None:
         """Return the seconds until the key expires, `math.inf` if it never does, or None if it does not exist.
 
@@ -111,6 +115,7 @@ class Handle:
         found = await self._base_found()
         return None if found is None else self._operations.left_s(header_expires_at(found.header))
 
+    @as_barrier
     async def expire(self, ttl: Duration | None) -> bool:
         """Let the key live for `ttl` from now, or for ever with None. Return False if the key does not exist."""
         (outcome,) = await self._write([(self._base, PUT, b"", b"")], self._operations.expiry(ttl), 0)

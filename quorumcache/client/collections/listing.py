@@ -11,12 +11,14 @@ from quorumcache.client.collections.homes import moved_among, second_home
 from quorumcache.driver import listing
 from quorumcache.driver.cursor import prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.values.arguments import Key
 
 #: The start of a cursor in the exact namespace. No other cursor has this character.
 _IN_ROOTS: Final = "~"
 
 
+@as_barrier
 async def scan(
     operations: Operations, prefix: Key, limit: int, cursor: str | None, *, to_delete: bool = False
 ) -> listing.Page:
@@ -51,6 +53,7 @@ class Pages(listing.Pages):
         return await scan(self._operations, self._prefix, listing.LIMIT, self._cursor)
 
 
+@as_barrier
 async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable[[bytes], object] = bool) -> int:
     """Delete the keys that begin with `prefix` and that `is_wanted` accepts. Return their number."""
     if second_home(operations, start := prefix_bytes(prefix)) is None:

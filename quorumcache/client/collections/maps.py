@@ -10,6 +10,7 @@ from quorumcache.client.collections.shared import SharedHandle
 from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_slot
 from quorumcache.core.types.base import field_slot, name_field
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.outcomes import values_of
 from quorumcache.driver.values.arguments import Duration, distinct_keys
 
@@ -23,12 +24,14 @@ class MapHandle(SharedHandle):
     type: ClassVar[str] = "map"
 
     @always_strict
+    @as_barrier
     async def get(self, name: Name, default: Any = None, *, strict: bool = True) -> Any:
         """Return the value of `name`, or `default` if it has none."""
         entry = await self._field(self._name(name))
         return default if entry is None else self._load(entry)
 
     @always_strict
+    @as_barrier
     async def get_many(self, names: Iterable[Name], *, strict: bool = True) -> dict[Name, Any]:
         """Return the values of `names` in one round trip, as a dict without the missing names."""
         wanted = distinct_keys(names)
@@ -37,11 +40,13 @@ class MapHandle(SharedHandle):
         return values_of(found, self._load)
 
     @always_strict
+    @as_barrier
     async def contains(self, name: Name, *, strict: bool = True) -> bool:
         """Return whether `name` has a value."""
         return await self._field(self._name(name)) is not None
 
     @always_strict
+    @as_barrier
     async def items(self, *, strict: bool = True) -> dict[str, Any]:
         """Return all names with their values.
 
@@ -50,11 +55,13 @@ class MapHandle(SharedHandle):
         return self._value_of(await self._fields())
 
     @always_strict
+    @as_barrier
     async def names(self, *, strict: bool = True) -> list[str]:
         """Return all names, sorted."""
         return sorted(name_of(header_slot(header)) for header, _ in await self._fields() if header[KIND_AT] != DELETE)
 
     @always_strict
+    @as_barrier
     async def size(self, *, strict: bool = True) -> int:
         """Return the number of names. The nodes count them, so no values are transferred."""
         return await self._count()
@@ -63,6 +70,7 @@ class MapHandle(SharedHandle):
         for name in await self.names():
             yield name
 
+    @as_barrier
     async def scan(self, limit: int = PAGE, cursor: str | None = None) -> FieldsPage:
         """Return a page of about `limit` items, and the next page's cursor.
 
@@ -72,11 +80,13 @@ class MapHandle(SharedHandle):
         return FieldsPage(self._value_of(fields), following)
 
     @always_strict
+    @as_barrier
     async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return all items with the key's generation, or None if the key does not exist."""
         found = await self._found()
         return None if found is None else Snapshot(self._value_of(found.fields or []), generation_text(found))
 
+    @as_barrier
     async def set(self, name: Name, value: Any, *, ttl: Duration | None = None) -> None:
         """Set the value of `name`. When this returns, every reader sees it. Raises as `Client.set` does.
 
@@ -84,6 +94,7 @@ class MapHandle(SharedHandle):
         """
         await self.set_many({name: value}, ttl=ttl)
 
+    @as_barrier
     async def set_many(self, items: Mapping[Name, Any], *, ttl: Duration | None = None) -> None:
         """Set many names, each for `ttl`: one batch, one signature; not atomic. Raises as `Client.set_many` does."""
         operations = self._operations
@@ -93,6 +104,7 @@ class MapHandle(SharedHandle):
         ]
         await self._change(changes, list(items), ttl)
 
+    @as_barrier
     async def remove(self, *names: Name) -> None:
         """Remove names, whether they are there or not. This never creates the key."""
         await self._remove(distinct_keys(names))

@@ -10,6 +10,7 @@ from quorumcache.client.collections.shared import SharedHandle
 from quorumcache.client.collections.strictness import always_strict
 from quorumcache.core.model import DELETE, KIND_AT, PUT, header_slot
 from quorumcache.core.types.base import field_slot, name_field
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.values.arguments import Duration
 
 
@@ -21,6 +22,7 @@ class SetHandle(SharedHandle):
 
     type: ClassVar[str] = "set"
 
+    @as_barrier
     async def add(self, *elements: Name, ttl: Duration | None = None) -> None:
         """Add `elements` in one batch. When this returns, every reader sees them.
 
@@ -30,21 +32,25 @@ class SetHandle(SharedHandle):
         changes = [(field_slot(self._base, name_field(self._name(x))), PUT, b"", b"") for x in wanted]
         await self._change(changes, wanted, ttl)
 
+    @as_barrier
     async def remove(self, *elements: Name) -> None:
         """Remove elements, whether they are there or not. This never creates the key."""
         await self._remove(list(dict.fromkeys(elements)))
 
     @always_strict
+    @as_barrier
     async def contains(self, element: Name, *, strict: bool = True) -> bool:
         """Return whether `element` is in the set."""
         return await self._field(self._name(element)) is not None
 
     @always_strict
+    @as_barrier
     async def members(self, *, strict: bool = True) -> set[str]:
         """Return all elements. A missing key gives an empty set."""
         return self._value_of(await self._fields())
 
     @always_strict
+    @as_barrier
     async def size(self, *, strict: bool = True) -> int:
         """Return the number of elements. The nodes count them, so no elements are transferred."""
         return await self._count()
@@ -53,6 +59,7 @@ class SetHandle(SharedHandle):
         for name in sorted(await self.members()):
             yield name
 
+    @as_barrier
     async def scan(self, limit: int = PAGE, cursor: str | None = None) -> FieldsPage:
         """Return a set of about `limit` elements, and the next page's cursor.
 
@@ -62,6 +69,7 @@ class SetHandle(SharedHandle):
         return FieldsPage(self._value_of(fields), following)
 
     @always_strict
+    @as_barrier
     async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return all elements with the key's generation, or None if the key does not exist."""
         found = await self._found()

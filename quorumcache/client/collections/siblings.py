@@ -23,6 +23,7 @@ from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import FieldEntry, field_slot, highest
 from quorumcache.core.types.siblings import SIBLING_FIELD_BYTES, Siblings, encode_seen, visible, with_predecessors
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.outcomes import check_written
 from quorumcache.driver.runtime.requests import RenewNonce
 from quorumcache.driver.values.arguments import Duration, Key
@@ -104,12 +105,14 @@ class SiblingsHandle(Handle):
     def _key_tag(self) -> bytes:
         return blake2b(self._base, digest_size=KEY_TAG_BYTES).digest()
 
+    @as_barrier
     async def value(self, default: Any = None) -> Any:
         """Return the merged value, or `default` if the key has none. This writes nothing, so it needs no key."""
         merge = self._rule()
         values = await self.values()
         return await _merged(merge, values) if values else default
 
+    @as_barrier
     async def update(self, function: Callable[[Any], Any]) -> Any:
         """Replace the merged value by `function(value)`, and return that. A key without a value gives None.
 
@@ -134,6 +137,7 @@ class SiblingsHandle(Handle):
                     return new
 
     @always_strict
+    @as_barrier
     async def read(self, *, strict: bool = True, skip_unreadable: bool = False) -> Found:
         """Return the current values, and the context for `write`. A missing key has no values.
 
@@ -143,16 +147,19 @@ class SiblingsHandle(Handle):
         return self._found_in(*await self._fields_without_gaps(), skip_unreadable)
 
     @always_strict
+    @as_barrier
     async def values(self, *, strict: bool = True) -> Values:
         """Return the current values, oldest first."""
         return (await self.read()).values
 
     @always_strict
+    @as_barrier
     async def snapshot(self, *, strict: bool = True) -> Snapshot | None:
         """Return the current values with the key's generation, or None if the key does not exist."""
         found = await self.read()
         return Snapshot(found.values, found.context.generation) if found.context.generation else None
 
+    @as_barrier
     async def write(self, value: Any, context: Context | None = None) -> None:
         """Add `value` to the current values. With the `context` of a read, replace the values of that read.
 
@@ -173,6 +180,7 @@ class SiblingsHandle(Handle):
             else:
                 await self._add_and_merge(data)
 
+    @as_barrier
     async def resolve(self, merge: Merge | None = None, *, skip_unreadable: bool = False) -> Any:
         """Replace several values by `merge(values)`, and return the result. Return a single value as it is, and None
         for no value.

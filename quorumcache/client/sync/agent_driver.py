@@ -18,6 +18,7 @@ from quorumcache.driver.runtime.bulk import NOT_BEGUN, run_many
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.outcomes import failure_of
+from quorumcache.driver.runtime.recent import new_copies
 from quorumcache.driver.runtime.requests import Request
 from quorumcache.driver.worker import messages as w
 from quorumcache.driver.worker.blocking import BlockingLine, LineFailed
@@ -63,6 +64,7 @@ class AgentDriver:
     def __init__(self, connection: Connection, engine: WorkerEngine) -> None:
         self._connection = connection
         self.engine = engine
+        self.copies = new_copies()  # The engine's copies belong to its event loop.
         self.is_in_use = self.is_retired = False
         self.is_orderly = True
         self.limit_us = math.inf

@@ -9,6 +9,8 @@ from __future__ import annotations
 import copy
 import os
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
@@ -40,10 +42,11 @@ from quorumcache.client.sync.handles import (
 from quorumcache.client.sync.loaders import SyncCachedFunction, SyncDecorator, blocking_get_or_set
 from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.client.sync.outbox import SyncOutbox
-from quorumcache.client.sync.wrappers import blocking, documented_as, short
+from quorumcache.client.sync.wrappers import blocking, documented_as, scoped, short
 from quorumcache.client.watch import INTERVAL_S
 from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.driver.exact.update import Update
+from quorumcache.driver.namespace.scope import Scope, blocking_block
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.driver.values.arguments import Duration, Key
@@ -208,16 +211,16 @@ class SyncClient(Generic[V]):
         def add(self, key: Key, value: V, *, ttl: Duration | None = None) -> int | None: ...
         def cas(self, key: Key, expected: V, new: V, *, ttl: Duration | None = None) -> int | None: ...
     else:
-        get_many = short(Client.get_many)
-        set = short(Client.set)
-        set_many = blocking(Client.set_many)
+        get_many = scoped(short(Client.get_many))
+        set = scoped(short(Client.set), is_write=True)
+        set_many = scoped(blocking(Client.set_many), is_write=True)
         add = short(Client.add)
         cas = short(Client.cas)
 
-    exists = short(Client.exists)
-    ttl = short(Client.ttl)
-    delete = short(Client.delete)
-    delete_many = short(Client.delete_many)
+    exists = scoped(short(Client.exists))
+    ttl = scoped(short(Client.ttl))
+    delete = scoped(short(Client.delete), is_write=True)
+    delete_many = scoped(short(Client.delete_many), is_write=True)
     touch = blocking(Client.touch)
     scan = blocking(Client.scan)
     delete_prefix = blocking(Client.delete_prefix)
@@ -249,7 +252,12 @@ class SyncClient(Generic[V]):
     def get(self, key: Key, default: Any = None, *, strict: bool | None = None, with_proof: bool = False) -> Any:
         if with_proof:
             return self._dispatcher.run(lambda client: client.get(key, default, strict=strict, with_proof=True))
-        return self._dispatcher.run(lambda client: client.get(key, default, strict=strict))
+        return self._dispatcher.run_in_scope(lambda client: client.get(key, default, strict=strict))
+
+    def scope(self, *, defer_writes: bool = False) -> AbstractContextManager[None]:
+        return blocking_block(partial(Scope, (self._twin._operations.connection,), defer_writes))
+
+    barrier = blocking(Client.barrier)
 
     def counter(self, key: Key, *, ttl: Duration | None = None) -> SyncCounter:
         return SyncCounter(self._twin.counter(key, ttl=ttl), self._run)

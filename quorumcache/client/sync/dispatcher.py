@@ -16,9 +16,11 @@ from quorumcache.client.client import Client
 from quorumcache.client.environment import note_part
 from quorumcache.client.sync.agent_driver import AgentKeeper
 from quorumcache.client.sync.loop_thread import LoopThread
-from quorumcache.client.sync.runner import Driver, Interrupted, Keeper, client_on
+from quorumcache.client.sync.runner import Driver, Interrupted, Keeper, NeedsNodes, client_in_memory, client_on
 from quorumcache.client.sync.wrappers import Run
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import SCOPE, scope_of
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.worker.engine import AgentConnection, WorkerEngine
 
@@ -36,6 +38,7 @@ class Dispatcher:
         self.in_loop: Run = lambda coroutine: thread.run(coroutine)
         self._keepers = {this_process(): self._new_keeper()} if keepers is None else keepers  # By process.
         self._on_driver: tuple[Driver, Client] | None = None
+        self._in_memory: tuple[BaseEngine, Client] | None = None
         note_part(self._connection, self)
 
     def of(self, client: Client) -> Dispatcher:
@@ -90,10 +93,34 @@ class Dispatcher:
         finally:
             callers.pop()
 
+    def run_in_scope(self, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+        """Do `run` for a read that a scope may answer."""
+        if SCOPE.get() is not None and (result := self.without_waiting(call)):
+            return result[0]
+        return self.run(call)
+
+    def without_waiting(self, call: Callable[[Client], Coroutine[Any, Any, T]], is_write: bool = False) -> list[T]:
+        """Return the result of a read or write in a list, if the scope answers or defers it. Otherwise do nothing.
+
+        That needs no driver, so it also works beside the calls of other threads.
+        """
+        scope, engine = scope_of(self._client._operations), self._connection.engine
+        if scope is None or (is_write and not scope.defers) or engine.closed:
+            return []
+        if (in_memory := self._in_memory) is None or in_memory[0] is not engine:
+            in_memory = self._in_memory = engine, client_in_memory(self._client, self.thread)
+        try:
+            call(in_memory[1]).send(None)
+        except StopIteration as end:
+            return [end.value]
+        except NeedsNodes:
+            return []
+        raise AssertionError("a call in a scope's memory awaited something else than an operation")
+
     def _run_on(self, driver: Driver, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         on_driver = self._on_driver
         if on_driver is None or on_driver[0] is not driver:
-            on_driver = self._on_driver = driver, client_on(driver, self._client, self.thread.run)
+            on_driver = self._on_driver = driver, client_on(driver, self._client, self.thread)
         driver.limit_us = math.inf
         try:
             call(on_driver[1]).send(None)

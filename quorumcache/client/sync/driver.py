@@ -66,6 +66,7 @@ class BlockingDriver:
         """Call this, `open` and `close` in the loop of `main`."""
         self.main = main
         self.engine = main.beside()
+        self.copies = self.engine.copies
         #: Whether a thread is in a call, and whether the driver takes no further calls. Each side first sets its own
         #: flag and then reads the other one.
         self.is_in_use = self.is_retired = False
@@ -194,24 +195,34 @@ class BlockingDriver:
     def _send(self) -> None:
         core, unanswered = self.engine._core, self._unanswered
         outbox, core.outbox = core.outbox, []
+        waiting: dict[int, list[bytes]] = {}
         for nodes, request in outbox:
             encoded = codec.encode(request)
             for node in nodes:
                 if (node, request.id) in unanswered:
                     continue  # The connection loses nothing.
                 unanswered[node, request.id] = request
-                session = self._sessions.get(node)
-                if session is None:
-                    continue
-                try:
-                    session.send(encoded)
-                except OSError as fault:
-                    self._lose(session, fault)
-                    continue
-                if len(session.unsent) > UNSENT_BYTES_MAX:
-                    self._lose(session)
-                elif session.unsent:
-                    self._poll.register(session.socket, select.POLLIN | select.POLLOUT)
+                if type(request) is m.Confirm and node not in waiting:
+                    waiting[node] = [encoded]  # A scope's read follows, and a second frame would cost as much again.
+                elif type(request) is m.Read:
+                    self._send_frame(node, *waiting.pop(node, ()), encoded)
+                else:
+                    self._send_frame(node, encoded)
+        for node, requests in waiting.items():
+            self._send_frame(node, *requests)
+
+    def _send_frame(self, node: int, *encoded: bytes) -> None:
+        if (session := self._sessions.get(node)) is None:
+            return
+        try:
+            session.send(*encoded)
+        except OSError as fault:
+            self._lose(session, fault)
+            return
+        if len(session.unsent) > UNSENT_BYTES_MAX:
+            self._lose(session)
+        elif session.unsent:
+            self._poll.register(session.socket, select.POLLIN | select.POLLOUT)
 
     def _serve(self, session: BlockingSession, events: int) -> None:
         try:

@@ -7,13 +7,15 @@ import math
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import AbstractAsyncContextManager
-from typing import Any, Protocol, TypeVar
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import Any, NoReturn, Protocol, TypeVar
 
 from quorumcache.client.client import Client
+from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.client.sync.wrappers import Run
+from quorumcache.core.client.copies import Copies
 from quorumcache.core.client.outcome import Outcome
-from quorumcache.driver.namespace.runners import DirectRunner
+from quorumcache.driver.namespace.runners import DirectRunner, Spawned
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.connection import Connection
@@ -35,6 +37,7 @@ class Driver(Protocol):
     is_retired: bool
     is_orderly: bool
     limit_us: float
+    copies: Copies
 
     @property
     def engine(self) -> BaseEngine: ...
@@ -70,12 +73,46 @@ class Interrupted(BaseException):
         self.fault = fault
 
 
-def client_on(driver: Driver, client: Client, in_loop: Run) -> Client:
+def client_on(driver: Driver, client: Client, thread: LoopThread) -> Client:
     """Return a copy of `client` whose operations block on `driver`."""
     connection = _DriverConnection(client._operations.connection, driver.engine)
     other = copy.copy(client)
-    other._operations = client._operations.through(connection, BlockingRunner(connection, driver, in_loop))
+    other._operations = client._operations.through(connection, BlockingRunner(connection, driver, thread))
     return other
+
+
+def client_in_memory(client: Client, thread: LoopThread) -> Client:
+    """Return a copy of `client` that raises NeedsNodes in place of each wait."""
+    other, connection = copy.copy(client), client._operations.connection
+    other._operations = client._operations.through(connection, runner := _MemoryRunner(connection, thread))
+    other._operations.runner = runner
+    return other
+
+
+class NeedsNodes(BaseException):
+    """The scope's memory is not enough for a call. It has had no effect."""
+
+
+class _MemoryRunner(DirectRunner):
+    def __init__(self, connection: Connection, thread: LoopThread) -> None:
+        super().__init__(connection, None)
+        self._thread = thread
+
+    async def open(self) -> BaseEngine:
+        raise NeedsNodes
+
+    def one(self, request: Request, *, is_write: bool) -> NoReturn:
+        raise NeedsNodes
+
+    def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
+        return nullcontext()
+
+    async def in_loop(self, work: Coroutine[Any, Any, T]) -> T:
+        work.close()
+        raise NeedsNodes
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> Spawned[T]:
+        return self._thread.submit(work)
 
 
 class _DriverConnection(Connection):
@@ -92,10 +129,18 @@ class _DriverConnection(Connection):
 class BlockingRunner(DirectRunner):
     """Runs each operation once, and blocks until it has ended."""
 
-    def __init__(self, connection: Connection, driver: Driver, in_loop: Run) -> None:
+    def __init__(self, connection: Connection, driver: Driver, thread: LoopThread) -> None:
         super().__init__(connection, None)
         self._driver = driver
-        self._in_loop = in_loop
+        self._thread = thread
+        self._in_loop = thread.run
+
+    @property
+    def copies(self) -> Copies:
+        return self._driver.copies
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> Spawned[T]:
+        return self._thread.submit(work)
 
     async def open(self) -> BaseEngine:
         return self._driver.engine

@@ -8,6 +8,8 @@ import re
 from collections.abc import Callable, Coroutine, Iterator, Sized
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
+from quorumcache.driver.namespace.scope import SCOPE
+
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
@@ -63,6 +65,24 @@ def short(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> Call
             return in_loop(self, *args, **kwargs)
         result: R = self._dispatcher.run(lambda client: getattr(client, name)(*args, **kwargs))
         return result
+
+    return call
+
+
+def scoped(method: Callable[Concatenate[Any, P], R], *, is_write: bool = False) -> Callable[Concatenate[Any, P], R]:
+    """Let a method from `short` or `blocking` stay in the caller's thread, if a scope answers or defers the call."""
+    name = method.__name__
+
+    @functools.wraps(method)
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        # An iterator could not be used for the second attempt.
+        if SCOPE.get() is not None and args and isinstance(args[0], Sized):
+            result: list[R] = self._dispatcher.without_waiting(
+                lambda client: getattr(client, name)(*args, **kwargs), is_write
+            )
+            if result:
+                return result[0]
+        return method(self, *args, **kwargs)
 
     return call
 

@@ -24,6 +24,7 @@ from quorumcache.driver.namespace.changers import (
     PutIfOwn,
 )
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import as_barrier, forget_reads, raise_failures, settle
 from quorumcache.driver.runtime.bulk import REFUSED
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
@@ -249,6 +250,7 @@ class Lock:
             await asyncio.sleep(max(min(left_s, wait_s, _LOOK_S), 1e-4))
         return True
 
+    @as_barrier
     async def _acquire(self, hold: Hold) -> int:
         self._begin(hold)
         hold.acquiring_in = asyncio.get_running_loop()
@@ -393,15 +395,19 @@ class Lock:
 
     async def _release(self, hold: Hold) -> bool:
         operations = self._operations
-        self._stop(hold)
         try:
+            await settle(operations)  # The next holder has to see the scope's writes.
+            self._stop(hold)
             with unrefused():
                 outcome = await operations.compare_and_set(operations.exact_slot(self._key), DeleteIfOwn(hold.data))
         except (asyncio.CancelledError, DeadlineExceeded):
             self._give_up(hold)
             raise
+        forget_reads()
         if isinstance(outcome, Decided | Unchanged):
             hold.is_unknown = False
+            if isinstance(outcome, Decided):  # A lost lock is the graver news. The errors wait for the next barrier.
+                raise_failures()
             return isinstance(outcome, Decided)
         raise error_of(outcome)
 

@@ -22,6 +22,7 @@ from quorumcache.core.client.outcome import Committed, Conflict, Found, Versione
 from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.driver.exact.turn import Turn
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, values_of
 from quorumcache.driver.runtime.requests import (
@@ -176,6 +177,7 @@ class Transaction:
             write = _Write(write.data, write.ttl) if earlier.data is None else earlier._replace(data=write.data)
         self._writes[slot] = write
 
+    @as_barrier
     async def _load(self, slots: Iterable[bytes]) -> None:
         """Read the slots that the transaction has not read yet."""
         if unread := {slot: None for slot in slots if slot not in self._read}:
@@ -221,6 +223,7 @@ class Transaction:
             raise Misuse("the transaction is not open: use it only inside its `with` statement")
         return self._operations.slot(key)
 
+    @as_barrier
     async def __aenter__(self) -> Self:
         if self._is_open:
             raise Misuse("the transaction is open already: call client.transaction() for another one")
@@ -245,6 +248,7 @@ class Transaction:
             self._writes = {}
             await self._commit()
 
+    @as_barrier
     async def _commit(self) -> None:
         """Commit. Raises TransactionConflict if a key that the transaction read has changed, or is about to."""
         await self._load(slot for slot, write in self._writes.items() if write.keeps_ttl)

@@ -22,6 +22,7 @@ from quorumcache.driver.exact.compare_and_set import change_value
 from quorumcache.driver.exact.turn import Turn
 from quorumcache.driver.namespace.changers import PutIfSame, existing
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.envelope import Present
@@ -55,6 +56,7 @@ class Update:
         self._data: bytes | None = None
         self._old: Present | None = None
 
+    @as_barrier
     async def quickly(self) -> bool:
         """Store the value and return True, unless the function is slow or async."""
         if self._needs_turn:
@@ -66,6 +68,7 @@ class Update:
             raise error_of(outcome)
         return isinstance(outcome, Decided)
 
+    @as_barrier
     async def in_turn(self, elsewhere: Callable[[Any], Awaitable[Any]] | None = None) -> None:
         """Store the value. `elsewhere(value)` runs a slow function outside the event loop."""
         self._elsewhere = None if self._is_async else elsewhere

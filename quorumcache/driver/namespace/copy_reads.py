@@ -6,9 +6,11 @@ from collections.abc import Iterable
 from typing import Any
 
 from quorumcache.core.client.copies import Copies, Copy
-from quorumcache.core.client.outcome import Found, Missed, Outcome, is_gone
+from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
+from quorumcache.driver.namespace.scope import SCOPE
+from quorumcache.driver.namespace.scoped import await_own_writes
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.outcomes import values_of
 from quorumcache.driver.runtime.requests import (
@@ -62,6 +64,8 @@ class CopyReads:
         """See `NearCache.get`."""
         slot, connection = operations.slot(key), operations.connection
         copies = self._copies if connection is self._connection else self._copies_of(connection.engine)
+        if SCOPE.get() is not None:
+            await await_own_writes(operations, [slot])
         copy = copies.find_one(slot)
         if copy is None:
             outcome = await operations.read(slot)
@@ -75,7 +79,7 @@ class CopyReads:
             if copy is not None:
                 copies.note_failure()
             if copies.wants(slot, outcome):
-                _keep(operations, copies, slot, outcome)
+                operations.keep_copy(copies, slot, outcome)
         if type(outcome) is Found:
             value = operations.decode((slot, outcome))
             return default if value is STALE_VALUE else value
@@ -87,6 +91,8 @@ class CopyReads:
         wanted, connection = distinct_keys(keys), operations.connection
         slots = [operations.slot(key) for key in wanted]
         copies = self._copies if connection is self._connection else self._copies_of(connection.engine)
+        if SCOPE.get() is not None:
+            await await_own_writes(operations, slots)
         known = copies.find(slots)
         outcomes = await (
             _read_through(operations, copies, slots, known) if any(known) else operations.read_many(slots)
@@ -97,7 +103,7 @@ class CopyReads:
             if copy is not None and outcome is copy.data:
                 hits_count += 1
             elif copies.wants(slot, outcome):
-                _keep(operations, copies, slot, outcome)
+                operations.keep_copy(copies, slot, outcome)
             if type(outcome) is Found:
                 found.append((key, (slot, outcome)))
             else:
@@ -123,13 +129,3 @@ async def _read_through(
         ReadEntry(slot) if copy is None else ReadCopy(copies, copy) for slot, copy in zip(slots, known, strict=True)
     ]
     return await operations.run_many(requests, is_write=False)
-
-
-def _keep(operations: Operations, copies: Copies, slot: bytes, outcome: Outcome) -> None:
-    if type(outcome) is Found:
-        # After a full read, the outcome holds on to a whole certificate.
-        found = outcome if outcome.entry is None else Found(outcome.header, outcome.salted)
-        operations.engine.knowledge.keep_copy(copies, slot, found, found, len(found.header) + len(found.salted))
-    # The miss of a page has the header of a root that still exists.
-    elif type(outcome) is Missed and (not outcome.header or is_gone(outcome.header, operations.cluster_us())):
-        operations.engine.knowledge.keep_copy(copies, slot, outcome, outcome, len(outcome.header))

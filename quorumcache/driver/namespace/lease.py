@@ -68,6 +68,10 @@ class Lease:
             self._stamp_ranges[slot] = StampRange(earliest_us, earliest_us, is_moving=True)
         #: A further condition. The lease of a slot ends if this returns False for the outcome of its last read.
         self.holds: Callable[[Outcome], bool] = lambda outcome: True
+        #: Whether `store` follows the read for `seen` at once, so that it need not read again.
+        self.is_just_read = False
+        #: The stamp of each small value that `store` has written.
+        self.stamps: dict[bytes, bytes] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._renewal: asyncio.Task[None] | None = None
 
@@ -97,10 +101,12 @@ class Lease:
         """
         operations = self._operations
         large = [slot for slot, (data, _) in values.items() if operations.is_large(data) and slot in self._stamp_ranges]
-        found = await self._check([slot for slot in values if slot in self._stamp_ranges and slot not in large])
+        small = [slot for slot in values if slot in self._stamp_ranges and slot not in large]
+        found = {slot: self._seen[slot] for slot in small} if self.is_just_read else await self._check(small)
         writes = [Fill(slot, *values[slot], header, self._stamp_ranges[slot]) for slot, header in found.items()]
         outcomes = await operations.write_fills(writes)
-        await operations.release(slot for slot, each in zip(found, outcomes, strict=True) if type(each) is Written)
+        self.stamps = {slot: each.stamp for slot, each in zip(found, outcomes, strict=True) if type(each) is Written}
+        await operations.release(self.stamps)
         outcomes += [await operations.write_large(slot, *values[slot], partial(self._terms, slot)) for slot in large]
         for outcome in outcomes:
             if type(outcome) is Failed:
@@ -186,6 +192,7 @@ async def touch(operations: Operations, key: Key, ttl: Duration | None) -> bool:
         if not operations.present(slot, outcome).exists:
             return False
         async with Lease(operations, {slot: outcome.header}, since_us) as lease:
+            lease.is_just_read = True
             if await lease.store({slot: with_end(data, expires_at_us)}):
                 return True
     raise Unavailable(f"others wrote the key {TOUCH_TRIES} times during the call, and its ttl is unchanged: try again")

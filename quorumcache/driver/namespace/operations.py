@@ -10,18 +10,26 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Final, NamedTuple, TypeVar
 
+from quorumcache.core.client.copies import Copies
 from quorumcache.core.client.exact.combined import Joining
 from quorumcache.core.client.exact.draft import Change, Changer, Creating, Swap
 from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.failures import CLOSED
-from quorumcache.core.client.outcome import Found, Missed, Outcome, Written
+from quorumcache.core.client.outcome import Found, Missed, Outcome, Written, is_gone
 from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.model import PUT
 from quorumcache.driver.namespace.changers import Overwrite
 from quorumcache.driver.namespace.encoding import Encoding
 from quorumcache.driver.namespace.encoding import Settings as Settings
 from quorumcache.driver.namespace.paging import LeaseCheck, Paging, is_root
-from quorumcache.driver.namespace.runners import CALL_ATTEMPTS_MAX, DirectRunner, RetryingRunner, Runner, TracingRunner
+from quorumcache.driver.namespace.runners import (
+    CALL_ATTEMPTS_MAX,
+    DirectRunner,
+    RetryingRunner,
+    Runner,
+    Spawned,
+    TracingRunner,
+)
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.line import unrefused
@@ -110,6 +118,24 @@ class Operations(Encoding):
         """The connection's engine, which may not be connected yet."""
         return self.connection.engine
 
+    @property
+    def main(self) -> Operations:
+        """The operations with the same settings that run in the event loop."""
+        return self._main or self
+
+    @property
+    def copies(self) -> Copies:
+        """The driver's copies for scopes."""
+        return self._direct.copies
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> Spawned[T]:
+        """Start `work` in the event loop, and do not wait for it."""
+        return self._direct.spawn(work)
+
+    def wait_in_loop(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
+        """Await `work`, which needs an event loop, on either driver."""
+        return self._direct.in_loop(work)
+
     def open(self) -> Awaitable[BaseEngine]:
         """Connect if necessary, and return the engine. Raises Misuse, PermissionDenied and Unavailable."""
         return self._direct.open()
@@ -135,7 +161,7 @@ class Operations(Encoding):
             async with (await space.open()).window.large_call():
                 return await work(space)
 
-        return await self._direct.in_loop(in_turn(self._main or self))
+        return await self._direct.in_loop(in_turn(self.main))
 
     # --- values of any size ---
 
@@ -204,7 +230,7 @@ class Operations(Encoding):
     async def release(self, slots: Iterable[bytes]) -> None:
         """Do `Paging.release`. It costs nothing for slots in which the client has seen no large value."""
         if known := [slot for slot in slots if slot in self.paging.known]:
-            await self._direct.in_loop(self.paging.release(self._main or self, known))
+            await self._direct.in_loop(self.paging.release(self.main, known))
 
     def encode_whole(self, value: Any, *sources: bytes | None) -> bytes:
         """Do `encode` for a value that may get pages."""
@@ -227,6 +253,32 @@ class Operations(Encoding):
     async def read_many(self, slots: Sequence[bytes]) -> list[Outcome]:
         """Read slots, and return their outcomes in order."""
         return await self.run_many(list(map(ReadEntry, slots)), is_write=False)
+
+    async def read_many_beside(self, slots: Sequence[bytes], optional: Sequence[Request]) -> list[Outcome]:
+        """Do `read_many`, and add the outcomes of `optional` reads. These are not repeated, and may time out alone."""
+        if optional:
+            requests = [*map(ReadEntry, slots), *optional]
+            return await self.runner.many(requests, is_write=False, optional_count=len(optional))
+        return [await self.read(slots[0])] if len(slots) == 1 else await self.read_many(slots)
+
+    def keep_copy(self, copies: Copies, slot: bytes, outcome: Outcome) -> None:
+        """Keep a copy of the outcome of a read, if that allows one."""
+        if type(outcome) is Found:
+            # After a full read, the outcome holds on to a whole certificate.
+            found = outcome if outcome.entry is None else Found(outcome.header, outcome.salted)
+            self.engine.knowledge.keep_copy(copies, slot, found, found, len(found.header) + len(found.salted))
+        # The miss of a page has the header of a root that still exists.
+        elif type(outcome) is Missed and (not outcome.header or is_gone(outcome.header, self.cluster_us())):
+            self.engine.knowledge.keep_copy(copies, slot, outcome, outcome, len(outcome.header))
+
+    def remaining_s(self, slot: bytes, outcome: Outcome, strict: bool | None = None) -> float | None:
+        """Return the time to live that a read found, as `Client.ttl` does. Raises as `check_miss` does."""
+        if type(outcome) is not Found:
+            self.check_miss(outcome, strict)
+            return None
+        if is_root(outcome.salted):
+            self.paging.note(slot, self.bytes_of(slot, outcome))
+        return self.left_s(self.present(slot, outcome).ends_us)
 
     def check_miss(self, outcome: Outcome, strict: bool | None = None) -> None:
         """Raise the error of a read that found no value, unless the read counts as a miss.

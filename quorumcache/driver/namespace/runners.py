@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Coroutine, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Final, Protocol, TypeVar
 
+from quorumcache.core.client.copies import Copies
 from quorumcache.core.client.outcome import (
     UNAVAILABLE,
     UNKNOWN,
@@ -18,6 +20,7 @@ from quorumcache.core.client.outcome import (
     Decided,
     Failed,
     Found,
+    Missed,
     Outcome,
     Unchanged,
     Versions,
@@ -34,6 +37,7 @@ from quorumcache.driver.runtime.requests import (
 from quorumcache.errors import DeadlineExceeded, printable
 
 T = TypeVar("T")
+Spawned = asyncio.Future[T] | Future[T]
 
 RETRY_PAUSE_S_MIN: Final = 0.02
 RETRY_PAUSE_S_MAX: Final = 1.0
@@ -46,8 +50,11 @@ class Runner(Protocol):
     def one(self, request: Request, *, is_write: bool) -> Awaitable[Outcome]:
         """Run one operation, and return its outcome. It may begin before the result is awaited."""
 
-    async def many(self, requests: Sequence[Request], *, is_write: bool) -> list[Outcome]:
-        """Run several operations, at least one, and return their outcomes in order."""
+    async def many(self, requests: Sequence[Request], *, is_write: bool, optional_count: int = 0) -> list[Outcome]:
+        """Run several operations, at least one, and return their outcomes in order.
+
+        The last `optional_count` are reads that the caller can do without.
+        """
 
 
 class DirectRunner:
@@ -86,7 +93,7 @@ class DirectRunner:
             return await engine.start(request)
         return (await run_many(engine, (request,), (0,), [None], may_refuse=True))[0]
 
-    async def many(self, requests: Sequence[Request], *, is_write: bool) -> list[Outcome]:
+    async def many(self, requests: Sequence[Request], *, is_write: bool, optional_count: int = 0) -> list[Outcome]:
         return await self.some(requests, range(len(requests)), [None] * len(requests))
 
     # --- the ways to wait, which the blocking driver replaces ---
@@ -102,6 +109,15 @@ class DirectRunner:
     async def in_loop(self, work: Coroutine[Any, Any, T]) -> T:
         """Run `work` in the client's event loop."""
         return await work
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> Spawned[T]:
+        """Start `work` in the client's event loop."""
+        return asyncio.get_running_loop().create_task(work, name="a deferred write")
+
+    @property
+    def copies(self) -> Copies:
+        """The copies for scopes. Only one thread may use them."""
+        return self._connection.engine.copies
 
     async def pause(self, seconds: float) -> None:
         """Wait before the next attempt."""
@@ -119,16 +135,16 @@ class RetryingRunner:
     async def one(self, request: Request, *, is_write: bool) -> Outcome:
         return (await self.many((request,), is_write=is_write))[0]
 
-    async def many(self, requests: Sequence[Request], *, is_write: bool) -> list[Outcome]:
+    async def many(self, requests: Sequence[Request], *, is_write: bool, optional_count: int = 0) -> list[Outcome]:
         engine = await self._direct.open()  # Connecting has its own deadline. If it is missed, nothing was sent.
         outcomes: list[Any] = [None] * len(requests)
         left: Sequence[int] = range(len(requests))
-        why = "too few nodes answered"
+        why, needed_count = "too few nodes answered", len(requests) - optional_count
         try:
             async with self._direct.limit(self._timeout_s):
                 for attempt in range(1, self._attempts + 1):
                     await self._direct.some(requests, left, outcomes)
-                    left = [i for i in left if _had_no_effect(outcomes[i])]
+                    left = [i for i in left if i < needed_count and _had_no_effect(outcomes[i])]
                     if not left or attempt == self._attempts:
                         break
                     why = printable(outcomes[left[0]].detail)
@@ -138,6 +154,8 @@ class RetryingRunner:
                     for i in left:
                         outcomes[i] = None
         except TimeoutError:
+            if optional_count and all(isinstance(each, Found | Missed) for each in outcomes[:needed_count]):
+                return [NOT_BEGUN if outcome is None else outcome for outcome in outcomes]
             if is_write:
                 await engine.settle_departures()
             if all(outcome is NOT_BEGUN for outcome in outcomes):
@@ -167,10 +185,12 @@ class TracingRunner:
             ended(_word(outcome))
             return outcome
 
-    async def many(self, requests: Sequence[Request], *, is_write: bool) -> list[Outcome]:
-        with self._trace.operation("write_many" if is_write else "read_many", self._namespace, len(requests)) as ended:
-            outcomes = await self._runner.many(requests, is_write=is_write)
-            words = {_word(outcome) for outcome in outcomes}
+    async def many(self, requests: Sequence[Request], *, is_write: bool, optional_count: int = 0) -> list[Outcome]:
+        count = len(requests) - optional_count
+        name = "write_many" if is_write else "read" if optional_count and count == 1 else "read_many"
+        with self._trace.operation(name, self._namespace, count) as ended:
+            outcomes = await self._runner.many(requests, is_write=is_write, optional_count=optional_count)
+            words = {_word(outcome) for outcome in outcomes[:count]}
             ended(words.pop() if len(words) == 1 else "mixed")
             return outcomes
 

@@ -18,6 +18,7 @@ from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.proofs.evidence import DoubleGrant, Equivocation
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.process import this_process
+from quorumcache.driver.runtime.recent import RecentReads, new_copies
 from quorumcache.driver.runtime.requests import AwaitChanges, AwaitTurn, EndWait, Request
 from quorumcache.driver.runtime.single_flight import SingleFlight
 from quorumcache.driver.runtime.statistics import Statistics
@@ -79,6 +80,8 @@ class BaseEngine(ABC):
         #: Each operation takes a place here before it begins.
         self.window = Window(self.callers)
         self.statistics = Statistics(now_us)
+        #: The slots that recent scopes have read, and the event loop's copies of them.
+        self.recent, self.copies = RecentReads(), new_copies()
         #: True from the first time that enough nodes were connected, until the engine is closed.
         self.is_open = False
         self.closed = False

@@ -21,6 +21,7 @@ from quorumcache.core.messages.turns import FOR_VACANCY, FOR_WORK
 from quorumcache.core.proofs.evidence import DoubleGrant, Equivocation
 from quorumcache.driver.namespace.changers import Portable
 from quorumcache.driver.runtime import requests as r
+from quorumcache.driver.runtime.recent import RECENT_SLOTS_MAX
 
 #: The largest transaction fits into a frame.
 FRAME_BYTES_MAX: Final = 64 << 20
@@ -120,6 +121,12 @@ class CheckCopy(_Message, frozen=True):
     digest: Annotated[bytes, Meta(max_length=64)]
     expires_at_us: _Count
     writer: Annotated[bytes, Meta(max_length=32)]
+
+
+class CheckCopies(_Message, frozen=True):
+    """A `ConfirmCopies`. In its `Confirmed`, each unconfirmed copy arrives as a dict of its fields."""
+
+    copies: Annotated[list[CheckCopy], Meta(min_length=1, max_length=RECENT_SLOTS_MAX)]
 
 
 class AskFeeds(_Message, frozen=True):
@@ -242,6 +249,7 @@ _KINDS: Final[tuple[type, ...]] = (
     *(Hello, Refusal, *PLAIN_REQUESTS, Write, Exact, ExactSwap, ExactWrite, CheckCopy, AskFeeds, Listen, WaitForTurn),
     *(Renew, Leave, EndWatch, Withdraw, StampRange, r.RenewNonce, Epoch, State, Beat, Crowded, Replaced, Called, Fed),
     *o.Outcome.__args__,
+    CheckCopies,
 )
 _NUMBERS: Final = {kind: number for number, kind in enumerate(_KINDS)}
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from quorumcache.core.client.copies import Copy
 from quorumcache.core.client.exact.draft import Changer, Swap
 from quorumcache.core.client.fields.generations import OnlyIn, only_if_present
 from quorumcache.core.client.outcome import Confirmed, Decided, Failed, Outcome, Written
@@ -23,8 +24,9 @@ def message_of(request: r.Request) -> object | None:
     if type(request) is r.ChangeSlot:
         return change_message(request.slot, request.change)
     if type(request) is r.ReadCopy:
-        copy = request.copy
-        return w.CheckCopy(copy.slot, copy.digest, copy.expires_at_us, copy.writer)
+        return _check_of(request.copy)
+    if type(request) is r.ConfirmCopies:
+        return w.CheckCopies(list(map(_check_of, request.wanted)))
     assert type(request) is r.AskChanges, "only a gateway makes other operations"
     return feeds_of(request.watching)
 
@@ -56,9 +58,16 @@ def outcome_of(request: r.Request, answer: Outcome | w.Replaced) -> Outcome:
             return kept
         if type(answer) is not Failed:
             request.copies.drop(request.copy)
+    elif type(request) is r.ConfirmCopies and type(answer) is Confirmed:
+        slots = {each["slot"] for each in answer.unconfirmed}
+        return Confirmed(answer.count, [copy for copy in request.wanted if copy.slot in slots])
     elif type(request) is r.ChangeSlot and request.write is not None and type(answer) is Decided:
         return Written(header_stamp(answer.header))
     return answer
+
+
+def _check_of(copy: Copy) -> w.CheckCopy:
+    return w.CheckCopy(copy.slot, copy.digest, copy.expires_at_us, copy.writer)
 
 
 def _unwrapped(change: Any) -> tuple[list[Any], Any]:
