@@ -21,6 +21,7 @@ from quorumcache.client.outbox.intake import Intake
 from quorumcache.client.outbox.receipts import Receipts
 from quorumcache.client.outbox.tables import ROUND_ROWS_MAX, Tables
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import context_without_scope
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.errors import DeadlineExceeded, Misuse, QuorumCacheError, Unavailable
 
@@ -71,7 +72,7 @@ class Courier:
                 return
             self._abandon()
         self._alarm, self._flushes = asyncio.Event(), {}
-        self._task = loop.create_task(self._run(), name="delivering an outbox")
+        self._task = loop.create_task(self._run(), name="delivering an outbox", context=context_without_scope())
 
     async def close(self) -> None:
         """Deliver until nothing waits, an attempt fails or the time is over. Then log the rest, and stop."""
