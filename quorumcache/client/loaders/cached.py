@@ -15,6 +15,7 @@ from quorumcache.client.loaders.results import ResultConverter
 from quorumcache.client.loaders.run import BlockingLoader
 from quorumcache.core.model import DELETE
 from quorumcache.driver.listing import delete_listed
+from quorumcache.driver.namespace import scoped
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import check_written
 from quorumcache.driver.values.arguments import Duration
@@ -132,8 +133,7 @@ class CachedFunction(Generic[P, R]):
 
     async def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> None:
         """Forget the result for these arguments. Raises as `Client.delete` does."""
-        slot = self._operations.slot(self.key_of(*args, **kwargs))
-        check_written(await self._operations.write(slot, DELETE, b"", 0))
+        check_written(await scoped.write_one(self._operations, self.key_of(*args, **kwargs), DELETE, b"", 0))
 
     async def clear(self) -> int:
         """Forget all results of the function, whatever the arguments, and return how many there were.

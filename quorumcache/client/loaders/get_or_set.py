@@ -22,9 +22,11 @@ from quorumcache.client.loaders.run import BlockingLoader, LoaderRun
 from quorumcache.client.loaders.run import Loader as Loader
 from quorumcache.client.loaders.time_limits import is_time_limit
 from quorumcache.core.client.outcome import Found
+from quorumcache.driver.namespace import scoped
 from quorumcache.driver.namespace.encoding import is_stand_in
 from quorumcache.driver.namespace.lease import Lease, header_of, time_of
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import outside_scopes, settle
 from quorumcache.driver.runtime.single_flight import Abandoned, SharedCall
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
@@ -146,10 +148,12 @@ async def get_or_set(
             cached, seen = read or await read_cached(operations, slot, policy)
             if cached is not None and not cached.is_due:
                 return cached.value
-            caller = _Caller(operations, slot, loader, policy)
-            if cached is not None and not caller.has_to_wait(cached, seen):
-                return cached.value
-            return await caller.fresh_value(seen)
+            await settle(operations)
+            with outside_scopes():  # A result that came from a scope's older reads would outlast the scope.
+                caller = _Caller(operations, slot, loader, policy)
+                if cached is not None and not caller.has_to_wait(cached, seen):
+                    return cached.value
+                return await caller.fresh_value(seen)
     except Exception as error:
         is_late = isinstance(error, TimeoutError) and deadline.expired()
         if cached is not None and caller and caller.call and _may_hide(error):
@@ -251,7 +255,7 @@ async def read_cached(operations: Operations, slot: bytes, policy: Policy) -> tu
             if is_stand_in(slot):
                 await operations.open()
                 raise Unavailable("nothing was sent, because the agent has only just started: try again")
-            outcome = await operations.read(slot)
+            outcome = await scoped.read_for_loader(operations, slot)
         outcome = await operations.whole(slot, outcome)
         if type(outcome) is not Found:
             operations.check_miss(outcome)

@@ -45,7 +45,7 @@ def blocking_get_or_set(
     policy = policy.checked(operations)
     if read is None and policy.timeout is None:  # A hit is a short call. A timeout for the whole call needs the loop.
         slot = operations.slot_or_stand_in(key)
-        cached, _ = read = dispatcher.run(lambda client: read_cached(client._operations, slot, policy))
+        cached, _ = read = dispatcher.run_in_scope(lambda client: read_cached(client._operations, slot, policy))
         if cached is not None and not cached.is_due:
             return cached.value
 
