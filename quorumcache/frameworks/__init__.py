@@ -1,1 +1,1 @@
-"""Cache backends for Django and Flask-Caching, which use the client directly. See docs/python/frameworks.md."""
+"""Cache backends for Django and Flask-Caching, and middlewares for scopes. See docs/python/frameworks.md."""

@@ -5,13 +5,24 @@ from __future__ import annotations
 import logging
 import pickle
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
+from functools import partial
 from typing import Any
 
+from quorumcache.driver.namespace.scope import (
+    SCOPE,
+    Scope,
+    barrier_blocking,
+    barrier_in_any_loop,
+    block,
+    blocking_block,
+    is_deferred,
+)
+from quorumcache.driver.namespace.scoped import EXCUSE
 from quorumcache.driver.values.serializers import Serializer, serializer_of
-from quorumcache.errors import OutcomeUnknown, Unavailable
+from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.frameworks.clients import check_options, entries_for
-from quorumcache.frameworks.entries import Entries
+from quorumcache.frameworks.entries import CONNECTIONS, Entries
 from quorumcache.frameworks.outage import SLOW_CALL_S, NodesSilent
 
 _log = logging.getLogger("quorumcache.frameworks")
@@ -30,16 +41,21 @@ class _Pickle:
 class _Guard:
     """The context of one call. If it hides an outage, the code after the block returns an empty cache's answer."""
 
-    __slots__ = ("_backend", "_began_s", "_is_read")
+    __slots__ = ("_backend", "_began_s", "_is_read", "_may_defer", "_token")
 
-    def __init__(self, backend: Backend, is_read: bool) -> None:
-        self._backend, self._is_read = backend, is_read
+    def __init__(self, backend: Backend, is_read: bool, may_defer: bool) -> None:
+        self._backend, self._is_read, self._may_defer = backend, is_read, may_defer
 
     def __enter__(self) -> None:
         self._began_s = time.monotonic()
+        self._token = EXCUSE.set(self._backend._excuses) if self._may_defer and SCOPE.get() is not None else None
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
         backend = self._backend
+        if self._token is not None:
+            EXCUSE.reset(self._token)
+        if error is not None and is_deferred(error):
+            return False  # The backend that made those writes does not ignore outages.
         if isinstance(error, NodesSilent):
             return backend._ignores_outages or (self._is_read and backend._entries.outage.are_reads_missing)
         has_failed = isinstance(error, (Unavailable, OutcomeUnknown))
@@ -48,6 +64,27 @@ class _Guard:
         if is_ignored := has_failed and backend._ignores_outages:
             _log.warning("a call of the cache failed, and the error is ignored: %s", error)
         return is_ignored
+
+
+class BackendScope:
+    """The result of `Backend.scope`, for `with` or `async with`."""
+
+    def __init__(self, defer_writes: bool, page: Hashable = None) -> None:
+        self._new_scope = partial(Scope, CONNECTIONS, defer_writes, page)
+
+    def __enter__(self) -> None:
+        self._blocking = blocking_block(self._new_scope)
+        self._blocking.__enter__()
+
+    def __exit__(self, *ending: Any) -> bool | None:
+        return self._blocking.__exit__(*ending)
+
+    async def __aenter__(self) -> None:
+        self._block = block(self._new_scope)
+        await self._block.__aenter__()
+
+    async def __aexit__(self, *ending: Any) -> bool | None:
+        return await self._block.__aexit__(*ending)
 
 
 class Backend:
@@ -62,6 +99,28 @@ class Backend:
         self.serializer: Serializer = _Pickle() if serializer == "pickle" else serializer_of(serializer)
         self._opened: Entries | None = None
 
+    def scope(self, *, defer_writes: bool = False) -> BackendScope:
+        """Do `Client.scope` for all caches of this process that use quorumcache. It works with `async with` too."""
+        return BackendScope(defer_writes)
+
+    def barrier(self) -> None:
+        """Wait for the scope's deferred writes, raise their errors, and let later reads ask the nodes again."""
+        barrier_blocking()
+
+    async def abarrier(self) -> None:
+        """Do `barrier` without blocking the event loop."""
+        await barrier_in_any_loop()
+
+    def _excuses(self, error: QuorumCacheError) -> bool:
+        """Take the error of a deferred write, and return whether to ignore it."""
+        if not isinstance(error, (Unavailable, OutcomeUnknown)):
+            return False
+        if self._opened is not None:
+            self._opened.doubt_nodes_in_any_thread()
+        if self._ignores_outages:
+            _log.warning("a deferred write of the cache failed, and the error is ignored: %s", error)
+        return self._ignores_outages
+
     @property
     def _entries(self) -> Entries:
         if self._opened is None or self._opened.is_closed:
@@ -75,8 +134,8 @@ class Backend:
         entries.check_nodes()
         return entries
 
-    def _guard(self, *, is_read: bool = False) -> _Guard:
-        return _Guard(self, is_read)
+    def _guard(self, *, is_read: bool = False, may_defer: bool = False) -> _Guard:
+        return _Guard(self, is_read, may_defer)
 
     async def _add_to(self, key: bytes, delta: Any, ttl: float, start: Callable[[], Any]) -> Any:
         """Add `delta` to the key's value, or else to `start()`, and return the sum. Only a new key gets `ttl`."""

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import os
+import re
+import threading
 from collections.abc import Mapping
+from functools import cache
+from multiprocessing.util import Finalize, is_exiting
 from pathlib import Path
 from typing import Any, Final
 
 from quorumcache.client import SyncClient
-from quorumcache.client.connecting import VARIABLES, options_in_environment
+from quorumcache.client.connecting import VARIABLES, load_cluster, options_in_environment
 from quorumcache.client.environment import redirect_for
-from quorumcache.errors import Misuse
+from quorumcache.errors import ConfigurationError, Misuse
 from quorumcache.files.founding import writer_key_paths
 from quorumcache.frameworks.entries import Entries
 
@@ -65,15 +69,47 @@ def _open(options: Mapping[str, Any]) -> Entries:
         given = {"verify": given["verify"]}  # The agent has the others.
     given |= {option: value for option, value in options.items() if value is not None}
     cluster, lock, attempts = (given.pop(option, None) for option in ("cluster", "lock", "attempts"))
+    if isinstance(cluster, (list, tuple)):
+        raise Misuse("the cache's location is a list, but it has to be one path: the cluster's directory or file")
     if not cluster and "agent" not in given:
         raise Misuse(
             "which cluster? Name its directory or file in the cache's settings (LOCATION in Django, the option "
             f"cluster in Flask), or in {VARIABLES['cluster']}"
         )
-    lacks_key = "key" not in given and "agent" not in given
-    if lacks_key and redirect_for(cluster) is None:
-        given["key"] = _only_key_of(cluster)
-    return Entries(SyncClient(cluster, **given).namespace(timeout=given.get("timeout"), attempts=attempts), lock)
+    if "agent" not in given and redirect_for(cluster) is None:
+        if isinstance(cluster, (str, os.PathLike)):
+            _check_cluster(cluster)
+        if "key" not in given:
+            given["key"] = _only_key_of(cluster)
+    client = SyncClient(cluster, **given).namespace(timeout=given.get("timeout"), attempts=attempts)
+    return Entries(client, lock, _follow_exit)
+
+
+def _follow_exit() -> bool:
+    """Let this process delete its spent claims when it exits. Return False if it is too late for that."""
+    _release_at_exit(os.getpid())
+    return threading.main_thread().is_alive() and not is_exiting()
+
+
+@cache
+def _release_at_exit(_pid: int) -> None:
+    Finalize(None, _release_claims, exitpriority=0)  # A child of `multiprocessing` would skip `atexit`.
+
+
+def _release_claims() -> None:
+    for entries, _ in list(_shared.values()):
+        entries.release_claims()
+
+
+def _check_cluster(cluster: Any) -> None:
+    """Raise ConfigurationError, which names the location, if there is no cluster."""
+    try:
+        load_cluster(cluster)
+    except ConfigurationError as fault:
+        # A URL may have a password before its host, or in its query.
+        shown = re.sub(r"(?<=//).*@|\?.*", "", str(cluster))
+        where = "" if "//" in shown or os.path.isabs(shown) else f" in the working directory {os.getcwd()}"
+        raise ConfigurationError(f"the cache's location {shown!r} is no usable cluster{where}: {fault}") from None
 
 
 def _only_key_of(cluster: object) -> Path:

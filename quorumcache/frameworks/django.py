@@ -8,20 +8,22 @@ from __future__ import annotations
 import inspect
 import math
 import re
-from collections.abc import Collection, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final, NoReturn
 
-from asgiref.sync import sync_to_async
+from asgiref.sync import iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 
+from quorumcache.client import Client
 from quorumcache.client.loaders.run import loader_in_this_loop
 from quorumcache.driver.values.arguments import key_bytes, seconds_of
 from quorumcache.errors import Misuse
-from quorumcache.frameworks.backend import Backend
-from quorumcache.frameworks.entries import key_of, value_of
+from quorumcache.frameworks.backend import Backend, BackendScope
+from quorumcache.frameworks.entries import Load, key_of, value_of
 from quorumcache.frameworks.lock import CacheLock
 
 #: All keys begin with this, so that `clear` leaves the other keys of the namespace alone.
@@ -62,10 +64,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         with self._guard(is_read=True):
-            entries = self._live
-            return value_of(
-                await entries.wait_for(entries.twin.get(self._key(key, version))), self.serializer.loads, default
-            )
+            entries, name = self._live, self._key(key, version)
+            return value_of(await entries.read(lambda client: client.get(name)), self.serializer.loads, default)
         return default
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
@@ -77,17 +77,17 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = self._keys(keys, version)
         with self._guard(is_read=True):
-            return self._values(names, await self._live.wait_for(self._entries.twin.get_many(names)))
+            return self._values(names, await self._live.read(lambda client: client.get_many(names)))
         return {}
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         with self._guard(is_read=True):
-            return self._live.run(self._left_s(self._key(key, version))) is not None
+            return self._live.client._dispatcher.run_in_scope(self._left_s(key, version)) is not None
         return False
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
         with self._guard(is_read=True):
-            return await self._live.wait_for(self._left_s(self._key(key, version))) is not None
+            return await self._live.read(self._left_s(key, version)) is not None
         return False
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
@@ -95,9 +95,9 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         ttl = self._ttl(timeout)
         if not callable(default) or ttl <= 0:
             return super().get_or_set(key, default, timeout, version)
-        name = self._key(key, version)
-        with self._guard(is_read=True):
-            data = self._live.client.get(name)
+        name, progress = self._key(key, version), Load()
+        with self._guard(is_read=True, may_defer=True):
+            data = self._live.client._dispatcher.run_in_scope(partial(progress.read, name))
             if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
                 return value
             if data is not None:
@@ -109,9 +109,10 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
             with _computes(name):
                 return self.serializer.dumps(default())
 
-        loaded = self._entries.get_or_set(name, load, ttl)
-        with self._guard(is_read=True):
-            loaded = self._live.client.get(name, loaded)
+        loaded = self._entries.get_or_set(name, load, ttl, progress)
+        if not progress.is_stored:
+            with self._guard(is_read=True):
+                loaded = self._live.client.get(name, loaded)
         return self.serializer.loads(loaded)
 
     async def aget_or_set(
@@ -121,9 +122,9 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         ttl = self._ttl(timeout)
         if not callable(default):
             return await super().aget_or_set(key, default, timeout, version)
-        entries, name = self._entries, self._key(key, version)
-        with self._guard(is_read=True):
-            data = await self._live.wait_for(entries.twin.get(name))
+        entries, name, progress = self._entries, self._key(key, version), Load()
+        with self._guard(is_read=True, may_defer=True):
+            data = await self._live.read(partial(progress.read, name))
             if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
                 return value
             if data is not None:
@@ -137,9 +138,10 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         if ttl <= 0 or name in _computing.get():
             return self.serializer.loads(await load())
         async with loader_in_this_loop(load) as relayed:
-            loaded = await entries.wait_for(entries.aget_or_set(name, relayed, ttl))
-        with self._guard(is_read=True):
-            loaded = await self._live.wait_for(entries.twin.get(name, loaded))
+            loaded = await entries.wait_for(entries.aget_or_set(name, relayed, ttl, progress))
+        if not progress.is_stored:
+            with self._guard(is_read=True):
+                loaded = await self._live.wait_for(entries.twin.get(name, loaded))
         return self.serializer.loads(loaded)
 
     # --- writing ---
@@ -150,7 +152,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         """With `nx`, do `add` and return its result, as in django-redis."""
         if nx:
             return self.add(key, value, timeout, version)
-        with self._guard():
+        with self._guard(may_defer=True):
             self._live.set(self._key(key, version), self.serializer.dumps(value), self._ttl(timeout))
         return None
 
@@ -167,8 +169,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     ) -> list[Any]:
         names = self._keys(data, version)
         items = {name: self.serializer.dumps(data[key]) for name, key in names.items()}
-        with self._guard():
-            return [names[name] for name in self._live.run(self._entries.set_many(items, self._ttl(timeout)))]
+        with self._guard(may_defer=True):
+            return [names[name] for name in self._live.set_many_blocking(items, self._ttl(timeout))]
         return list(data)
 
     async def aset_many(
@@ -176,7 +178,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     ) -> list[Any]:
         names = self._keys(data, version)
         items = {name: await self._adumps(data[key]) for name, key in names.items()}
-        with self._guard():
+        with self._guard(may_defer=True):
             return [
                 names[name] for name in await self._live.wait_for(self._entries.set_many(items, self._ttl(timeout)))
             ]
@@ -216,21 +218,21 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         with self._guard():
-            return self._live.run(self._delete(self._key(key, version)))
+            return self._live.run(self._entries.delete_with_lock(self._key(key, version)))
         return False
 
     async def adelete(self, key: Any, version: int | None = None) -> bool:
         with self._guard():
-            return await self._live.wait_for(self._delete(self._key(key, version)))
+            return await self._live.wait_for(self._entries.delete_with_lock(self._key(key, version)))
         return False
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         with self._guard():
-            self._live.run(self._delete_many(self._keys(keys, version)))
+            self._live.run(self._entries.delete_many_with_locks(self._keys(keys, version)))
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         with self._guard():
-            await self._live.wait_for(self._delete_many(self._keys(keys, version)))
+            await self._live.wait_for(self._entries.delete_many_with_locks(self._keys(keys, version)))
 
     def clear(self) -> None:
         """Delete the keys with this cache's KEY_PREFIX. With a KEY_FUNCTION, delete all of Django's keys."""
@@ -263,7 +265,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     def ttl(self, key: Any, version: int | None = None) -> int | None:
         """Return the seconds until the key expires, None if it never does, or 0 if it does not exist."""
         with self._guard(is_read=True):
-            left_s = self._live.run(self._left_s(self._key(key, version)))
+            left_s = self._live.client._dispatcher.run_in_scope(self._left_s(key, version))
             return None if left_s == math.inf else math.ceil(left_s or 0)
         return 0
 
@@ -294,16 +296,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     # --- calls for which a lock is a key too ---
 
-    async def _left_s(self, name: bytes) -> float | None:
-        return await self._entries.twin.ttl(name) or await self._entries.lock_keys.left_s(name)
-
-    async def _delete(self, name: bytes) -> bool:
-        had_value = await self._entries.delete(name)
-        return await self._entries.lock_keys.free([name]) or had_value
-
-    async def _delete_many(self, names: Collection[bytes]) -> None:
-        await self._entries.twin.delete_many(names)
-        await self._entries.lock_keys.free(names)
+    def _left_s(self, key: Any, version: int | None) -> Callable[[Client], Coroutine[Any, Any, float | None]]:
+        return partial(self._entries.lock_keys.left_s, self._key(key, version))
 
     async def _clear(self) -> None:
         await self._entries.clear(self._prefix, self._is_own)
@@ -360,3 +354,32 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
             raise ValueError(f"Key '{key}' not found")
 
         return self._add_to(self._key(key, version), delta, math.inf, missing)
+
+
+class ScopeMiddleware:
+    """Runs each request in a scope. Put it first in MIDDLEWARE, so that it covers sessions and cached pages."""
+
+    sync_capable = async_capable = True
+    defer_writes = False
+
+    def __init__(self, get_response: Callable[[Any], Any]) -> None:
+        self.get_response = get_response
+        self._is_async = iscoroutinefunction(get_response)
+        if self._is_async:
+            markcoroutinefunction(self)
+
+    def __call__(self, request: Any) -> Any:
+        if self._is_async:
+            return self._respond_async(request)
+        with BackendScope(self.defer_writes, request.path):
+            return self.get_response(request)
+
+    async def _respond_async(self, request: Any) -> Any:
+        async with BackendScope(self.defer_writes, request.path):
+            return await self.get_response(request)
+
+
+class DeferringScopeMiddleware(ScopeMiddleware):
+    """Does the same as `ScopeMiddleware`, with `defer_writes`. It waits for the writes before the response leaves."""
+
+    defer_writes = True

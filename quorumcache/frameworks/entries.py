@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, TypeVar
+from weakref import WeakSet
 
-from quorumcache.client import SyncClient
-from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Loader, Policy, get_or_set
+from quorumcache.client import Client, SyncClient
+from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Cached, Loader, Policy, get_or_set
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S, check_lock
 from quorumcache.client.sync.loaders import blocking_get_or_set
 from quorumcache.core.client.exact.combined import Joining
@@ -25,10 +26,13 @@ from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, heade
 from quorumcache.driver.exact.compare_and_set import change_value
 from quorumcache.driver.exact.turn import Turn
 from quorumcache.driver.listing import delete_listed
+from quorumcache.driver.namespace import scoped
 from quorumcache.driver.namespace.encoding import is_stand_in
 from quorumcache.driver.namespace.lease import Lease, header_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
+from quorumcache.driver.namespace.scope import SCOPE, as_barrier, context_without_scope
+from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.late import late
 from quorumcache.driver.runtime.line import deleting, unrefused
 from quorumcache.driver.runtime.outcomes import error_of
@@ -65,6 +69,9 @@ _LOADING: Final = Policy(
     waits_for_store=True,
 )
 
+#: The connections of all backends. One scope covers them all, whatever their alias.
+CONNECTIONS: Final[WeakSet[Connection]] = WeakSet()
+
 _log = logging.getLogger("quorumcache.frameworks")
 
 
@@ -93,6 +100,27 @@ async def _store_nothing(lease: Lease, values: dict[bytes, tuple[bytes, int]]) -
     """Drop a loader's result, because the nodes are silent."""
 
 
+class Load:
+    """The first read of one `get_or_set`, and its end. They spare the loader a read before it, and one after it."""
+
+    def __init__(self) -> None:
+        #: The header that the read has found if it has missed, which may be empty.
+        self.missed: bytes | None = None
+        #: Whether the call has stored the result of its own function.
+        self.is_stored = False
+
+    async def read(self, key: bytes, client: Client) -> bytes | None:
+        """Do `client.get(key)`."""
+        operations, slot = client._operations, client._operations.slot(key)
+        outcome = await operations.whole(slot, await scoped.read_for_loader(operations, slot))
+        if type(outcome) is Found:
+            data = operations.decode((slot, outcome))
+            return data if isinstance(data, bytes) else None
+        operations.check_miss(outcome)
+        self.missed = header_of(outcome)
+        return None
+
+
 class Entries:
     """The entries of one namespace. A `ttl` is in seconds: `math.inf` for ever, and 0 or less for expired at once.
 
@@ -102,14 +130,19 @@ class Entries:
     lock_keys: LockKeys = late()
     _locks: Operations | None = late()
 
-    def __init__(self, client: SyncClient, lock: str | None) -> None:
-        """`lock`: the exact namespace for atomic changes in a plain one. The default is the first. Raises Misuse."""
+    def __init__(self, client: SyncClient, lock: str | None, follow_exit: Callable[[], bool] = lambda: True) -> None:
+        """`lock`: the exact namespace for atomic changes in a plain one. The default is the first. Raises Misuse.
+
+        `follow_exit` is called before a process's first claim. It returns whether `release_claims` will be called.
+        """
+        self._follow_exit = follow_exit
         self.client = client
         self.twin = client._twin
         self.is_closed = False
         self._operations, self._lock_name = self.twin._operations, lock
         self._claims: Claims | None = None
         self.outage = Outage(self._operations)
+        CONNECTIONS.add(self._operations.connection)
         with suppress(Unavailable):
             self._bind()
 
@@ -131,7 +164,14 @@ class Entries:
     def doubt_nodes(self) -> None:
         """Find out in the background whether the nodes are silent."""
         with suppress(Misuse):  # The client is closed.
-            self.client._thread.submit(self.outage.probe())
+            context_without_scope().run(self.client._thread.submit, self.outage.probe())
+
+    def doubt_nodes_in_any_thread(self) -> None:
+        """Do `doubt_nodes`, also in the client's own thread."""
+        if (engine := self._operations.engine).is_here and not engine.closed:
+            engine.chores.start(self.outage, lambda _: self.outage.probe())
+        else:
+            self.doubt_nodes()
 
     def place_of_lock(self, key: bytes) -> tuple[SyncClient, bytes]:
         """Return the client and the key for a program's lock. Raises Misuse."""
@@ -145,11 +185,23 @@ class Entries:
         """Do `run` from any event loop, without blocking it."""
         return await asyncio.wrap_future(self.client._thread.submit(coroutine))
 
+    async def read(self, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+        """Return the result of a read of the client, from any event loop. A scope may answer it at once."""
+        if SCOPE.get() is not None and (result := self.client._dispatcher.without_waiting(call)):
+            return result[0]
+        return await self.wait_for(call(self.twin))
+
+    def release_claims(self) -> None:
+        """Block until the spent claims are deleted. Later calls delete theirs before they return."""
+        if (claims := self._claims) is None or claims.engine.is_copied or claims.engine.closed:
+            return
+        if not self.outage.is_on:
+            self.run(claims.finish())
+
     def close(self) -> None:
         """Close the client."""
         self.is_closed = True
-        if self._claims is not None and not self._claims.engine.is_copied and not self.outage.is_on:
-            self.run(self._claims.delete_spent())
+        self.release_claims()
         self.client.close()
 
     def set(self, key: bytes, data: bytes, ttl: float) -> bool:
@@ -158,6 +210,13 @@ class Entries:
             return not self.run(self.set_many({key: data}, ttl))
         self.client.set(key, data, ttl=ttl)
         return True
+
+    def set_many_blocking(self, items: Mapping[bytes, bytes], ttl: float) -> list[bytes]:
+        """Do `set_many`, blocking."""
+        if ttl <= 0 or max(map(len, items.values()), default=0) > self._operations.own_bytes_max:
+            return self.run(self.set_many(items, ttl))
+        self.client.set_many(items, ttl=ttl)
+        return []
 
     async def set_many(self, items: Mapping[bytes, bytes], ttl: float) -> list[bytes]:
         """Store `items`, and return the keys whose values are too large. These are deleted, so no old value stays."""
@@ -173,6 +232,7 @@ class Entries:
         await self.twin.set_many({key: data for key, data in items.items() if len(data) <= most}, ttl=ttl)
         return large
 
+    @as_barrier
     async def delete(self, key: bytes) -> bool:
         """Delete the key, and return whether it had a value. Only one of several concurrent calls returns True."""
         operations, slot, existed = self._operations, self._operations.slot(key), False
@@ -186,31 +246,48 @@ class Entries:
                 existed = await self.twin.exists(key)
         else:
             try:
-                if await self._under_claim(slot, self._deleted, partial(self._delete_claimed, key), is_whole=False):
+                store = partial(self._delete_claimed, key)
+                if await self._under_claim(slot, self._deleted, store, is_whole=False, deletes=True):
                     return True
             except Unavailable as fault:  # An invalidation must not depend on the claims.
                 _log.warning("a delete returns False, because it cannot tell whether it came first: %s", fault)
         await self.twin.delete(key)  # Also if it had no value, because a loader may be running.
         return existed
 
+    @as_barrier
+    async def delete_with_lock(self, key: bytes) -> bool:
+        """Do `delete`, and then free the key's lock. Return whether it had a value or a lock."""
+        had_value, had_lock = await self.lock_keys.free_after([key], partial(self.delete, key))
+        return had_value or had_lock
+
+    @as_barrier
+    async def delete_many_with_locks(self, keys: Collection[bytes]) -> None:
+        """Delete the keys, and then free their locks."""
+        await self.lock_keys.free_after(keys, partial(self.twin.delete_many, keys))
+
+    @as_barrier
     async def touch(self, key: bytes, ttl: float) -> bool:
         """Give the key a new time to live, and return whether it has a value."""
         if ttl <= 0:
             return await self.delete(key)
+        if not self._may_change and not await self.twin.exists(key):
+            return False
         # This writes the value again, so it could undo a change unless it takes turns with them.
-        return await self.twin.exists(key) and await self.change(key, lambda present: present, ttl, renews=True)
+        return await self.change(key, lambda present: present, ttl, renews=True)
 
     async def clear(self, prefix: bytes, is_wanted: Callable[[bytes], object] = bool) -> int:
         """Delete the keys that begin with `prefix` and that `is_wanted` accepts. Return their number."""
         return await delete_listed(self._operations, prefix, is_wanted)
 
+    @as_barrier
     async def add(self, key: bytes, data: bytes, ttl: float) -> bool:
         """Store the value unless the key has one, atomically. Return whether the key had none."""
-        may_change = ttl > 0 and (self._operations.is_exact or self._has_claims)
+        may_change = ttl > 0 and self._may_change
         if not may_change and await self.twin.exists(key):
             return False
         return ttl <= 0 or await self.change(key, lambda present: data if present is None else None, ttl)
 
+    @as_barrier
     async def change(self, key: bytes, change: Changer, ttl: float, *, renews: bool = False) -> bool:
         """Replace the key's value by the result of `change`, atomically. Return False if that is None.
 
@@ -229,29 +306,39 @@ class Entries:
             return await self._compare_and_set(slot, changed)
         return await self._under_claim(slot, changed, partial(self._put_claimed, slot))
 
-    def get_or_set(self, key: bytes, loader: Callable[[], bytes], ttl: float) -> Any:
+    def get_or_set(self, key: bytes, loader: Callable[[], bytes], ttl: float, load: Load | None = None) -> Any:
         """Do `SyncClient.get_or_set`, but never replace the result of a change."""
-        return blocking_get_or_set(self._operations, self.client._dispatcher, key, loader, *self._loading(ttl))
+        return blocking_get_or_set(self._operations, self.client._dispatcher, key, loader, *self._loading(ttl, load))
 
-    async def aget_or_set(self, key: bytes, loader: Loader, ttl: float) -> Any:
+    async def aget_or_set(self, key: bytes, loader: Loader, ttl: float, load: Load | None = None) -> Any:
         """Do `get_or_set` in the client's loop."""
-        policy, read = self._loading(ttl)
+        policy, read = self._loading(ttl, load)
         return await get_or_set(self._operations, key, loader, policy.checked(self._operations), read)
 
-    def _loading(self, ttl: float) -> tuple[Policy, tuple[None, bytes] | None]:
-        """Return the policy for a loader, and during an outage a miss that stands for its read."""
-        operations = self._operations
+    def _loading(self, ttl: float, load: Load | None) -> tuple[Policy, tuple[Cached | None, bytes] | None]:
+        """Return the policy for a loader, and a miss that stands for its read, if there is one."""
+        operations, load = self._operations, load or Load()
         if self.outage.is_on or not operations.knows_cluster:
             operations.connection.loader_limit.note_outage()
             return _LOADING._replace(ttl=ttl, store=_store_nothing), (None, b"")
         needs_claim = self._locks is not None and not operations.is_exact and not operations.is_primary
-        return _LOADING._replace(ttl=ttl, store=self._store_loaded if needs_claim else None), None
+
+        async def store(lease: Lease, values: dict[bytes, tuple[bytes, int]]) -> object:
+            result = await (self._store_loaded if needs_claim else Lease.store)(lease, values)
+            load.is_stored = bool(lease.stamps)
+            return result
+
+        return _LOADING._replace(ttl=ttl, store=store), None if load.missed is None else (None, load.missed)
 
     # --- plain namespaces ---
 
     @property
     def _has_claims(self) -> bool:
         return self._locks is not None and not self._operations.is_primary and may_claim(self._locks)
+
+    @property
+    def _may_change(self) -> bool:
+        return self._operations.is_exact or self._has_claims
 
     def _lock_space(self) -> Operations:
         if self._locks is None:
@@ -261,22 +348,29 @@ class Entries:
             )
         return self._locks
 
-    async def _under_claim(self, slot: bytes, changed: _EntryChanger, store: _Store, *, is_whole: bool = True) -> bool:
+    async def _under_claim(
+        self, slot: bytes, changed: _EntryChanger, store: _Store, *, is_whole: bool = True, deletes: bool = False
+    ) -> bool:
         """Store the result of `changed`, unless that is None. With `is_whole`, it gets the pages of a large value."""
         operations, timeout = self._operations, self._operations.settings.timeout
-        if self._claims is None or self._claims.engine is not operations.engine:
-            self._claims = Claims(self._lock_space())
+        if (claims := self._claims) is None or claims.engine is not operations.engine:
+            claims = self._claims = Claims(self._lock_space())
+            claims.is_exiting = not self._follow_exit()
         wait_s = TURN_CLAIM_TIMES_MAX * claim_s(operations) if timeout is None else seconds_of(timeout, "timeout")
         # The turn ends last, because the next holder may need this claim to be deleted.
         with Turn(self._lock_space(), wait_s) as turn:
-            async with self._claims.turn(slot, wait_s) as claim:
+            async with claims.turn(slot, wait_s, deletes=deletes) as claim:
+                is_claimed = deletes and await claim.take_after_own_write()
+                if is_claimed and await self._write_claimed(claim, b"", Change(DELETE), store):
+                    return True
                 while True:
                     self.check_nodes()
-                    seen = await operations.read(slot)
+                    seen, held = await claim.read(operations)
                     seen = await operations.whole(slot, seen) if is_whole else seen
                     if (made := changed(*self._entry_in(slot, seen))) is None:
                         return False
-                    is_claimed = not turn.is_expected(claim.slot) and await claim.take(seen)
+                    known = None if turn.has_waited else held
+                    is_claimed = not turn.is_expected(claim.slot) and await claim.take(seen, known)
                     if is_claimed and await self._write_claimed(claim, header_of(seen), made, store):
                         return True
                     if turn.is_over:
@@ -296,18 +390,21 @@ class Entries:
                 "the change took longer than its claim lasts, so another change may replace it. "
                 "Retry it only if that does no harm"
             )
-        lives_s = self._operations.left_s(made.expires_at_us) or 0
-        claim.is_released_by_value = is_written and made.kind == PUT and lives_s > claim_s(self._operations)
+        claim.has_written = is_written
         return is_written
 
     async def _put_claimed(self, slot: bytes, claim: Claim, header: bytes, made: Change) -> bool:
         # The claim keeps other changes away, and the lease gives way to a `set` or `delete_many`.
         async with Lease(self._operations, {slot: header}) as lease:
             lease.holds = claim.allows_write
-            return bool(await lease.store({slot: (made.value, made.expires_at_us)}))
+            is_stored = bool(await lease.store({slot: (made.value, made.expires_at_us)}))
+        # A loader's envelope can end before its entry. A delete has to look at such a value first.
+        claim.written = b"" if made.value.startswith(envelope.MAGIC) else lease.stamps.get(slot, b"")
+        return is_stored
 
     async def _delete_claimed(self, key: bytes, claim: Claim, header: bytes, made: Change) -> bool:
-        if is_allowed := claim.allows_write(await self._operations.read(self._operations.slot(key))):
+        now = await self._operations.read(self._operations.slot(key)) if claim.checked is None else claim.checked
+        if is_allowed := claim.allows_write(now):
             await self.twin.delete(key)
         return is_allowed
 

@@ -6,15 +6,17 @@ Cache(app, config={"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CA
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any, Self
 
-from flask import Flask
+from flask import Flask, Response
 from flask_caching.backends.base import BaseCache
 
+from quorumcache.driver.namespace.scope import barrier_blocking
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.errors import InvalidValue
-from quorumcache.frameworks.backend import Backend
+from quorumcache.frameworks.backend import Backend, BackendScope
 from quorumcache.frameworks.entries import key_of, value_of
 
 Timeout = int | timedelta | None
@@ -60,14 +62,14 @@ class QuorumCache(Backend, BaseCache):
         return False
 
     def set(self, key: str, value: Any, timeout: Timeout = None) -> bool:
-        with self._guard():
+        with self._guard(may_defer=True):
             return self._live.set(self._key(key), self._dumps(value), self._ttl(timeout))
         return False
 
     def set_many(self, mapping: dict[str, Any], timeout: Timeout = None) -> list[Any]:
         items = {self._key(key): self._dumps(value) for key, value in mapping.items()}
-        with self._guard():
-            refused = set(self._live.run(self._entries.set_many(items, self._ttl(timeout))))
+        with self._guard(may_defer=True):
+            refused = set(self._live.set_many_blocking(items, self._ttl(timeout)))
             return [key for key in mapping if self._key(key) not in refused]
         return []
 
@@ -91,7 +93,7 @@ class QuorumCache(Backend, BaseCache):
         return False
 
     def delete_many(self, *keys: str) -> list[Any]:
-        with self._guard():
+        with self._guard(may_defer=True):
             self._live.client.delete_many([self._key(key) for key in keys])
             return list(keys)
         return []
@@ -118,3 +120,20 @@ class QuorumCache(Backend, BaseCache):
         if isinstance(given, (int, float)) and given < 0:
             return 0.0
         return seconds_of(given, "timeout", or_zero=True) or math.inf
+
+
+def scope_requests(app: Flask, *, defer_writes: bool = False) -> None:
+    """Run each request of `app` in a scope. It waits for deferred writes before the response leaves."""
+    respond = app.wsgi_app
+
+    def in_scope(environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
+        with BackendScope(defer_writes, environ.get("PATH_INFO")):
+            return respond(environ, start_response)
+
+    def after_writes(response: Response) -> Response:
+        barrier_blocking()  # Here, an error still reaches the application's handlers.
+        return response
+
+    app.wsgi_app = in_scope  # type: ignore[method-assign]
+    if defer_writes:
+        app.after_request_funcs.setdefault(None, []).insert(0, after_writes)  # Flask calls the first one last.

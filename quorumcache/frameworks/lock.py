@@ -11,6 +11,7 @@ from typing import Any, Final, Self
 
 from quorumcache.client.sync.handles import SyncLock
 from quorumcache.driver.exact.locks import LockBusy
+from quorumcache.driver.namespace.scope import outside_scopes
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.driver.values.envelope import present
 from quorumcache.errors import LockLost, Misuse
@@ -112,14 +113,16 @@ class CacheLock:
 
     def locked(self) -> bool:
         """Return whether anybody holds the lock."""
-        return self._client.exists(self._name, strict=True)
+        with outside_scopes():
+            return self._client.exists(self._name, strict=True)
 
     def owned(self) -> bool:
         """Return whether this object holds the lock."""
         if getattr(self._local, "lock", None) is None or not self._taken().left:
             return False
         # Others may have deleted the lock's key.
-        return bool(self._client.get(self._name, strict=True) == present(self._taken()._hold().data).data)
+        with outside_scopes():
+            return bool(self._client.get(self._name, strict=True) == present(self._taken()._hold().data).data)
 
     def __enter__(self) -> Self:
         if not self.acquire():

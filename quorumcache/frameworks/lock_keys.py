@@ -6,16 +6,21 @@ Its value ends with a *label*, by which `clear` knows the locks of one cache.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, TypeVar
 
+from quorumcache.client import Client
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config.rights import DELETE_ROLE, READ
 from quorumcache.core.model import DELETE, header_expires_at
 from quorumcache.driver.listing import Pages, read_heads
+from quorumcache.driver.namespace import scoped
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import check_written
 from quorumcache.frameworks.claims import name_for
+
+T = TypeVar("T")
 
 _LOCK_PREFIX: Final = b"lock "
 
@@ -35,26 +40,40 @@ class LockKeys:
         """Return the label of the cache whose keys begin with `prefix`."""
         return name_for(b"", self._cache.slot(prefix))
 
-    async def left_s(self, key: bytes) -> float | None:
-        """Return the seconds until the key's lock ends, or None if nobody holds it."""
+    async def left_s(self, key: bytes, client: Client) -> float | None:
+        """Return the seconds until the key's value ends, or else its lock. Return None if it has neither."""
         if (exact := self._with_rights(READ)) is None:
-            return None
-        if type(outcome := await exact.read(exact.slot(self.name_of(key)))) is Found:
-            return exact.left_s(header_expires_at(outcome.header))
-        exact.check_miss(outcome)
+            return await client.ttl(key)
+        cache, slot = client._operations, self._cache.slot(key)
+        value, lock = await scoped.read(cache, [slot, exact.slot(self.name_of(key))])
+        if (left_s := cache.remaining_s(slot, value)) is not None:
+            return left_s
+        if type(lock) is Found:
+            return exact.left_s(header_expires_at(lock.header))
+        exact.check_miss(lock)
         return None
 
-    async def free(self, keys: Iterable[bytes]) -> bool:
-        """Delete the locks of `keys`, and return whether there was one."""
-        exact = self._with_rights(READ, DELETE_ROLE)
-        return exact is not None and await _delete(exact, [exact.slot(self.name_of(key)) for key in keys], b"")
+    async def free_after(self, keys: Iterable[bytes], work: Callable[[], Awaitable[T]]) -> tuple[T, bool]:
+        """Do `work`, and then delete the locks of `keys`. Return its result, and whether there was a lock.
+
+        The look for the locks runs beside `work`.
+        """
+        if (exact := self._with_rights(READ, DELETE_ROLE)) is None:
+            return await work(), False
+        looking = asyncio.ensure_future(_held(exact, [exact.slot(self.name_of(key)) for key in keys], b""))
+        try:
+            result = await work()
+            return result, await _delete(exact, await looking)
+        finally:
+            if not looking.cancel() and not looking.cancelled():
+                looking.exception()  # If `work` has failed too, its error is enough.
 
     async def free_all(self, prefix: bytes) -> None:
         """Delete the locks of the cache whose keys begin with `prefix`."""
         if (exact := self._with_rights(READ, DELETE_ROLE)) is not None:
             pages = Pages(exact, _LOCK_PREFIX)
             while (names := await pages.next()) is not None:
-                await _delete(exact, list(map(exact.slot, names)), self.label_of(prefix))
+                await _delete(exact, await _held(exact, list(map(exact.slot, names)), self.label_of(prefix)))
 
     def _with_rights(self, *roles: str) -> Operations | None:
         if (exact := self._exact) is None:
@@ -63,14 +82,18 @@ class LockKeys:
         return exact if all(may(exact.writer or b"", role, namespace, _LOCK_PREFIX) for role in roles) else None
 
 
-async def _delete(exact: Operations, slots: list[bytes], label: bytes) -> bool:
-    """Delete the locks in `slots` that have `label`. Most keys have no lock, and cost only a read."""
+async def _held(exact: Operations, slots: list[bytes], label: bytes) -> list[bytes]:
+    """Return those of `slots` that have a lock with `label`."""
     held = []
     for slot, outcome in zip(slots, await read_heads(exact, slots), strict=True):
         if type(outcome) is not Found:
             exact.check_miss(outcome)
         elif outcome.salted.endswith(label):
-            held.append((slot, b""))
-    for outcome in await exact.write_many(held, DELETE, 0):
+            held.append(slot)
+    return held
+
+
+async def _delete(exact: Operations, slots: list[bytes]) -> bool:
+    for outcome in await exact.write_many([(slot, b"") for slot in slots], DELETE, 0):
         check_written(outcome)
-    return bool(held)
+    return bool(slots)

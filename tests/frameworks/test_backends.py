@@ -17,7 +17,7 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured
 from redis.exceptions import LockError, LockNotOwnedError
 
-from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.driver.listing import scan
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.errors import LockLost, Misuse, Unavailable
@@ -287,10 +287,19 @@ def test_bad_settings_say_what_to_do(tmp_path: Path, monkeypatch: pytest.MonkeyP
         monkeypatch.delenv(name, raising=False)
     with pytest.raises(ImproperlyConfigured, match="no option 'password'"):
         QuorumCache("", {"OPTIONS": {"PASSWORD": "x", "MAX_ENTRIES": 5}})
-    for location, told in (("", "which cluster"), (tmp_path, "which writer's key")):
-        cache = QuorumCache(location, {})
-        with pytest.raises(Misuse, match=told):
-            cache.get("k")
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "keyless").mkdir()
+    (tmp_path / "keyless" / "cluster.toml").write_text(to_toml(LocalCluster().signed))
+    for location, told in (
+        ("", "which cluster"),
+        ("keyless", "which writer's key"),
+        ("mycluster", f"'mycluster' is no usable cluster in the working directory {tmp_path}"),
+        ("redis://ada:secret@cache.invalid:6379", "'redis://cache.invalid:6379' is no usable cluster: .* network"),
+        (["a", "b"], "has to be one path"),
+    ):
+        with pytest.raises(Misuse, match=told) as caught:
+            QuorumCache(location, {}).get("k")
+        assert "secret" not in str(caught.value)
 
 
 async def test_a_lock_is_a_key_and_raises_the_errors_of_redis(options: dict[str, Any]) -> None:
@@ -327,3 +336,23 @@ async def test_nx_expire_and_persist(options: dict[str, Any]) -> None:
         assert (cache.expire("k", timedelta(hours=1)), cache.ttl("k") > 3000, cache.get("k")) == (True, True, 1)
 
     await asyncio.to_thread(work)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("run", ["work()", "get_context('fork').Process(target=work).start()"])
+async def test_a_process_releases_its_claims_when_it_exits(cluster: LocalCluster, tmp_path: Path, run: str) -> None:
+    write_cluster_files(cluster, tmp_path)
+    text = f"""
+        import atexit
+        from multiprocessing import get_context
+        atexit.register(lambda: cache.add("last", 1, 1))
+        from quorumcache.frameworks import claims
+        from quorumcache.frameworks.django import QuorumCache
+        claims.SPENT_CLAIMS_S = 1000
+        cache = QuorumCache(".", {{"OPTIONS": {{"key": "writer.key"}}}})
+        def work():
+            assert cache.add("k", 1, 1)
+        {run}
+    """
+    await asyncio.to_thread(run_program, tmp_path, text)
+    assert [key async for key in (await cluster.client(namespace="exact")).keys("")] == []

@@ -130,3 +130,56 @@ async def test_the_line_for_a_lock_is_bounded_in_length_and_time(
     assert await write.call
     assert await write.entries.change(b"n", lambda value: value + b"+1", 600)
     assert await client.get("n") == b"1+1"
+
+
+def _entries(client: Client) -> Entries:
+    """Return the entries of one more process, which waits for a claim for a second."""
+    return Entries(SimpleNamespace(_twin=client.namespace(timeout=1)), None)
+
+
+async def test_the_write_of_a_delete_releases_its_claim(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorumcache.frameworks.claims.SPENT_CLAIMS_S", 1000)
+    for _ in range(2):
+        assert (await _entries(client).delete(b"n"), await is_locked(client)) == (True, True)
+        assert await _entries(client).add(b"n", b"1", 600)
+
+
+async def test_a_delete_after_an_own_write_notices_the_changes_of_others(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorumcache.frameworks.claims.SPENT_CLAIMS_S", 1000)
+    entries, other = _entries(client), _entries(client)
+    for change, has_value in (
+        (lambda: client.set("k", b"2"), True),
+        (lambda: other.touch(b"k", 600), True),
+        (lambda: client.delete("k"), False),
+        (lambda: other.delete(b"k"), False),
+    ):
+        assert await entries.add(b"k", b"1", 600)
+        await change()
+        assert (await entries.delete(b"k"), await client.get("k")) == (has_value, None)
+
+
+async def test_a_miss_from_before_the_claim_of_a_delete_does_not_take_it_over(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deleter, adder, resume = _entries(client), _entries(client), asyncio.Event()
+    delete, read_many = deleter.twin.delete, adder._operations.read_many
+
+    async def delete_later(key: bytes) -> None:
+        await resume.wait()
+        await delete(key)
+
+    async def miss_once(slots: list[bytes]) -> Any:
+        monkeypatch.setattr(adder._operations, "read_many", read_many)
+        return [Missed(3), *await read_many(slots[1:])]
+
+    monkeypatch.setattr(deleter.twin, "delete", delete_later)
+    monkeypatch.setattr(adder._operations, "read_many", miss_once)
+    deleting = asyncio.create_task(deleter.delete(b"n"))
+    while not await is_locked(client):  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    assert not await adder.add(b"n", b"1", 600)
+    results = [await _entries(client).delete(b"n")]
+    resume.set()
+    assert [*results, await deleting] == [False, True]

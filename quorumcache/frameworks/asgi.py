@@ -1,0 +1,53 @@
+"""A middleware for FastAPI, Starlette and other ASGI applications.
+
+app.add_middleware(ScopeMiddleware, cache=cache)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, MutableMapping
+from typing import Any
+
+from quorumcache.client import Client, SyncClient
+from quorumcache.driver.namespace.scope import Scope, block, finish
+from quorumcache.errors import Misuse
+
+Message = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+
+
+class ScopeMiddleware:
+    """Runs each HTTP request in a scope of `cache`, which ends before the response begins.
+
+    So streamed bodies and background tasks make ordinary calls, as WebSockets do.
+    """
+
+    def __init__(
+        self,
+        app: Callable[[Message, Receive, Send], Awaitable[None]],
+        cache: Client[Any] | SyncClient[Any],
+        *,
+        defer_writes: bool = False,
+    ) -> None:
+        """Raises Misuse unless `cache` is a client."""
+        given: object = cache
+        if not isinstance(given, Client | SyncClient):
+            raise Misuse(f"cache is a {type(cache).__name__}: give the middleware a Client or a SyncClient")
+        self._app, self._defers, self._is_async = app, defer_writes, isinstance(cache, Client)
+        self._client = cache if isinstance(cache, Client) else cache._twin
+
+    async def __call__(self, request: Message, receive: Receive, send: Send) -> None:
+        if request["type"] != "http":
+            await self._app(request, receive, send)
+            return
+        connections = (self._client._operations.connection,)
+        scope = Scope(connections, self._defers, request.get("path"), is_in_callers_loop=self._is_async)
+
+        async def send_after_writes(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                await finish(scope)
+            await send(message)
+
+        async with block(lambda: scope):
+            await self._app(request, receive, send_after_writes)
