@@ -34,6 +34,7 @@ from sim.product.workloads import (
     recipes,
     revocation,
     roots,
+    scopes,
     skew,
     strings,
     takeover,
@@ -69,6 +70,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "expiries": expiries.run,
     "journal": journal.run,
     "backends": backends.run,
+    "scopes": scopes.run,
     "former": former.run,
     "leaver": leaver.run,
     "roots": roots.run,
@@ -92,7 +94,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
 #: These workloads have no faults, and run only if they are named.
 WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes")
 #: No seed chooses these workloads.
-ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "faulty-day", "agents", "workers", "outbox", "in-use", "redis-in-use")
+ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "faulty-day", "agents", "workers", "outbox", "in-use", "redis-in-use", "scopes")
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks", "faulty-day", *WITHOUT_FAULTS)
 #: One seed in so many runs another workload than `whole`. They take turns, and the costly ones get fewer turns.

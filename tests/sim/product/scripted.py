@@ -17,6 +17,17 @@ SCRIPTED = {
         "test_a_loader_that_ran_after_an_uncertain_miss_does_not_reset_a_counter",
     ),
     "backend-touches-without-lock": ("frameworks/test_backends.py", "test_touch_waits_for_a_slow_increment"),
+    "backend-trusts-older-miss": (
+        "frameworks/test_claims.py",
+        "test_a_miss_from_before_the_claim_of_a_delete_does_not_take_it_over",
+    ),
+    "deferred-writes-race": (
+        "client/test_scopes.py",
+        "test_deferred_writes_of_a_key_keep_their_order_if_one_is_retried",
+    ),
+    "loader-runs-in-scope": ("client/test_scopes.py", "test_a_loader_does_not_store_a_result_of_older_reads"),
+    "release-does-not-wait": ("client/test_scopes.py", "test_a_lock_is_released_after_the_deferred_writes"),
+    "scope-keeps-uncertain-miss": ("client/test_scopes.py", "test_an_uncertain_miss_is_not_kept"),
     "large-value-swept-early": (
         "client/values/test_large_values.py",
         "test_a_sweep_frees_the_pages_of_a_sleeping_writer_which_then_fails",

@@ -34,6 +34,7 @@ CHECKERS = {
     "expiries": {"expiries", "pages-whole"},
     "locks": {"locks"},
     "backends": {"backends"},
+    "scopes": {"scopes", "scope-hits"},
     "large": {"model", "pages-freed"},
     "behind": {"write-behind"},
     "outbox": {"outbox"},
