@@ -33,6 +33,7 @@ def configure(cluster=None, key=None, *, agent=None, database=":memory:"):
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": database}},
         INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"],
         MIDDLEWARE=[
+            "quorumcache.frameworks.django.ScopeMiddleware",  # The reads of a request share one round trip.
             "django.contrib.sessions.middleware.SessionMiddleware",
             "django.middleware.csrf.CsrfViewMiddleware",
             "django.contrib.auth.middleware.AuthenticationMiddleware",

@@ -9,6 +9,7 @@ from fastapi.responses import JSONResponse
 from pydantic import BaseModel
 
 from quorumcache import Client, OutcomeUnknown, Unavailable
+from quorumcache.frameworks.asgi import ScopeMiddleware
 
 ORDERS_MAX = 5
 
@@ -23,6 +24,7 @@ async def lifespan(app: FastAPI):
 
 
 app = FastAPI(lifespan=lifespan)
+app.add_middleware(ScopeMiddleware, cache=cache)  # The reads of a request share one round trip.
 
 
 @app.exception_handler(Unavailable)

@@ -118,7 +118,9 @@ def test_the_examples_of_the_manual_run(heading: str, directory: Path, monkeypat
                     value.close()
 
 
-@pytest.mark.parametrize("name", ["concepts/conflicts.md", "concepts/namespaces.md", "python/transactions.md"])
+@pytest.mark.parametrize(
+    "name", ["concepts/conflicts.md", "concepts/namespaces.md", "python/transactions.md", "python/scopes.md"]
+)
 def test_the_examples_of_other_pages_run_with_the_manuals_client(name: str, directory: Path) -> None:
     page, cluster = DOCS / name, directory / "mycluster"
     for _ in range(2):
