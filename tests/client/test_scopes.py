@@ -86,6 +86,29 @@ async def test_each_team_gets_its_own_confirmation(tmp_path: Path, asked: list[A
         await cluster._clients[0].close()
 
 
+@pytest.mark.parametrize("call_timeout", [None, 0.1])
+async def test_a_team_that_hangs_neither_fails_nor_stalls_the_reads_of_another(
+    tmp_path: Path, asked: list[Any], monkeypatch: pytest.MonkeyPatch, call_timeout: float | None
+) -> None:
+    async with (
+        live(tmp_path, nodes=8) as cluster,
+        Client(cluster.signed, key=cluster.founded.writers["alice"]) as client,
+    ):
+        await client.set_many(PAGE)
+        await show_page(client)
+        core, group_of = client._engine._core, lambda key: cluster.configuration.group_of(client._operations.slot(key))
+        healthy, receive = group_of("session").members, core.receive
+        monkeypatch.setattr(core, "receive", lambda node, *rest: receive(node, *rest) if node in healthy else None)
+        cache, keys = client.namespace(call_timeout=call_timeout), [x for x in PAGE if group_of(x).members == healthy]
+        monkeypatch.setattr("quorumcache.driver.namespace.scoped.RESEND_US_MIN", 50_000)
+        for _ in range(2):
+            asked.clear()
+            async with cache.scope():
+                await cache.get("session")
+                assert await cache.get_many(keys) == {key: PAGE[key] for key in keys}
+        assert [[type(each) for each in sent] for sent in asked] == [[ConfirmCopies]]
+
+
 async def _worker_of(cluster: Any) -> Client:
     cluster._clients = []
     return await (await LocalAgent(cluster, None, key=cluster.founded.writers["alice"]).start()).worker()

@@ -18,10 +18,12 @@ from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.outcome import Confirmed, Found, Missed, Outcome, Written
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import DELETE, SALT_BYTES, encode_header, header_is_mark, stamp_of
+from quorumcache.core.round_trips import RESEND_US_MIN
 from quorumcache.driver.namespace.operations import MANY_MAX, Operations
 from quorumcache.driver.namespace.paging import Joined, is_root
 from quorumcache.driver.namespace.scope import SCOPE, Scope, context_without_scope, open_scopes, scope_of
 from quorumcache.driver.namespace.scope_memory import Deferred, Memory, Origin, Series, ended
+from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.recent import RECENT_VALUE_BYTES_MAX
 from quorumcache.driver.runtime.requests import ConfirmCopies, ReadEntry, Request
@@ -114,7 +116,9 @@ async def _fetch(scope: Scope, operations: Operations, slots: list[bytes]) -> di
     # A read ahead must not wait for another client's transaction.
     optional: list[Request] = [ReadEntry(slot, shows_mark=origin.configuration.is_exact(slot)) for slot in ahead]
     optional += [ConfirmCopies(copies, part) for part in parts]
+    began_us = now_us()
     outcomes = await operations.read_many_beside(slots, optional)
+    is_late = now_us() - began_us >= RESEND_US_MIN
 
     found = dict(zip([*slots, *ahead], outcomes, strict=False))
     wanted = {slot: found[slot] for slot in slots}  # A read ahead may have passed a deferred write.
@@ -131,7 +135,11 @@ async def _fetch(scope: Scope, operations: Operations, slots: list[bytes]) -> di
         else:
             origin.engine.recent.discard(slot)
     for part, outcome in zip(parts, outcomes[len(found) :], strict=True):
-        certain |= _confirmed(series, copies, part, outcome)
+        if is_late and not (type(outcome) is Confirmed and outcome.count):
+            for copy in part:  # Their group may hang, and a read ahead would wait for it much longer.
+                origin.engine.recent.discard(copy.slot)
+        else:
+            certain |= _confirmed(series, copies, part, outcome)
     memory.keep(origin, certain, size_bytes)
     return wanted
 
