@@ -369,17 +369,47 @@ async def test_a_scope_as_a_decorator_begins_afresh_for_each_call(client: Client
     assert len(asked) == 2
 
 
-async def test_the_writes_of_a_cancelled_scope_go_on(client: Client) -> None:
-    async def request() -> None:
+async def test_the_writes_of_a_cancelled_scope_do_not_undo_a_later_call(client: Client) -> None:
+    async def request(pause_s: float) -> None:
         async with client.scope(defer_writes=True):
             await client.set("k", b"1")
-            await asyncio.Event().wait()
+            await asyncio.sleep(0)
+            await client.set_many({"k": b"2", "j": b"2"})
+            has_written.set()
+            if pause_s:
+                await asyncio.sleep(pause_s)
 
-    with pytest.raises(TimeoutError):
-        await asyncio.wait_for(request(), 0.001)
-    async with asyncio.timeout(30):
-        while await client.get("k") != b"1":  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    for pause_s in (600, 0):  # In the block, and while its end waits.
+        has_written, task = asyncio.Event(), asyncio.create_task(request(pause_s))
+        await has_written.wait()
+        task.cancel()
+        await asyncio.wait([task])
+        assert (task.cancelled(), await client.get_many(["k", "j"])) == (True, {"k": b"2", "j": b"2"})
+        await client.delete_many(["k", "j"])
+
+
+async def test_a_task_does_not_pass_the_writes_for_which_the_end_of_its_scope_waits(client: Client) -> None:
+    async def with_lock() -> bytes | None:
+        async with client.lock("job", 30):
+            return await elsewhere(client.get("j"))
+
+    async with client.scope(defer_writes=True):
+        await client.set_many({"k": b"1", "j": b"1"})
+        await asyncio.sleep(0)
+        await client.set_many({"k": b"2", "j": b"2"})
+        later = asyncio.gather(client.set("k", b"late"), client.get("j"), with_lock())
+    assert (await later, await client.get("k")) == ([None, b"2", b"2"], b"late")
+
+
+def test_another_client_in_the_block_does_not_pass_a_deferred_write(distant_cluster: LocalCluster) -> None:
+    one, other = (SyncClient(distant_cluster.signed, key=distant_cluster.writers["default"]) for _ in range(2))
+    with one, other, one.scope(defer_writes=True):
+        for number in range(3):
+            one.set("shared", b"%d" % number)
+        assert other.get("shared") == b"2"
+        one.set("shared", b"3")
+        other.set("shared", b"4")
+        assert one.get("shared") == b"4"
 
 
 async def test_hidden_keys_large_values_and_verify_work_as_without_a_scope(asked: list[Any]) -> None:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import sys
 from collections.abc import AsyncIterator, Callable, Container, Coroutine, Hashable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from contextvars import Context, ContextVar, copy_context
 from functools import wraps
 from typing import Any, Final, TypeVar, cast
@@ -48,13 +50,19 @@ class Scope:
         self.memory = Memory()
         self.outer: Scope | None = None
         self._process = this_process()
-        self._is_closed = self._is_left = False
+        self._is_closed = self._has_ended = self._is_left = False
         self._failed: dict[Key, QuorumCacheError] = {}
 
     @property
     def is_open(self) -> bool:
-        """False after the block, and in a forked process."""
-        return not self._is_closed and self._process == this_process()
+        """False in a forked process, and once the block and its writes have ended. Earlier calls could pass these."""
+        if self._is_closed and not self._has_ended:
+            self._has_ended = not self.memory.has_running
+        return not self._has_ended and self._process == this_process()
+
+    def can_delay(self, operations: Operations) -> bool:
+        """Return whether a client may wait for the deferred writes. Another one could block their event loop."""
+        return not self.is_in_callers_loop or operations.main.connection in self.connections
 
     @contextmanager
     def entered(self) -> Iterator[None]:
@@ -68,7 +76,7 @@ class Scope:
         try:
             yield
         finally:
-            self._is_closed = self._is_left = True
+            self._is_closed, self._is_left, self.defers = True, True, False
             self.note_failures({})
             if not same:
                 self.memory.forget()  # That frees the values. Tasks that began in the block keep the scope.
@@ -76,8 +84,8 @@ class Scope:
                 SCOPE.reset(token)
 
     def close(self) -> list[Deferred]:
-        """Let further calls be ordinary ones. Return the writes to wait for before `raise_failure`."""
-        self._is_closed = True
+        """Defer no further writes. Return those to wait for before `raise_failure`."""
+        self._is_closed, self.defers = True, False
         if self._process == this_process():
             return self.memory.running()
         self._failed = {}  # They are the parent's.
@@ -90,6 +98,11 @@ class Scope:
                 self._failed[key] = error
         if self._is_left and (failure := self._take_failure()) is not None:
             _log.warning("a scope was interrupted, and %s", failure)
+
+    def raise_at_barrier(self) -> None:
+        """Do `raise_failure`, unless the block's end is about to."""
+        if not self._is_closed:
+            self.raise_failure()
 
     def raise_failure(self, error: Exception | None = None) -> None:
         """Raise the error of the deferred writes, once. If `error` has ended the block, add a note to that instead."""
@@ -114,7 +127,7 @@ class Scope:
 
 @asynccontextmanager
 async def block(new_scope: Callable[[], Scope]) -> AsyncIterator[None]:
-    """Run a block in a scope, and wait for its writes. If the block is cancelled, they go on alone.
+    """Run a block in a scope, and wait for its writes, even if it is cancelled. They could undo later calls.
 
     As a decorator, this needs another scope for each call.
     """
@@ -124,13 +137,30 @@ async def block(new_scope: Callable[[], Scope]) -> AsyncIterator[None]:
         except Exception as error:
             await finish(scope, error)
             raise
+        except asyncio.CancelledError:
+            await _outlast(scope.close())
+            raise
         await finish(scope)
 
 
 async def finish(scope: Scope, error: Exception | None = None) -> None:
     """End `scope`, wait for its writes, and do `raise_failure`. This may come before the end of its block."""
-    await ended(scope.close())
+    await _outlast(scope.close())
     scope.raise_failure(error)
+
+
+async def _outlast(writes: list[Deferred]) -> None:
+    """Wait until `writes` have ended. A cancellation is raised only afterwards."""
+    cancelled, anyio = None, sys.modules.get("anyio")
+    while any(each.is_running for each in writes):
+        try:
+            # anyio would cancel again in each turn of the loop.
+            with nullcontext() if anyio is None or cancelled is None else anyio.CancelScope(shield=True):
+                await ended(writes)
+        except asyncio.CancelledError as error:
+            cancelled = error
+    if cancelled is not None:
+        raise cancelled
 
 
 @contextmanager
@@ -142,13 +172,20 @@ def blocking_block(new_scope: Callable[[], Scope]) -> Iterator[None]:
         except Exception as error:
             _finish_blocking(scope, error)
             raise
+        except BaseException:
+            _wait_blocking(scope.close())  # A second interrupt ends this wait.
+            raise
         _finish_blocking(scope)
 
 
 def _finish_blocking(scope: Scope, error: Exception | None = None) -> None:
-    for each in scope.close():
-        each.ended.result()
+    _wait_blocking(scope.close())
     scope.raise_failure(error)
+
+
+def _wait_blocking(writes: list[Deferred]) -> None:
+    for each in writes:
+        each.ended.result()
 
 
 def open_scopes() -> list[Scope]:
@@ -198,7 +235,7 @@ def as_barrier(call: Call) -> Call:
         scopes = open_scopes()
         with outside_scopes():
             for scope in scopes:
-                scope.raise_failure()
+                scope.raise_at_barrier()
             return await call(owner, *args, **kwargs)
 
     return cast("Call", barrier)
@@ -207,16 +244,14 @@ def as_barrier(call: Call) -> Call:
 async def settle(operations: Operations) -> None:
     """Wait for the deferred writes before a call of a client, and leave their errors to `raise_failures`."""
     for scope in open_scopes():
-        # Another client may be a blocking one, whose caller keeps that loop from running.
-        can_wait = operations.main.connection in scope.connections or not scope.is_in_callers_loop
-        if can_wait and (writes := scope.memory.running()):
+        if scope.can_delay(operations) and (writes := scope.memory.running()):
             await operations.wait_in_loop(ended(writes))
 
 
 def raise_failures() -> None:
     """Raise the error of the deferred writes that have failed so far."""
     for scope in open_scopes():
-        scope.raise_failure()
+        scope.raise_at_barrier()
 
 
 def forget_reads() -> None:
@@ -228,8 +263,8 @@ def forget_reads() -> None:
 def barrier_blocking() -> None:
     """Be a barrier for a caller that blocks, and has no client."""
     for scope in open_scopes():
-        for each in () if scope.is_in_callers_loop else scope.memory.running():
-            each.ended.result()
+        if not scope.is_in_callers_loop:
+            _wait_blocking(scope.memory.running())
     forget_reads()
     raise_failures()
 

@@ -151,6 +151,11 @@ class Memory:
         return [each for each in dict.fromkeys(map(self._deferred.get, slots)) if each and each.is_running]
 
     @property
+    def has_running(self) -> bool:
+        """Whether a deferred write has not ended."""
+        return any(each.is_running for each in self._running)
+
+    @property
     def is_full(self) -> bool:
         """Whether a further deferred write has to wait for the others."""
         return self._running_keys_count >= DEFERRED_KEYS_MAX or self._running_bytes >= DEFERRED_BYTES_MAX

@@ -47,6 +47,7 @@ EXCUSE: Final[ContextVar[Callable[[QuorumCacheError], bool] | None]] = ContextVa
 async def read(operations: Operations, slots: Sequence[bytes], *, trusts_misses: bool = True) -> list[Outcome]:
     """Do `Operations.read_many`, from the scope's memory if possible. A large value comes as its root."""
     if (scope := scope_of(operations)) is None:
+        await await_own_writes(operations, slots)
         return [await operations.read(slots[0])] if len(slots) == 1 else await operations.read_many(slots)
     known = scope.memory.recall(operations, slots)
     if not trusts_misses:
@@ -54,8 +55,7 @@ async def read(operations: Operations, slots: Sequence[bytes], *, trusts_misses:
     if known:
         _note_recalled(scope.memory, operations, known)
     if lacking := [slot for slot in slots if slot not in known]:
-        if writes := scope.memory.awaited(lacking):
-            await operations.wait_in_loop(ended(writes))
+        await await_own_writes(operations, lacking)
         known |= await _fetch(scope, operations, lacking)
         if len(lacking) < len(slots):
             await _renew(scope.memory, operations, known, lacking)
@@ -74,9 +74,10 @@ def read_for_loader(operations: Operations, slot: bytes) -> Awaitable[Outcome]:
 
 
 async def await_own_writes(operations: Operations, slots: Sequence[bytes]) -> None:
-    """Wait for the scope's deferred writes of `slots`, before a call that does not use its memory."""
-    if (scope := scope_of(operations)) is not None and (writes := scope.memory.awaited(slots)):
-        await operations.wait_in_loop(ended(writes))
+    """Wait for the running code's deferred writes of `slots`, before a call that goes to the nodes."""
+    for scope in open_scopes():
+        if scope.can_delay(operations) and (writes := scope.memory.awaited(slots)):
+            await operations.wait_in_loop(ended(writes))
 
 
 async def _renew(memory: Memory, operations: Operations, known: dict[bytes, Outcome], fetched: list[bytes]) -> None:
