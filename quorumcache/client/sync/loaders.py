@@ -45,7 +45,7 @@ def blocking_get_or_set(
     policy = policy.checked(operations)
     if read is None and policy.timeout is None:  # A hit is a short call. A timeout for the whole call needs the loop.
         slot = operations.slot_or_stand_in(key)
-        read = dispatcher.run(lambda client: read_cached(client._operations, slot, policy))
+        read = dispatcher.run_in_scope(lambda client: read_cached(client._operations, slot, policy))
         if (cached := read.cached) is not None and not cached.is_due:
             return cached.value
 
