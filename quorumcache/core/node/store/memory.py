@@ -17,13 +17,13 @@ bench/memory.py.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from quorumcache.core import merkle
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import BATCH_COUNT_MAX, HEADER_BYTES_MAX, Certificate, header_writer
-from quorumcache.core.node.store.eviction import USES_MAX, Place, Policy
+from quorumcache.core.node.store.eviction import USES_MAX, Contest, Place, Policy
 from quorumcache.core.node.store.held import PACKED, Promise
 from quorumcache.core.node.store.reap_queue import Plan
 from quorumcache.core.proofs.batch import Batch, Origin
@@ -119,6 +119,7 @@ class Memory:
     __slots__ = (
         "_batches",
         "_by_namespace",
+        "_contest",
         "_merged_pools",
         "_promised",
         "_promised_by",
@@ -161,6 +162,7 @@ class Memory:
         self.pools.append(Pool(len(self.pools), _MERGED, 0, self.places, is_merged=True))
         self._by_namespace = dict.fromkeys(types, self.pools[-1]) | with_quota
         self._merged_pools = [pool for pool in self.pools if pool.is_merged]
+        self._contest = Contest()
         self.has_quotas = bool(with_quota)
         #: (batch, pool number) -> how many entries of the batch are in the pool. Without quotas, the common pool does
         #: not count its batches.
@@ -426,8 +428,9 @@ class Memory:
     def pools_to_evict(self, key: bytes, cost: int, *, merged_excess: int | None = None) -> list[Pool]:
         """Return the pools that have to evict, in this order, so that the key can grow by `cost` bytes.
 
-        If the key's namespace is at its quota, only its own pool evicts. Otherwise merged data evicts first if it
-        exceeds `merged_share`, and else not at all. Pass `merged_excess` if storage is short, and not memory.
+        If the key's namespace is at its quota, only its own pool evicts. Otherwise merged data is listed first if it
+        exceeds `merged_share`, and else not at all. `by_use` corrects that order. Pass `merged_excess` if storage is
+        short, and not memory.
         """
         pool = self.pool_of(key)
         if pool.exceeds_quota(cost):
@@ -439,6 +442,22 @@ class Memory:
         merged = self._beyond_shares(self._merged_pools, pool) if merged_excess > 0 else []
         others = [each for each in self.pools if not each.is_merged]
         return merged + self._beyond_shares(others, self.pools[0] if pool.is_merged else pool)
+
+    def by_use(
+        self, pools: list[Pool], may_evict: Callable[[bytes], bool], stored_bytes: tuple[int, int] | None = None
+    ) -> list[Pool]:
+        """Put the common pool before the merged data at the start of `pools`, if its keys are colder. This ages keys.
+
+        If storage is short, and not memory, `stored_bytes` has the room that plain values and merged data take there.
+        """
+        common, merged = self.pools[0], pools[0]
+        if merged.overdue or not common.policy:
+            return pools
+        policies = common.policy, merged.policy
+        sizes = stored_bytes or (common.policy.keys_bytes, merged.policy.keys_bytes)
+        if not common.overdue and self._contest.loser(policies, sizes, may_evict):
+            return pools
+        return [common, *(pool for pool in pools if pool is not common)]
 
     def pools_to_cool(self, key: bytes, cost: int) -> list[Pool]:
         """Do the same as `pools_to_evict` for values that can move to the disk. That loses no merged data."""

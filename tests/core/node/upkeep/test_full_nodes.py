@@ -129,6 +129,42 @@ def test_merged_data_may_fill_a_node_and_gives_half_of_it_back_to_pages() -> Non
     assert 0.45 < group.slots.memory.merged_bytes / LIMITS.bytes_max <= 0.5
 
 
+def with_sets(group: Full, share: float) -> list[bytes]:
+    """Add sets until they take `share` of the node, and return their keys."""
+    keys: list[bytes] = []
+    while group.slots.memory.merged_bytes < share * LIMITS.bytes_max:
+        group.now_us += S
+        assert isinstance(finish(group.writer, put(group.writer, "set", b"a", key=f"k{len(keys)}")), Written)
+        keys.append(base_slot("set", f"k{len(keys)}"))
+    return keys
+
+
+@pytest.mark.parametrize("reads", [0, 2])
+def test_sets_in_use_stay_beyond_half_of_a_node(reads: int) -> None:
+    """Pages that were read at first reach the main queue, and are colder all the same."""
+    group = Full()
+    keys = with_sets(group, 0.7)
+    for number in range(80):
+        group.use(*keys)
+        group.add_pages(1)
+        for _ in range(reads):
+            group.use(slot(f"page{number}"))
+    assert group.slots.evicted_count > 60
+    assert set(keys) <= set(group.slots.current)
+
+
+def test_sets_that_nobody_uses_any_more_give_way_to_pages_in_use() -> None:
+    group = Full()
+    keys = with_sets(group, 0.9)
+    for _ in range(3):
+        group.use(*keys)
+    for number in range(80):
+        group.add_pages(1)
+        for _ in range(2):
+            group.use(*(slot(f"page{each}") for each in range(max(0, number - 30), number + 1)))
+    assert 0.4 < group.slots.memory.merged_bytes / LIMITS.bytes_max <= 0.5
+
+
 def test_a_set_is_stranded_if_pages_fill_the_node_that_recovers_it() -> None:
     group = Full()
     finish(group.writer, put(group.writer, "set", b"a"))
