@@ -41,6 +41,11 @@ def _pages_evict_merged_data(patches: Patches) -> None:
     patches.set(memory, "MERGED_SHARE", 0)
 
 
+@add("7, floor 4: beyond its share, merged data competes by its use")
+def _half_is_a_ceiling(patches: Patches) -> None:
+    patches.set(memory.Memory, "by_use", lambda self, pools, may_evict, stored_bytes: pools)
+
+
 @add("7, recovery 7: merged data without room is stranded")
 def _merged_data_without_room_unnoted(patches: Patches) -> None:
     patches.set(EntryCollector, "_await_room", lambda self, base_slot, entries: None)

@@ -29,7 +29,7 @@ def noting_wrong_evictions(wrong: list[bytes], slots: Slots, slot: bytes, cost: 
     keeps_cold_keys = _COLD_PART * sum(memory.places[key].cost for key in cold) >= memory.bytes_max
     for key in (key for key in uses if key not in slots.current):
         is_in_use = keeps_cold_keys and uses[key] >= _USES_MIN
-        if is_in_use if slots.type_of(key) is None else is_merged_within_half:
+        if is_in_use or (is_merged_within_half and slots.type_of(key) is not None):
             wrong.append(key)
 
 
