@@ -205,7 +205,7 @@ class Link:
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
-        redial = liveness.Redial(loop.time())
+        redial = liveness.Redial()
         self._task = asyncio.current_task()  # An eager task gets here before `start` has stored it.
         try:
             while self._task is not None:
@@ -256,7 +256,7 @@ class Link:
             return
         jitter = _jitter()
         if attempt.result():
-            least_s, most_s = redial.after_absence(loop.time())
+            least_s, most_s = redial.after_absence(was_needed=self._hurried.is_set())
             await self._rest(jitter * least_s, jitter * most_s)
         else:
             await asyncio.sleep(jitter * redial.after_refusal())
@@ -307,7 +307,7 @@ class Link:
         try:
             while not state.is_dead and not (state.is_stalled and self._spares):
                 if state.is_stalled and dialing is None:
-                    dialing = loop.create_task(self._dial(liveness.Redial(loop.time())))
+                    dialing = loop.create_task(self._dial(liveness.Redial()))
                 elif not state.is_stalled and dialing is not None:
                     dialing.cancel()
                     await asyncio.wait([dialing])
@@ -539,7 +539,7 @@ async def _close(websocket: aiohttp.ClientWebSocketResponse, pin: NodePin | None
 
 
 def _jitter() -> float:
-    return 0.5 + random.random() / 2
+    return 0.75 + random.random() / 4
 
 
 def _drop_tracebacks(fault: BaseException | None) -> None:

@@ -36,11 +36,11 @@ DIALS_MAX: Final = 3
 CONNECT_S_MAX: Final = 5.0
 RETRY_S_MIN: Final = 0.1
 RETRY_S_MAX: Final = 5.0
-#: The shortest pause between attempts to connect while no node runs at the address. Such attempts cost almost nothing.
-#: After a long absence the pause is longer: 1 s for every `AWAY_RATIO` seconds without a session, up to `ABSENT_S_MAX`.
+#: While no node runs at the address, the pause between attempts doubles from `ABSENT_S` to `ABSENT_S_MAX`.
 ABSENT_S: Final = 0.12
 ABSENT_S_MAX: Final = 1.0
-AWAY_RATIO: Final = 5000
+#: The longest such pause while calls need the node. Even with jitter, that is less than three attempts a second.
+NEEDED_S_MAX: Final = 0.45
 #: If a session ends sooner than this, the pause before the next one doubles.
 SESSION_S_MIN: Final = 1.0
 
@@ -116,20 +116,23 @@ class Liveness:
 
 
 class Redial:
-    """The pauses between attempts to connect to one node. `now_s` is any clock that never runs backwards.
+    """The pauses between attempts to connect to one node. Times are of any clock that never runs backwards.
 
-    The driver multiplies each pause by a random factor from 0.5 to 1, so that the clients of a restarted node do not
+    The driver multiplies each pause by a random factor from 0.75 to 1, so that the clients of a restarted node do not
     all return at the same moment.
     """
 
-    def __init__(self, now_s: float) -> None:
+    def __init__(self) -> None:
         self._delay_s = RETRY_S_MIN
-        self._left_s = now_s
+        self._absent_s = ABSENT_S
 
-    def after_absence(self, now_s: float) -> tuple[float, float]:
-        """Return the pause after an attempt that found no node: if the node is needed, and if it is not."""
-        self._delay_s = RETRY_S_MIN
-        return ABSENT_S, min((now_s - self._left_s) / AWAY_RATIO, ABSENT_S_MAX)
+    def after_absence(self, *, was_needed: bool) -> tuple[float, float]:
+        """Return the pause after an attempt that found no node: if the node is needed, and if it is not.
+
+        A node that was not needed in the last pause is tried as soon as it is. It may be back already.
+        """
+        pause_s, self._absent_s, self._delay_s = self._absent_s, min(2 * self._absent_s, ABSENT_S_MAX), RETRY_S_MIN
+        return min(pause_s, NEEDED_S_MAX) if was_needed else 0, pause_s
 
     def after_refusal(self) -> float:
         """Return the pause after an attempt that was answered, and gave no session."""
@@ -138,7 +141,6 @@ class Redial:
 
     def after_session(self, began_s: float, now_s: float) -> float:
         """Return the pause after a session that has ended without a second one."""
-        self._left_s = now_s
         if now_s - began_s > SESSION_S_MIN:
-            self._delay_s = RETRY_S_MIN
+            self._delay_s, self._absent_s = RETRY_S_MIN, ABSENT_S
         return self.after_refusal()

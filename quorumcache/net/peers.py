@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
-from typing import Self
+from typing import Final, Self
 
 import aiohttp
 
@@ -14,11 +14,14 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.messages import AnyReply, Request
 from quorumcache.net.background import Background
 from quorumcache.net.link import Link
+from quorumcache.net.resolver import Resolver
 from quorumcache.wire import codec
 from quorumcache.wire.keys import SigningKey
 
 #: The connection pool that several links share.
 Http = aiohttp.ClientSession
+#: A name is looked up again after this time, because a node may return with another IP address.
+_ADDRESS_S_MAX: Final = 1
 
 
 def open_http() -> Http:
@@ -29,7 +32,12 @@ def open_http() -> Http:
     return aiohttp.ClientSession(
         timeout=aiohttp.ClientTimeout(total=None, connect=5.0),
         cookie_jar=aiohttp.DummyCookieJar(),
-        connector=aiohttp.TCPConnector(limit=0, socket_factory=None if is_standard else _HandedOver.open),
+        connector=aiohttp.TCPConnector(
+            limit=0,
+            resolver=Resolver(),
+            ttl_dns_cache=_ADDRESS_S_MAX,
+            socket_factory=None if is_standard else _HandedOver.open,
+        ),
         trust_env=False,
         trace_configs=[trace],
     )

@@ -80,8 +80,12 @@ def test_an_idle_session_needs_no_look_until_its_ping_is_due() -> None:
     assert not state.quiet_s(unanswered_bytes=0)
 
 
-def test_an_absent_node_is_dialed_every_second_after_any_time() -> None:
-    assert max(Redial(0).after_absence(1e9)) <= 1
+@pytest.mark.parametrize("is_needed", [False, True])
+def test_an_absent_node_is_dialed_one_to_three_times_a_second(is_needed: bool) -> None:
+    redial = Redial()
+    pauses_s = [redial.after_absence(was_needed=is_needed)[not is_needed] for _ in range(5000)]
+    assert pauses_s[0] < 0.2
+    assert 1 / 3 <= 0.75 * min(pauses_s[2:]) < max(pauses_s) <= 1
 
 
 @pytest.fixture

@@ -67,7 +67,7 @@ async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
 
 
 async def test_a_node_that_was_away_for_long_is_tried_as_soon_as_it_is_needed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorumcache.net.liveness.AWAY_RATIO", 1e-9)
+    monkeypatch.setattr("quorumcache.net.liveness.ABSENT_S", 3600)
     monkeypatch.setattr("quorumcache.net.liveness.ABSENT_S_MAX", 3600)
     monkeypatch.setattr("quorumcache.driver.runtime.engine.QUORUM_GRACE_S", 3600)
     async with LocalCluster() as cluster:
