@@ -116,6 +116,8 @@ def _reasons_not_to_serve(status: dict[str, Any]) -> Iterator[str]:
         yield status["behind"]
     if status.get("storage_takes_writes") is False:
         yield "its disk takes no writes"
+    if stalled_s := status.get("storage_stalled_s"):
+        yield f"its disk has not answered for {stalled_s:.0f} s"
     # A measured offset may be wrong by half of `max_skew`.
     offsets_s = [abs(peer["clock_offset_s"]) for peer in status["peers"].values()]
     wrong_s = [each for each in offsets_s if each > 1.5 * status["max_skew_s"]]

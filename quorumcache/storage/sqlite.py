@@ -42,6 +42,7 @@ from quorumcache.storage.progress import Progress, ProgressNote, new_progress, o
 from quorumcache.storage.room import room_of
 from quorumcache.storage.rows import Damaged
 from quorumcache.storage.shard_rows import load_shard
+from quorumcache.storage.stalls import CHECKPOINT_S_MAX, Stalls
 from quorumcache.storage.syncing import Syncer
 from quorumcache.storage.wal import committed_frames, is_damaged
 
@@ -106,6 +107,7 @@ class SqliteStorage:
         self._mover: ThreadPoolExecutor | None = None
         self._moving: Future[None] | None = None
         self._ordering: Future[None] | None = None
+        self.stalls = Stalls()
         self._moved_bytes = 0
         #: Whether a reader in another program kept the last attempt from emptying the log.
         self._is_log_held = False
@@ -129,6 +131,11 @@ class SqliteStorage:
         self.transactions_count = 0
         self.fetched_count = 0
         self.loaded_s = 0.0
+
+    @property
+    def path(self) -> Path:
+        """The data directory."""
+        return self._path
 
     # --- opening ---
 
@@ -336,8 +343,9 @@ class SqliteStorage:
             self._departed.take(journal)
         change = rows.Change(journal, slots, self._totals, self._prepares, self._next_row, self._departed.batches)
         if not change.is_empty:
-            self._write(change)
-            self._wrote((journal, slots.configuration))
+            with self.stalls.timed():
+                self._write(change)
+                self._wrote((journal, slots.configuration))
 
     def move(self, identity: Identity, journal: Journal, slots: Slots) -> None:
         """See `Storage.move`."""
@@ -449,7 +457,8 @@ class SqliteStorage:
         assert database is not None
         assert directory is not None
         try:
-            values = rows.read_values(database, entries)
+            with self.stalls.timed():
+                values = rows.read_values(database, entries)
         except (Damaged, sqlite3.Error) as fault:
             self._break(fault)
             raise DiskFailed(f"{directory.database} cannot be read: {fault}") from fault
@@ -514,12 +523,13 @@ class SqliteStorage:
     def status(self) -> dict[str, Any]:
         """See `Storage.status`."""
         database = self._directory.database if self._directory is not None else self._path
-        sizes = {}
-        for name, suffix in (("storage_bytes", ""), ("storage_log_bytes", "-wal")):
-            path = Path(f"{database}{suffix}")
-            sizes[name] = path.stat().st_size if path.is_file() else 0
+        sizes, stalled_s = {}, self.stalls.stalled_s
         is_distrusted = time.monotonic() < self._distrusted_until_s
-        with contextlib.suppress(OSError):  # The rest of the status is needed most when the disk is gone.
+        # The rest of the status is needed most when the disk is gone.
+        with self.stalls.timed(), contextlib.suppress(OSError):
+            for name, suffix in (("storage_bytes", ""), ("storage_log_bytes", "-wal")):
+                path = Path(f"{database}{suffix}")
+                sizes[name] = path.stat().st_size if path.is_file() else 0
             sizes["disk_bytes"], _, sizes["disk_free_bytes"] = shutil.disk_usage(self._path)
             aside = [] if self._directory is None else self._directory.kept_aside()
             is_distrusted |= any(_OTHER_CONFIGURATION not in each.name for each in aside)
@@ -528,6 +538,7 @@ class SqliteStorage:
             "durability": self.durability,
             "storage_knows_boot": self._directory is not None and self._directory.knows_boot,
             "storage_takes_writes": not (self._failed or self._broken),
+            "storage_stalled_s": round(stalled_s, 1),
             "storage_distrusted": is_distrusted,
             "storage_set_aside": self.set_aside,
             "storage_values_read": self.fetched_count,
@@ -557,7 +568,8 @@ class SqliteStorage:
     def _sync(self, descriptor: int | None) -> None:
         assert descriptor is not None
         try:
-            sync(descriptor)
+            with self.stalls.timed():
+                sync(descriptor)
         except OSError as fault:
             self._break(fault)
         if self._broken:
@@ -624,7 +636,8 @@ class SqliteStorage:
         if self._broken:
             return
         try:
-            move()
+            with self.stalls.timed(CHECKPOINT_S_MAX):
+                move()
         except sqlite3.Error as fault:
             self._break_if_fatal(fault)
             if not (_is_fatal(fault) or self._failed):
