@@ -36,6 +36,7 @@ def outbox(
 
     Example: [bold]quorumcache outbox /var/lib/shop/outbox --retry 3,4[/bold]
     """
+    from quorumcache.client.outbox.attendance import backlog_warning
     from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
 
     retried, dropped = _numbers_in(retry), _numbers_in(drop)
@@ -52,6 +53,8 @@ def outbox(
     finally:
         file.close()
     (_print_json if as_json else _print_text)(status, letters)
+    if warning := backlog_warning(str(directory), status):
+        say(warning, fg="yellow", err=True)
 
 
 def _numbers_in(text: str | None) -> list[int] | None:

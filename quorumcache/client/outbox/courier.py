@@ -13,6 +13,7 @@ from copy import copy
 from typing import Final
 
 from quorumcache.client.home import drop_task
+from quorumcache.client.outbox.attendance import Attendance
 from quorumcache.client.outbox.changes import OutboxStatus, Target
 from quorumcache.client.outbox.delivery import KEY_PAUSE_S_MAX, Delivery
 from quorumcache.client.outbox.file import HeldUp, OutboxFile
@@ -45,6 +46,7 @@ class Courier:
     def __init__(self, directory: str, operations: Operations, rules: OrderedDict[Target, MergeRule]) -> None:
         self.file = OutboxFile(directory)
         self.intake = Intake(self.file)
+        self.attendance = Attendance(directory)
         self._delivery = Delivery(self.file, operations, rules)
         self._task: asyncio.Task[None] | None = None
         self._alarm = asyncio.Event()
@@ -155,6 +157,7 @@ class Courier:
     async def _run(self) -> None:
         while self._closes_s is None or time.monotonic() < self._closes_s:
             self._alarm.clear()
+            self.attendance.attend()
             try:
                 pause_s = await self._step()
             except Exception as error:  # noqa: BLE001 - the delivery has to go on, even after a bug

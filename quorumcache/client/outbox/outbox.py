@@ -158,7 +158,10 @@ class Outbox(OutboxKeys[Coroutine[Any, Any, None]]):
         return courier
 
     def _deposit(self, changes: Sequence[Pending], combine: Combine | None) -> Callable[[Tables], None]:
+        attendance = self._courier().attendance
+
         def work(tables: Tables) -> None:
+            attendance.warn_once(tables)
             if self._operations.knows_cluster:
                 tables.place_early(self._operations.configuration)
             tables.accept(changes, self._bytes_max, combine)

@@ -21,7 +21,7 @@ from quorumcache import Client, DeadlineExceeded, Misuse, QueueFull, SyncClient,
 from quorumcache.cli.app import app
 from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.metrics import client_metrics
-from quorumcache.client.outbox import counters, courier, delivery, file, lives, tables
+from quorumcache.client.outbox import attendance, counters, courier, delivery, file, lives, tables
 from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
 from quorumcache.core.client.outcome import Written
 from quorumcache.core.config import NamespaceInfo, amend
@@ -35,6 +35,7 @@ from quorumcache.wire.keys import SigningKey
 from sim.product.outbox_files import clone_outbox
 from tests.support import changing_cluster
 from tests.support.agents import LocalAgent
+from tests.support.monitoring import until
 
 STORED = Path(__file__).parents[2] / "stored"
 
@@ -789,3 +790,24 @@ async def test_a_stored_file_with_early_changes_is_delivered(cluster: LocalClust
     await client.outbox(tmp_path).flush(30)
     assert await client.counter("n").value() == 5
     assert await client.set_("s").members() == {"ada"}
+
+
+async def test_a_backlog_that_nobody_delivers_gives_one_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(attendance, "WAIT_S_MAX", 0.5)
+    async with LocalCluster(f=0, tls=False, namespaces=[NamespaceInfo("counters", type="counter")]) as cluster:
+        await leave_add(cluster, tmp_path, 1)
+        assert "no process has stayed" not in caplog.text
+        await asyncio.sleep(0.6)
+        assert "no process has stayed" in CliRunner().invoke(app, ["outbox", str(tmp_path)]).output
+        with held(tmp_path):
+            async with await cluster.client() as lasting:
+                for _ in range(2):
+                    await lasting.outbox(tmp_path).counter("n").add()
+                assert caplog.text.count("no process has stayed") == 1
+                await until((tmp_path / "attended").exists)
+                async with await cluster.client() as job:
+                    await job.outbox(tmp_path).counter("n").add()
+        assert caplog.text.count("no process has stayed") == 1
+        assert await deliver(cluster, tmp_path) == (4, [])
