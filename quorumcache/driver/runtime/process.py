@@ -6,6 +6,7 @@ use. A hook of `os.register_at_fork` alone is not enough, because uWSGI forks wi
 
 from __future__ import annotations
 
+import atexit
 import os
 from typing import Final
 
@@ -23,10 +24,13 @@ def this_process() -> int:
 def leave_to_parent(copy: object) -> None:
     """Keep an object that a fork copied, so that the garbage collector does not close what the parent still uses."""
     _copies.append(copy)
-    if _copies[0] is copy:  # During this import, a finalizer may call the function again.
+
+
+def _keep_copies(importer: int) -> None:
+    """Keep Python from freeing `_copies` when a forked process ends. A finalizer may still add to the list."""
+    if this_process() != importer:
         import ctypes  # Few processes need it.
 
-        # Otherwise Python frees the list when the process ends.
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(_copies))
 
 
@@ -35,5 +39,6 @@ def _count_fork() -> None:
     _forks += 1 << _PID_BITS
 
 
+atexit.register(_keep_copies, this_process())
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_count_fork)
