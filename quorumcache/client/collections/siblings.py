@@ -168,10 +168,14 @@ class SiblingsHandle(Handle):
 
     async def _write_data(self, data: bytes, context: Context | None = None) -> None:
         async with self._turn():
-            if self._merge is None or context is not None:
-                await self._add(data, context)
-            else:
-                await self._add_and_merge(data)
+            writer, merges = self._operations.writer, self._merge is not None and context is None
+            try:
+                await (self._add_and_merge(data) if merges else self._add(data, context))
+            except PermissionDenied:
+                if self._operations.writer == writer:
+                    raise
+                # The agent has started again with another key, and a sibling's field begins with its writer's key.
+                await (self._add_and_merge(data) if merges else self._add(data, context))
 
     async def resolve(self, merge: Merge | None = None, *, skip_unreadable: bool = False) -> Any:
         """Replace several values by `merge(values)`, and return the result. Return a single value as it is, and None

@@ -92,7 +92,10 @@ class AgentDriver:
             return False
         try:
             agent_us = now_us() + line.clock.lead_us
-            line.send(b"".join([w.frame_of(each, number, agent_us) for number, each in left.items()]), self.limit_us)
+            data = b"".join([w.frame_of(each, number, agent_us) for number, each in left.items()])
+            if len(data) > w.FRAME_BYTES_MAX:
+                return False  # The event loop refuses a request that is too large.
+            line.send(data, self.limit_us)
             while left and line.wait(self.limit_us):
                 for answer, number in line.receive():
                     del left[number]

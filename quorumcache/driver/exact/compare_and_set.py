@@ -126,6 +126,7 @@ async def change_value(
         return None if needs_pages else made
 
     is_small = isinstance(change, PutIf) and not operations.is_large(change.value)
+    is_small &= not (isinstance(change, PutIfEqual) and operations.is_large(change.expected))  # No agent has to get it.
     outcome = await operations.compare_and_set(slot, wrap(change if is_small else if_small))
     if isinstance(outcome, Unchanged) and (needs_pages or is_root(outcome.salted)):
         return await operations.in_loop(lambda space: _change_large(space, slot, change))

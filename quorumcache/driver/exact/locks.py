@@ -142,13 +142,17 @@ class Lock:
         """Internal: use `Client.lock`."""
         self._operations = operations
         self._key = key
-        self._ttl = ttl_s = _lock_s(ttl)
+        self._ttl = _lock_s(ttl)
         self._wait = None if wait is None else seconds_of(wait, "wait", or_zero=True)
         self._renew = renew
         self._hold = Hold(None)
         #: Follows the random number in the value of the key.
         self._label = b""
-        skew_s = 2 * operations.configuration.max_skew_us / 1e6 if operations.knows_cluster else 0
+        if operations.knows_cluster:
+            self._check_ttl()
+
+    def _check_ttl(self) -> None:
+        ttl_s, skew_s = self._ttl, 2 * self._operations.configuration.max_skew_us / 1e6
         if ttl_s <= skew_s:
             raise InvalidValue(
                 f"a lock for {ttl_s:g} s is too short: its ttl has to be longer than {skew_s:g} s, because the "
@@ -287,6 +291,7 @@ class Lock:
         operations = self._operations
         slot = operations.exact_slot(self._key)
         await operations.open()
+        self._check_ttl()  # The lock may be older than the client's agent.
         if hold.owner is None or isinstance(hold.owner, asyncio.Task):
             hold.taker = asyncio.current_task()
         held = None if self._wait == 0 else operations.connection.locks.get(slot)
