@@ -68,7 +68,8 @@ def fault_of(error: QuorumCacheError) -> Fault:
     """Return the error reply for an exception of the client library."""
     if _FULL.search(str(error)):
         return Fault(
-            f"{_NO_MEMORY} Delete keys, give them a time to live, or give nodes more memory (--memory-mib): {error}"
+            f"{_NO_MEMORY} Delete keys, give them a time to live, or give nodes more room "
+            f"(--memory-mib, and --stored-mib with SQLite): {error}"
         )
     word = next(word for kind, word in _WORDS if isinstance(error, kind))
     return Fault(f"{word} {error}")

@@ -22,6 +22,10 @@ _ADVICE: Final = {
     UNKNOWN: "The write may have taken effect, or may still do so. Retry it only if that does no harm",
     MISMATCH: "Check that the client has the cluster's current configuration",
 }
+_SET_BACK: Final = (
+    "If this lasts, check the clocks with quorumcache status. After clocks were set back, restart this program, or its "
+    "agent or gateway, because a running client's time never goes back"
+)
 # Each of these texts follows the name of a node.
 _REFUSALS: Final = {
     m.DENIED: "does not allow this write",
@@ -72,6 +76,8 @@ def denial(detail: str) -> Failed:
 def with_advice(failed: Failed) -> Failed:
     """Return `failed` with a last sentence that says what to do."""
     advice = _ADVICE.get(failed.kind)
+    if advice and _REFUSALS[m.AHEAD] in failed.detail:
+        advice = f"{advice}. {_SET_BACK}"
     return msgspec.structs.replace(failed, detail=f"{failed.detail}. {advice}") if advice else failed
 
 

@@ -154,7 +154,9 @@ def take_lock(
     locked = m.Locked(header.raw, request.salted, request.signature, ballot, request.votes)
     if not instances.make_room(header.slot, now_us, locked):
         node.refused_counts[m.FULL] += 1
-        return m.BallotReply(request.id, now_us, m.FULL, detail="the node has no room for a lock")
+        return m.BallotReply(
+            request.id, now_us, m.FULL, detail=exact_room.why_full(node.slots, "has no room for a lock")
+        )
     voted = instance.voted if ballot == instance.promised else b""
     instances.put(header.slot, Instance(ballot, voted, locked, ending_us=instance.ending_us))
     return None
@@ -285,9 +287,8 @@ def _refused(
     if not exact_room.may_vote(slots, header, now_us):
         instances.isolation.lacks_room(now_us, slots.limiting_pool(slot))
         node.refused_counts[m.FULL] += 1
-        return m.BallotReply(
-            request.id, now_us, m.FULL, detail="the node is full, and evicts nothing from exact namespaces"
-        )
+        why = exact_room.why_full(slots, "is full, and evicts nothing from exact namespaces")
+        return m.BallotReply(request.id, now_us, m.FULL, detail=why)
     if shard.floor_us >= ballot_us:  # Making room may have raised the floor.
         return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=shard.floor_us, ballot=request.ballot)
     return None

@@ -47,6 +47,11 @@ def may_store(slots: Slots, header: Header, now_us: int) -> bool:
     return _fits_any_entry(slots) or not _parts_to_leave(slots, header) or _leaves_free(slots, header, 1, now_us)
 
 
+def why_full(slots: Slots, lack: str) -> str:
+    """Return the reason for a refusal. It names the disk if that takes no writes, and else the node's `lack`."""
+    return "the node's disk is full or fails; see its log" if slots.frozen else f"the node {lack}"
+
+
 def has_room_beside(slots: Slots, entries: Iterable[Held]) -> bool:
     """Return whether the packed `entries`, and then any other entry, certainly leave the reserve free."""
     memory, values = slots.memory, slots.values

@@ -152,6 +152,8 @@ class PutBatch(InOrder):
                 is_final = False
                 if code == m.BUSY:
                     write.reason = reply.detail or "the nodes are busy"
+                else:
+                    write.reason = refusal_text(configuration.nodes[node].name, code)
             elif code == m.DENIED:
                 self._denied[i] |= 1 << node
                 self._useless.add(node)

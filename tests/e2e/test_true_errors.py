@@ -1,0 +1,42 @@
+"""Errors name the cause that an operator has to fix."""
+
+import time
+
+import pytest
+
+from quorumcache import QuorumCacheError
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.redis_store.errors import fault_of
+from quorumcache.storage import NotStored, SqliteStorage
+from quorumcache.testing import LocalCluster
+
+SPACES = [NamespaceInfo("exact", type="exact"), NamespaceInfo("fast", mode="primary")]
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact", "fast"])
+async def test_a_write_after_all_clocks_were_set_back_says_what_to_do(
+    namespace: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with LocalCluster(f=0, tls=False, namespaces=SPACES) as cluster:
+        await (client := await cluster.client(namespace=namespace)).set("key", b"old")
+        await cluster.kill(0)
+        with monkeypatch.context() as patch:
+            patch.setattr(time, "time_ns", lambda real=time.time_ns: real() - 3600 * 10**9)
+            await cluster.restart(0)
+            with pytest.raises(QuorumCacheError, match="set back, restart this program"):
+                await client.set("other", b"new")
+            await (await cluster.client(namespace=namespace)).set("other", b"new")
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+async def test_a_full_disk_is_not_called_full_memory(namespace: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise NotStored("the disk is full")
+
+    async with LocalCluster(f=0, tls=False, namespaces=SPACES, storage="sqlite", op_time=1.0) as cluster:
+        client = await cluster.client(namespace=namespace)
+        monkeypatch.setattr(SqliteStorage, "write", refuse)
+        monkeypatch.setattr(SqliteStorage, "probe", refuse)
+        with pytest.raises(QuorumCacheError, match="disk") as caught:
+            await client.set("key", b"value")
+    assert "memory" not in str(fault_of(caught.value))
