@@ -5,6 +5,7 @@ x-service: &service
   image: quorumcache:0.5.0
   pull_policy: never
   restart: unless-stopped
+  stop_grace_period: 30s  # An orderly stop takes up to 25 s.
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]

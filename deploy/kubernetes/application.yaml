@@ -12,7 +12,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 40  # More than --stop-wait and op_time together.
+      terminationGracePeriodSeconds: 60  # More than --stop-wait and the 25 s of an orderly stop together.
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001  # All containers join this group. It gets the Secret's files, and the agent admits it.

@@ -41,6 +41,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      terminationGracePeriodSeconds: 30  # An orderly stop takes up to 25 s.
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001

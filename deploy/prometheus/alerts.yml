@@ -150,6 +150,14 @@ groups:
           summary: "The disk of {{ $labels.node }} takes no writes. Make room."
           runbook: docs/operate/operations.md#quorumcachediskrefuseswrites
 
+      - alert: QuorumcacheDiskStalled
+        expr: quorumcache_node_disk_stalled_seconds > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.node }} does not answer. Check the disk or volume."
+          runbook: docs/operate/operations.md#quorumcachediskstalled
+
       - alert: QuorumcacheDiskAlmostFull
         expr: quorumcache_node_disk_free_bytes / quorumcache_node_disk_size_bytes < 0.1
         for: 5m
@@ -167,12 +175,20 @@ groups:
           runbook: docs/operate/operations.md#quorumcachediskdistrusted
 
       - alert: QuorumcacheOpenFilesShort
-        expr: quorumcache_node_open_files_short == 1
+        expr: quorumcache_node_open_files_short == 1 or quorumcache_server_open_files_short == 1
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} is near its limit of open files, and refuses clients. Raise the limit."
+          summary: "{{ or $labels.node $labels.instance }} is near its limit of open files, and refuses clients. Raise the limit."
           runbook: docs/operate/operations.md#quorumcacheopenfilesshort
+
+      - alert: QuorumcacheCertificate
+        expr: quorumcache_server_certificate_expiring == 1 or quorumcache_server_certificate_broken == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires soon, or its renewal cannot be used."
+          runbook: docs/operate/operations.md#quorumcachecertificate
 
       - alert: QuorumcacheKeysStranded
         expr: quorumcache_node_stranded_keys > 0
@@ -265,7 +281,7 @@ groups:
 
       - alert: QuorumcacheOverloaded
         expr: |
-          avg_over_time(quorumcache_node_delay_seconds[2m]) >= 0.15
+          avg_over_time(quorumcache_node_delay_seconds[2m]) >= 0.15 unless quorumcache_node_disk_stalled_seconds > 0
           or rate(quorumcache_client_overloaded_total[2m]) > 0
         for: 3m
         labels: {severity: warning}

@@ -178,6 +178,35 @@ tests:
           - {labels: '{alertname="QuorumcacheDiskDistrusted", node="n3"}', value: 1}
           - {labels: '{alertname="QuorumcacheOpenFilesShort", node="n2"}', value: 1}
 
+  - name: a disk that hangs is no overload
+    interval: 1m
+    input_series:
+      - *f
+      - *up
+      - {series: 'quorumcache_node_disk_stalled_seconds{cluster="c", node="n2"}', values: 0+0x20}
+      - {series: 'quorumcache_node_disk_stalled_seconds{cluster="c", node="n3"}', values: 0+60x20}
+      - {series: 'quorumcache_node_delay_seconds{cluster="c", node="n3"}', values: 0+60x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="QuorumcacheDiskStalled", node="n3"}', value: 1}
+
+  - name: a gateway with an expiring certificate and too few open files
+    interval: 1m
+    input_series:
+      - *f
+      - *up
+      - {series: 'quorumcache_server_certificate_expiring{cluster="c", instance="g"}', values: 1+0x20}
+      - {series: 'quorumcache_server_certificate_broken{cluster="c", instance="g"}', values: 0+0x20}
+      - {series: 'quorumcache_server_open_files_short{cluster="c", instance="g"}', values: 1+0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="QuorumcacheCertificate"}', value: 1}
+          - {labels: '{alertname="QuorumcacheOpenFilesShort"}', value: 1}
+
   - name: only keys that stay stranded raise an alert
     interval: 1m
     input_series:

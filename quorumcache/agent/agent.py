@@ -14,9 +14,10 @@ from quorumcache.client import Client
 from quorumcache.client.metrics import client_metrics
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed
 from quorumcache.driver.runtime.node_connection import own_engine
-from quorumcache.driver.runtime.requests import AwaitChanges, AwaitTurn
 from quorumcache.driver.worker.messages import BEATS, STOPPING, Description
 from quorumcache.errors import Unavailable
+from quorumcache.net.open_files import OpenFiles
+from quorumcache.net.stopping import drained
 from quorumcache.telemetry.prometheus import Metrics
 
 BEAT_S_MAX: Final = 1.0
@@ -38,6 +39,7 @@ class Agent:
         self._describe = describe
         self._sessions: dict[Session, None] = {}
         self._events = Counter({"refused": 0, "dropped": 0})
+        self.open_files = OpenFiles("agent")
 
     @property
     def problem(self) -> str:
@@ -60,7 +62,7 @@ class Agent:
 
     def session(self) -> Session:
         """Return the protocol for a new connection."""
-        return Session(self._shared, self._sessions)
+        return Session(self._shared, self._sessions, self.open_files)
 
     async def run(self) -> None:
         """Keep the workers informed, and the client connected, until this is cancelled."""
@@ -99,11 +101,10 @@ class Agent:
     async def stop(self) -> None:
         """Refuse further requests, finish the open operations within op_time, and end all connections."""
         self._shared.problem = STOPPING
-        for _ in range(round(self._shared.engine.configuration.op_time_us / 1e6 / _DRAIN_POLL_S)):
-            await asyncio.sleep(_DRAIN_POLL_S)
-            requests = (job.request for session in self._sessions for job in session.jobs.values())
-            if all(isinstance(request, AwaitTurn | AwaitChanges) for request in requests):
-                break
+        await asyncio.sleep(_DRAIN_POLL_S)
+        op_time_s = self._shared.engine.configuration.op_time_us / 1e6
+        if cut_count := await drained(lambda: sum(session.owes_answers for session in self._sessions), op_time_s):
+            _log.warning("the agent stops although %d worker(s) have not got or read all answers", cut_count)
         self._close_sessions()
         await asyncio.sleep(0)  # Their places in lines are given up in the loop's next turn.
 
@@ -121,4 +122,5 @@ class Agent:
         number("agent_requests_waiting", "Requests that wait for a place.", sum(len(x.backlog) for x in sessions))
         number("agent_held_bytes", "The buffers of all connections.", sum(x.held_bytes() for x in sessions))
         metrics.by_label("agent_connections_ended_total", "Connections that the agent ended.", "reason", self._events)
+        self.open_files.add_metrics(metrics)
         return metrics

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final, cast
 
+from quorumcache.agent.answers import Answers
 from quorumcache.agent.feeds import Relay
 from quorumcache.agent.frames import WorkerFrames
 from quorumcache.agent.requests import check_range, require
@@ -26,6 +27,7 @@ from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.outcomes import failure_of
 from quorumcache.driver.worker import messages as w
 from quorumcache.errors import InvalidValue, PermissionDenied, printable
+from quorumcache.net.open_files import OpenFiles, descriptor_of
 from quorumcache.version import VERSION
 
 CONNECTIONS_MAX: Final = 4096
@@ -52,7 +54,8 @@ class Session(asyncio.Protocol):
 
     _transport: asyncio.Transport
 
-    def __init__(self, shared: Shared, sessions: dict[Session, None]) -> None:
+    def __init__(self, shared: Shared, sessions: dict[Session, None], open_files: OpenFiles) -> None:
+        self._open_files = open_files
         self.shared, self._engine, self._sessions = shared, shared.engine, sessions
         self._loop = asyncio.get_running_loop()
         self._frames = WorkerFrames()
@@ -60,7 +63,7 @@ class Session(asyncio.Protocol):
         self.backlog: OrderedDict[Job, None] = OrderedDict()
         self._turns = WorkerTurns(shared.engine, shared.working)
         self._watches: dict[int, r.AwaitChanges] = {}
-        self._answers: list[bytes] = []
+        self._answers = Answers()
         self._open_bytes = self._beats_count = self._beat_us = self._share = 0
         self._is_greeted = self._is_over = self.is_blocked = False
         #: The news that the worker has.
@@ -73,6 +76,8 @@ class Session(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(UNREAD_BYTES_MAX)
         self._sessions[self] = None
+        if refusal := self._open_files.urgent_refusal(descriptor_of(transport)):
+            self._refuse(refusal)
 
     def data_received(self, data: bytes) -> None:
         self.shared.refresh()
@@ -98,12 +103,15 @@ class Session(asyncio.Protocol):
         self.is_blocked = False
         if not self._is_over:
             self._transport.resume_reading()
+            if self._answers:
+                self._loop.call_soon(self._flush)
             self.shared.rota.resume(self)
 
     def connection_lost(self, error: Exception | None) -> None:
         self._is_over = True
         del self._sessions[self]
         self._frames.buffer.clear()
+        self._answers.clear()
         if not self._engine.closed:
             for number in list(self.jobs):
                 self._withdraw(number)
@@ -133,11 +141,18 @@ class Session(asyncio.Protocol):
         elif (self.jobs or self._version != self.shared.version) and not self._transport.get_write_buffer_size():
             self._flush()
 
+    @property
+    def owes_answers(self) -> bool:
+        """Whether an operation is open, or an answer is unsent. Waits for a turn or for changes do not count."""
+        has_work = not all(isinstance(job.request, r.AwaitTurn | r.AwaitChanges) for job in self.jobs.values())
+        return has_work or bool(self._answers or self._transport.get_write_buffer_size())
+
     def held_bytes(self) -> int:
         """Return the size of the unfinished frame, the open requests and the unread answers."""
         if self._is_over:
             return 0
-        return len(self._frames.buffer) + self._open_bytes + self._transport.get_write_buffer_size()
+        unread_bytes = self._answers.size_bytes + self._transport.get_write_buffer_size()
+        return len(self._frames.buffer) + self._open_bytes + unread_bytes
 
     def _hold(self, more_bytes: int) -> None:
         """Keep to `HELD_BYTES_MAX`. Refusing requests would let a few stopped workers starve all others."""
@@ -155,12 +170,15 @@ class Session(asyncio.Protocol):
 
     def _greet(self, hello: w.Hello) -> None:
         if refusal := self._refusal_of(hello):
-            self.shared.events["refused"] += 1
-            self._transport.write(w.frame_of(w.Refusal(refusal)))
-            self.close()
+            self._refuse(refusal)
         else:
             self._is_greeted = True
             self._flush()
+
+    def _refuse(self, why: str) -> None:
+        self.shared.events["refused"] += 1
+        self._transport.write(w.frame_of(w.Refusal(why)))
+        self.close()
 
     def _refusal_of(self, hello: w.Hello) -> str:
         if hello.version != VERSION:
@@ -175,8 +193,9 @@ class Session(asyncio.Protocol):
         if hello.verify and not self._engine.knowledge.verifies:
             return "this client asks for verify, but its agent checks no signatures: start the agent with --verify"
         if len(self._sessions) > CONNECTIONS_MAX:
-            return f"the agent has {CONNECTIONS_MAX} connections: close unused clients, or start a second agent"
-        return ""
+            why = f"the agent has {CONNECTIONS_MAX} connections: close unused clients, or start a second agent"
+            return self._open_files.refuse(why)
+        return self._open_files.refusal(descriptor_of(self._transport))
 
     # --- requests ---
 
@@ -301,14 +320,19 @@ class Session(asyncio.Protocol):
         self._send(answer, job.number)
 
     def _send(self, message: object, number: int = 0) -> None:
+        if self._is_over:
+            return
         if not self._answers:
             self._loop.call_soon(self._flush)
-        self._answers.append(w.frame_of(message, number))
+        self._hold(self._answers.add(w.frame_of(message, number)))
+
+    def _takes_answers(self) -> bool:
+        return not (self._is_over or self.is_blocked or self._transport.is_closing())
 
     def _flush(self) -> None:
         shared, engine, frames = self.shared, self._engine, []
-        answers, self._answers = self._answers, []
-        if self._is_over or self._transport.is_closing():
+        answers = self._answers
+        if not self._takes_answers():
             return
         shared.refresh()
         if self._epoch_frame is not shared.epoch_frame:
@@ -322,8 +346,12 @@ class Session(asyncio.Protocol):
             beat = w.Beat(engine.knowledge.cluster_us_at(at_us), share, engine.window.delay_s)
             frames.append(w.frame_of(beat, 0, at_us))
             self._beat_us, self._share = at_us, share
-        self._transport.write(data := b"".join(frames + answers))
-        self._hold(len(data))
+        self._transport.write(data := b"".join(frames + answers.take()))
+        written_bytes = len(data)
+        while answers and self._takes_answers():
+            self._transport.write(data := b"".join(answers.take()))
+            written_bytes += len(data)
+        self._hold(written_bytes)
 
 
 def _range_of(job: Job) -> StampRange | None:

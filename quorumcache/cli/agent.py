@@ -101,23 +101,23 @@ async def _serve(
     import logging
 
     from quorumcache.agent.listening import serving
-    from quorumcache.cli.event_loops import end_of_service
     from quorumcache.cli.exit_codes import CannotListen
+    from quorumcache.cli.service import Service
     from quorumcache.cli.service_manager import report_started
     from quorumcache.client import Client
     from quorumcache.gateway.monitoring import Monitoring
     from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 
-    end = end_of_service(with_stdin=watch_stdin)
     log = logging.getLogger("quorumcache.agent")
     collect_seldom()
     async with AsyncExitStack() as stack:
+        end = stack.enter_context(Service(with_stdin=watch_stdin, extra_s=stop_wait_s)).end
         stack.push_async_callback((client := Client(cluster, **options)).close)
         try:
             running = await stack.enter_async_context(serving(client, socket, group_id))
         except OSError as problem:
             raise CannotListen(f"cannot listen at --socket {socket}: {problem.strerror or problem}") from None
-        await stack.enter_async_context(monitored(Monitoring(client, running.metrics), metrics))
+        await stack.enter_async_context(monitored(Monitoring(client, running.metrics, running.open_files), metrics))
         if running.problem:
             log.warning("calls fail for now: %s", running.problem)
         may = "read only" if client.writer is None else "read and write"

@@ -16,12 +16,12 @@ from typing import Final
 
 from quorumcache.cli.output import say
 from quorumcache.errors import Misuse
+from quorumcache.net.stopping import STOP_S_MAX
 
 #: A child that ends within this time has failed. After START_FAILURES_MAX failures in a row, it is not started again.
 FAILED_S: Final = 5.0
 START_FAILURES_MAX: Final = 3
 RESTART_PAUSE_S: Final = 0.5
-STOP_S_MAX: Final = 5.0
 LAST_BYTES: Final = 2000
 
 

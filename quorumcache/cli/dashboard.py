@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from quorumcache.cli.logs import service_log
 from quorumcache.cli.options import ClusterOption, cluster_path, read_key
 from quorumcache.cli.output import say
 from quorumcache.cli.status import EvidenceOption, NodeTimeoutOption, ReaderKeyOption, TrustWriterOption
@@ -45,26 +46,29 @@ def dashboard(
         examine, timeout_s=timeout, key=read_key(key), convictions=convictions, trusted_writers=trust_writer or ()
     )
     draft_file = cluster_file_of(path).absolute().with_name("next.toml")
-    run_loop(_serve(Dashboard(trusted, look, port=port, draft_file=draft_file), watch_stdin))
+    with service_log("text"):
+        run_loop(_serve(Dashboard(trusted, look, port=port, draft_file=draft_file), watch_stdin))
 
 
 async def _serve(server: Dashboard, watch_stdin: bool) -> None:
     import asyncio
 
-    from quorumcache.cli.event_loops import end_of_service, words_of
+    from quorumcache.cli.event_loops import words_of
     from quorumcache.cli.exit_codes import CannotListen
+    from quorumcache.cli.service import Service
     from quorumcache.cli.service_manager import report_started
 
-    end = end_of_service(with_stdin=watch_stdin)
-    try:
-        await server.start()
-    except OSError as problem:
-        raise CannotListen(f"cannot serve {server.url}: {words_of(problem)}. Another port: --port") from None
-    say(f"The dashboard is at {server.url}", err=True)
-    refreshing = asyncio.create_task(server.run(), name="examining the cluster")
-    refreshing.add_done_callback(lambda _: end.set())
-    report_started()
-    await end.wait()
-    await server.stop()
-    if not refreshing.cancel():
-        refreshing.result()  # Raises the error that ended the task.
+    with Service(with_stdin=watch_stdin) as service:
+        try:
+            await server.start()
+        except OSError as problem:
+            raise CannotListen(f"cannot serve {server.url}: {words_of(problem)}. Another port: --port") from None
+        say(f"The dashboard is at {server.url}", err=True)
+        refreshing = asyncio.create_task(server.run(), name="examining the cluster")
+        refreshing.add_done_callback(lambda _: service.end.set())
+        report_started()
+        await service.end.wait()
+        await server.drain()
+        await server.stop()
+        if not refreshing.cancel():
+            refreshing.result()  # Raises the error that ended the task.

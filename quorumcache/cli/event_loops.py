@@ -39,8 +39,8 @@ def end_of_service(*, with_stdin: bool = False, is_interactive: bool = False) ->
     With `with_stdin`, it is also set when standard input ends. Use that for a child process whose standard input is a
     pipe from its parent. The pipe closes when the parent ends, even if the parent is killed.
 
-    Tools send SIGHUP to ask a service to reload, so the process ignores it. But if the process logs to a terminal or
-    `is_interactive`, SIGHUP means that its user has left, and still ends it.
+    Tools send SIGHUP to ask a service to reload, so the process ignores it, or uses `service.on_hangup`.
+    But if the process logs to a terminal or `is_interactive`, SIGHUP means that its user has left, and still ends it.
     """
     if sys.platform != "win32" and not (is_interactive or os.isatty(2)):
         signal.signal(signal.SIGHUP, signal.SIG_IGN)

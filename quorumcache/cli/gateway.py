@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import sys
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager
@@ -32,15 +31,16 @@ from quorumcache.cli.options import (
 from quorumcache.telemetry.timings import SLOW_MS_DEFAULT
 
 if TYPE_CHECKING:
-    import ssl
+    import asyncio
 
+    from quorumcache.cli.certificates import ServedCertificate
     from quorumcache.gateway.redis import RedisGateway, Settings
     from quorumcache.gateway.redis.settings import Worker
     from quorumcache.redis_store.database import DatabaseNames
+    from quorumcache.telemetry.prometheus import Metrics
 
 PASSWORD_VARIABLE = "QUORUMCACHE_GATEWAY_PASSWORD"
 _PASSWORD_BYTES_MAX = 1024
-_PEM_BYTES_MAX = 1 << 16
 
 DatabaseOption: TypeAlias = Annotated[
     list[str] | None,
@@ -98,7 +98,8 @@ def gateway(
         ),
     ] = None,
     tls_cert: Annotated[
-        Path | None, typer.Option(help="The gateway's TLS certificate (PEM).", show_default=False)
+        Path | None,
+        typer.Option(help="The gateway's TLS certificate (PEM). A renewal needs no restart.", show_default=False),
     ] = None,
     tls_key: Annotated[
         Path | None,
@@ -151,6 +152,7 @@ def gateway(
 
     Example: [bold]quorumcache gateway --port 6379[/bold], then [bold]redis-cli set greeting hello[/bold]
     """
+    from quorumcache.cli.certificates import ServedCertificate
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.cli.gateway_processes import run_workers
     from quorumcache.errors import Misuse
@@ -158,12 +160,13 @@ def gateway(
     from quorumcache.gateway.redis.protocol.listening import listening
 
     with service_log(log_format, slow_ms):
+        certificate = ServedCertificate(tls_cert, tls_key) if tls_cert or tls_key else None
         settings = Settings(
             host=host.strip("[]"),
             port=6379 if port is None and unix_socket is None else port,
             unix_socket=unix_socket,
             password=read_password(password_file, PASSWORD_VARIABLE),
-            tls=_tls(tls_cert, tls_key),
+            tls=certificate.context if certificate else None,
             databases=databases_in(database),
             prefixes=prefixes_in(prefix),
             idle_s=idle,
@@ -191,26 +194,29 @@ def gateway(
             "strict": strict,
         }
         if processes == 1:
-            run_loop(_serve(path, connect, settings, socket_mode, watch_stdin, metrics, log_format, None))
+            run_loop(_serve(path, connect, settings, certificate, socket_mode, watch_stdin, metrics, log_format, None))
             return
 
         def serve(worker: Worker) -> None:
             own_metrics = metrics and (metrics[0], metrics[1] + worker.number)
-            run_loop(_serve(path, connect, settings, socket_mode, False, own_metrics, log_format, worker))
+            run_loop(_serve(path, connect, settings, certificate, socket_mode, False, own_metrics, log_format, worker))
 
         with ExitStack() as stack:
             with _explained(settings):
                 sockets = stack.enter_context(listening(settings.host, settings.port, settings.unix_socket))
-            run_workers(sockets, processes, serve, watch_stdin)
+            run_workers(sockets, processes, serve, watch_stdin, stack.close)
 
 
 def read_password(file: Path | None, variable: str) -> str | None:
-    """Return the password in `file`, or else in an environment variable. Raises KeyFileError."""
+    """Return the password in `file`, or else in an environment variable. Raises KeyFileError.
+
+    A final line end is no part of the password. Kubernetes keeps the one that `echo` has put into a secret.
+    """
     from quorumcache.errors import KeyFileError
     from quorumcache.files.secret_file import read_secret
 
     if file is None:
-        return os.environ.get(variable) or None
+        return os.environ[variable].rstrip("\r\n") if os.environ.get(variable) else None
     password, problem = read_secret(file, partial(_first_line, file))
     if password is None:
         raise KeyFileError(f"--password-file: {problem}")
@@ -228,51 +234,6 @@ def _first_line(path: Path, content: bytes) -> str:
     if not 1 <= len(password.encode()) <= _PASSWORD_BYTES_MAX:
         raise KeyFileError(f"{path}: its first line is the password, and has to have 1 to {_PASSWORD_BYTES_MAX} bytes.")
     return password
-
-
-def _tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
-    import ssl
-
-    if certificate is None and key is None:
-        return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    load_certificate(context, certificate, key)
-    return context
-
-
-def load_certificate(context: ssl.SSLContext, certificate: Path | None, key: Path | None) -> None:
-    """Let `context` show the certificate of --tls-cert and --tls-key."""
-    from quorumcache.errors import KeyFileError, Misuse
-    from quorumcache.files.secret_file import read_secret
-    from quorumcache.net.tls import show_certificate
-
-    if certificate is None or key is None:
-        raise Misuse("TLS needs both --tls-cert and --tls-key")
-    private, problem = read_secret(key, partial(_private_key, key), bytes_max=_PEM_BYTES_MAX)
-    if private is None:
-        raise KeyFileError(f"--tls-key: {problem}")
-    try:
-        with certificate.open("rb") as chain:
-            show_certificate(context, chain.read(_PEM_BYTES_MAX), private)
-    except OSError as fault:  # This includes ssl.SSLError.
-        raise Misuse(f"--tls-cert {certificate} and --tls-key {key} cannot be used: {fault}") from None
-
-
-def _private_key(path: Path, content: bytes) -> Any:
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key
-
-    from quorumcache.errors import KeyFileError
-
-    try:
-        return load_pem_private_key(content, None)
-    except TypeError:
-        raise KeyFileError(
-            f"{path}: is protected by a passphrase, which quorumcache cannot ask for. Remove it: openssl pkey -in FILE"
-        ) from None
-    except (ValueError, UnsupportedAlgorithm):
-        raise KeyFileError(f"{path}: holds no private key in PEM that TLS can use.") from None
 
 
 def databases_in(given: list[str] | None) -> dict[int, DatabaseNames]:
@@ -320,27 +281,32 @@ async def _serve(
     cluster: Path,
     connect: dict[str, Any],
     settings: Settings,
+    certificate: ServedCertificate | None,
     socket_mode: int,
     watch_stdin: bool,
     metrics: tuple[str, int] | None,
     log_format: str,
     worker: Worker | None,
 ) -> None:
-    from quorumcache.cli.event_loops import end_of_service
     from quorumcache.cli.gateway_processes import take_connections
+    from quorumcache.cli.service import Service, check_drained
     from quorumcache.cli.service_manager import report_started
     from quorumcache.client import Client
     from quorumcache.gateway.monitoring import Monitoring
     from quorumcache.gateway.redis import RedisGateway
-    from quorumcache.gateway.redis.metrics import redis_metrics
+    from quorumcache.net.stopping import BEGIN_S_MAX
     from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 
-    end = end_of_service(with_stdin=watch_stdin)
     collect_seldom()
-    async with await Client.connect(cluster, **connect) as client, AsyncExitStack() as stack:
+    async with AsyncExitStack() as stack:
+        service = stack.enter_context(Service(with_stdin=watch_stdin))
+        client = await stack.enter_async_context(await Client.connect(cluster, **connect))
         gateway = RedisGateway(client, settings, worker)
-        _interrupt_on_signals(gateway)
-        await stack.enter_async_context(monitored(Monitoring(client, partial(redis_metrics, gateway)), metrics))
+        service.after_signal(BEGIN_S_MAX, gateway.lua.interrupt)
+        monitoring = Monitoring(client, partial(_metrics_of, gateway, certificate), gateway.open_files)
+        await stack.enter_async_context(monitored(monitoring, metrics))
+        if certificate is not None:
+            stack.callback(_follow_renewals(gateway, certificate).cancel)
         with _explained(settings):
             await gateway.start()
             if settings.unix_socket is not None:
@@ -348,23 +314,33 @@ async def _serve(
         if worker is None:
             report_started()
         else:
-            take_connections(worker, gateway.adopt, end)
+            take_connections(worker, gateway.adopt, service.end)
         if worker is None or worker.number == 0:
             _announce(gateway, log_format)
         freeze_existing_objects()
-        await end.wait()
+        await service.end.wait()
+        monitoring.is_stopping = True
+        cut_count = await gateway.drain()
         await gateway.stop()
+    check_drained(cut_count)
 
 
-def _interrupt_on_signals(gateway: RedisGateway) -> None:
-    """Let SIGINT and SIGTERM end a running script. The event loop cannot handle them while it waits for a script."""
+def _follow_renewals(gateway: RedisGateway, certificate: ServedCertificate) -> asyncio.Task[None]:
+    """Return the task that gives `gateway` each renewed certificate. After SIGHUP, that happens at once."""
+    from quorumcache.cli.service import on_hangup
 
-    def handle(loop_handler: Any, number: int, frame: object) -> None:
-        gateway.lua.interrupt()
-        loop_handler(number, frame)
+    use = partial(setattr, gateway, "tls")
+    on_hangup(partial(certificate.look, use))
+    return gateway.loop.create_task(certificate.follow(use), name="following the certificate")
 
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, partial(handle, signal.getsignal(number)))
+
+def _metrics_of(gateway: RedisGateway, certificate: ServedCertificate | None) -> Metrics:
+    from quorumcache.gateway.redis.metrics import redis_metrics
+
+    metrics = redis_metrics(gateway)
+    if certificate is not None:
+        certificate.add_metrics(metrics)
+    return metrics
 
 
 @contextmanager

@@ -15,6 +15,7 @@ import socket
 import sys
 import tempfile
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -24,27 +25,36 @@ from pathlib import Path
 import typer
 
 from quorumcache.cli import exit_codes
-from quorumcache.cli.child_processes import STOP_S_MAX
 from quorumcache.cli.event_loops import end_of_service, run_loop
+from quorumcache.cli.service import on_hangup
 from quorumcache.cli.service_manager import report_started
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.gateway.redis.protocol.listening import port_of
 from quorumcache.gateway.redis.settings import Worker
+from quorumcache.net.stopping import STOP_S_MAX
 
 _LOG = logging.getLogger(__name__)
 #: The only byte that a worker sends to its parent.
 _STARTED = b"s"
 
 
-def run_workers(sockets: list[socket.socket], count: int, serve: Callable[[Worker], None], watch_stdin: bool) -> None:
+def run_workers(
+    sockets: list[socket.socket],
+    count: int,
+    serve: Callable[[Worker], None],
+    watch_stdin: bool,
+    stop_listening: Callable[[], None] = lambda: None,
+) -> None:
     """Run `serve` in `count` processes, until a signal comes or one of them ends. Raises typer.Exit if one failed.
 
     The workers are forked, because keys from `fd:NUMBER` can be read only once. So no event loop may exist yet.
+    `stop_listening` is called before the workers stop, so that the next gateway can have the address.
     """
     channels: list[socket.socket] = []
     processes: list[BaseProcess] = []
     with _scripts_directory() as scripts, ExitStack() as stack:
         stack.callback(_stop, channels, processes)
+        stack.callback(stop_listening)
         for number in range(count):
             ours, theirs = socket.socketpair()
             channels.append(ours)
@@ -54,7 +64,7 @@ def run_workers(sockets: list[socket.socket], count: int, serve: Callable[[Worke
                 forked = multiprocessing.get_context("fork").Process(target=_work, args=arguments)
                 forked.start()
             processes.append(forked)
-        run_loop(_hand_out(sockets, channels, watch_stdin))
+        run_loop(_hand_out(sockets, channels, processes, watch_stdin))
     for process in processes:
         if (code := process.exitcode) and code != -signal.SIGTERM:
             how = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
@@ -111,9 +121,12 @@ def _end_with_parent() -> None:
     os.kill(os.getpid(), signal.SIGTERM)
 
 
-async def _hand_out(sockets: list[socket.socket], channels: list[socket.socket], watch_stdin: bool) -> None:
+async def _hand_out(
+    sockets: list[socket.socket], channels: list[socket.socket], processes: list[BaseProcess], watch_stdin: bool
+) -> None:
     loop, end, turns = asyncio.get_running_loop(), end_of_service(with_stdin=watch_stdin), deque(channels)
     starting = set(channels)
+    on_hangup(lambda: None if starting else _pass_on_hangup(processes))
 
     def hear(channel: socket.socket) -> None:
         try:
@@ -133,6 +146,12 @@ async def _hand_out(sockets: list[socket.socket], channels: list[socket.socket],
     for server in sockets:
         loop.add_reader(server.fileno(), _accept, server, turns)
     await end.wait()
+
+
+def _pass_on_hangup(processes: list[BaseProcess]) -> None:
+    for process in processes:
+        if process.pid is not None and process.is_alive():
+            os.kill(process.pid, signal.SIGHUP)
 
 
 def _accept(server: socket.socket, turns: deque[socket.socket]) -> None:
@@ -157,7 +176,8 @@ def _stop(channels: list[socket.socket], processes: list[BaseProcess]) -> None:
         channel.close()
     for process in processes:
         process.terminate()  # A process that waits for a script does not read its channel.
+    end_s = time.monotonic() + STOP_S_MAX + 1
     for process in processes:
-        process.join(STOP_S_MAX)
+        process.join(max(0, end_s - time.monotonic()))
         process.kill()
         process.join()

@@ -93,16 +93,18 @@ async def _serve(
     metrics: tuple[str, int] | None,
     log_format: str,
 ) -> None:
-    from quorumcache.cli.event_loops import end_of_service, words_of
+    from quorumcache.cli.event_loops import words_of
     from quorumcache.cli.exit_codes import CannotListen
+    from quorumcache.cli.service import Service, check_drained
     from quorumcache.cli.service_manager import report_started
     from quorumcache.client import Client
     from quorumcache.gateway.http import HttpGateway
     from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 
-    end = end_of_service(with_stdin=watch_stdin)
     collect_seldom()
-    async with await Client.connect(cluster, **connect) as client, AsyncExitStack() as stack:
+    async with AsyncExitStack() as stack:
+        service = stack.enter_context(Service(with_stdin=watch_stdin))
+        client = await stack.enter_async_context(await Client.connect(cluster, **connect))
         gateway = HttpGateway(client, host=host.strip("[]"), port=port, any_name=any_name)
         await stack.enter_async_context(monitored(gateway.monitoring, metrics))
         try:
@@ -117,5 +119,7 @@ async def _serve(
         )
         freeze_existing_objects()
         report_started()
-        await end.wait()
+        await service.end.wait()
+        cut_count = await gateway.drain()
         await gateway.stop()
+    check_drained(cut_count)

@@ -174,17 +174,29 @@ async def _run(
     watch_stdin: bool,
     database: Path | None,
 ) -> None:
+    from quorumcache.cli.service import Service
+
+    with Service(with_stdin=watch_stdin) as service:
+        await _join_and_serve(trusted, key, record, start, service.end, database)
+
+
+async def _join_and_serve(
+    trusted: Configuration,
+    key: bytes,
+    record: SealRecord,
+    start: Callable[[], Awaitable[RunningNode]],
+    end: asyncio.Event,
+    database: Path | None,
+) -> None:
     import asyncio
     import logging
 
-    from quorumcache.cli.event_loops import end_of_service
     from quorumcache.cli.service_manager import report_started
     from quorumcache.core.node.applicant import is_member
     from quorumcache.node.data_place import DataPlace
     from quorumcache.node.joining import wait_for_missed, wait_to_join, wait_unless_ended
 
     log = logging.getLogger("quorumcache.node")
-    end = end_of_service(with_stdin=watch_stdin)
     if not is_member(trusted, key, record, keeps=database is not None):
         log.info(
             "no node has the key %s in epoch %d of cluster %s: waiting for an epoch that names it; see quorumcache "
@@ -240,6 +252,7 @@ async def _serve(
 ) -> bool:
     """Start the node, and stop it when `_watch` ends. Return the result of `_watch`."""
     from quorumcache.cli.service_manager import report_started
+    from quorumcache.node.disk_watch import stalls_logged
     from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 
     collect_seldom()
@@ -249,7 +262,11 @@ async def _serve(
         place.note_start(running.info.name, resumed=running.resumed)
         _log_start(running, log)
         report_started()
-        return await _watch(running, end, log)
+        with stalls_logged(running.info.name, running.storage):
+            starts_again = await _watch(running, end, log)
+        if open_count := await running.server.drain():
+            log.warning("%s stops without answering %d request(s)", running.info.name, open_count)
+        return starts_again
     finally:
         await running.stop()
 

@@ -191,7 +191,8 @@ def _origin(
     """Return the server or file that the user named."""
     import ssl
 
-    from quorumcache.cli.gateway import load_certificate, read_password
+    from quorumcache.cli.certificates import load_certificate
+    from quorumcache.cli.gateway import read_password
     from quorumcache.ops.transfer.address import parse_url
 
     is_typed = not source.startswith("env:")

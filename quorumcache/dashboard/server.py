@@ -17,7 +17,9 @@ from quorumcache.dashboard.figures import History
 from quorumcache.dashboard.page import draft_in, render
 from quorumcache.gateway.http import refusal_of_web_page
 from quorumcache.net.http_server import Listener
+from quorumcache.net.open_files import OpenFiles
 from quorumcache.ops.examination import Examination
+from quorumcache.telemetry.prometheus import CONTENT_TYPE, Metrics
 
 EXAMINE_S: Final = 5.0
 _FILES: Final = {"/page.css": "text/css", "/page.js": "text/javascript"}
@@ -46,7 +48,7 @@ class Dashboard:
         self._trusted = trusted
         self._examine = examine
         self._draft_file = draft_file
-        self._listener = Listener("127.0.0.1", port)
+        self._listener = Listener("127.0.0.1", port, open_files=OpenFiles("dashboard"))
         self._history = History()
         self._events = Events()
         self._found: Examination | None = None
@@ -60,7 +62,7 @@ class Dashboard:
         """Examine the cluster once, and start to listen. Raises OSError if the port is not available."""
         await self.refresh()
         app = web.Application()
-        app.add_routes(web.get(path, self._answer) for path in ("/", *_FILES))
+        app.add_routes(web.get(path, self._answer) for path in ("/", "/metrics", *_FILES))
         await self._listener.start(app)
 
     async def run(self) -> None:
@@ -76,6 +78,10 @@ class Dashboard:
         self._history.add(self._found, time.monotonic())
         self._events.add(self._found, time.time())
 
+    async def drain(self) -> int:
+        """Take no further request, and answer the begun ones. Return how many browsers still wait after the limit."""
+        return await self._listener.drain()
+
     async def stop(self) -> None:
         """Stop listening."""
         await self._listener.stop()
@@ -83,6 +89,9 @@ class Dashboard:
     async def _answer(self, request: web.Request) -> web.Response:
         if (refusal := refusal_of_web_page(request)) is not None:
             return refusal
+        if request.path == "/metrics":
+            self._listener.open_files.add_metrics(metrics := Metrics())
+            return web.Response(body=metrics.page(), headers={"Content-Type": CONTENT_TYPE})
         if request.path in _FILES:
             body = (resources.files("quorumcache.dashboard") / request.path[1:]).read_bytes()
             return web.Response(body=body, content_type=_FILES[request.path], headers=_PAGE_HEADERS)

@@ -31,6 +31,7 @@ from quorumcache.gateway.idempotency import Receipts
 from quorumcache.gateway.monitoring import Monitoring
 from quorumcache.gateway.requests import Refused, Uploads, check_unconditional, key_of, parameters_of, ttl_of
 from quorumcache.net.http_server import Listener, error
+from quorumcache.net.open_files import OpenFiles
 from quorumcache.telemetry.prometheus import Metrics
 from quorumcache.telemetry.timings import Timings
 
@@ -68,7 +69,7 @@ class HttpGateway:
     """
 
     def __init__(self, client: Client, *, host: str, port: int, any_name: bool = False) -> None:
-        self._listener = Listener(host, port)
+        self._listener = Listener(host, port, open_files=OpenFiles("gateway"))
         self.requests_count = 0
         self._client = client
         self._clients: dict[str, Client] = {}
@@ -84,7 +85,7 @@ class HttpGateway:
         self._under_way = self._writing_bytes = 0
         self._timings = Timings()
         self._errors = Counter[str]()
-        self.monitoring = Monitoring(client, self._metrics)
+        self.monitoring = Monitoring(client, self._metrics, self._listener.open_files)
 
     async def start(self) -> None:
         """Start to listen. Raises OSError if the address is not available."""
@@ -106,6 +107,11 @@ class HttpGateway:
     def port(self) -> int:
         """The port on which the gateway listens. After `start` it is never 0."""
         return self._listener.port
+
+    async def drain(self) -> int:
+        """Take no further request, and answer the begun ones. Return how many clients still wait after the limit."""
+        self.monitoring.is_stopping = True
+        return await self._listener.drain()
 
     async def stop(self) -> None:
         """Stop listening. Open requests have one second to end."""
@@ -217,6 +223,7 @@ class HttpGateway:
         metrics = client_metrics(self._client)
         metrics.durations("http_request_duration_seconds", "Time that a request waits for the cluster.", self._timings)
         metrics.by_label("http_errors_total", "Requests for keys that failed.", "error", self._errors)
+        self._listener.open_files.add_metrics(metrics)
         return metrics
 
     @web.middleware

@@ -9,13 +9,17 @@ from aiohttp import web
 from quorumcache.client import Client
 from quorumcache.client.metrics import quorum_margin_of
 from quorumcache.net.http_server import Listener, error
+from quorumcache.net.open_files import OpenFiles
 from quorumcache.telemetry.prometheus import CONTENT_TYPE, Metrics
 
 
 class Monitoring:
     """The pages that describe the gateway with this `client`. `metrics` is called for each scrape."""
 
-    def __init__(self, client: Client, metrics: Callable[[], Metrics]) -> None:
+    def __init__(self, client: Client, metrics: Callable[[], Metrics], open_files: OpenFiles | None = None) -> None:
+        #: Set when the server has begun to stop.
+        self.is_stopping = False
+        self._open_files = open_files
         self._client = client
         self._metrics = metrics
 
@@ -26,7 +30,7 @@ class Monitoring:
 
     async def listen(self, host: str, port: int) -> Listener:
         """Serve the pages until the caller stops the listener. Raises OSError if the address is not available."""
-        app, listener = web.Application(), Listener(host, port)
+        app, listener = web.Application(), Listener(host, port, open_files=self._open_files)
         self.add_routes(app)
         app.router.add_get("/healthz", self._alive)
         await listener.start(app)
@@ -36,6 +40,8 @@ class Monitoring:
         return web.Response(body=self._metrics().page(), headers={"Content-Type": CONTENT_TYPE})
 
     async def _ready(self, request: web.Request) -> web.Response:
+        if self.is_stopping:
+            return error(503, "not_ready", "it stops")
         if quorum_margin_of(self._client) < 0:
             return error(503, "not_ready", f"it has no quorum without {', '.join(self._client.unreachable)}")
         return await self._alive(request)

@@ -19,13 +19,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from quorumcache.net import tls
-from quorumcache.net.open_files import files_max
+from quorumcache.net.accepting import RETRY_S
+from quorumcache.net.open_files import OpenFiles, files_max
 
 #: So many connections may wait, but they get at most a quarter of the open files. Others stay in the system's backlog.
 WAITING_MAX: Final = 1024
 WAIT_S_MAX: Final = 10.0
-#: The pause after the system could not hand over a connection, usually because no file descriptor was left.
-RETRY_S: Final = 0.1
 #: Windows has no `poll`, and its event loop cannot watch a listening socket.
 IS_SUPPORTED: Final = hasattr(select, "poll")
 
@@ -39,8 +38,12 @@ class AcceptLine:
     """
 
     def __init__(
-        self, listening: Sequence[socket.socket], shake_hands: Callable[[socket.socket], Awaitable[object]]
+        self,
+        listening: Sequence[socket.socket],
+        shake_hands: Callable[[socket.socket], Awaitable[object]],
+        open_files: OpenFiles | None = None,
     ) -> None:
+        self._open_files = open_files or OpenFiles()
         self._loop = asyncio.get_running_loop()
         self._listening = listening
         self._shake_hands = shake_hands
@@ -75,7 +78,7 @@ class AcceptLine:
     def _accept(self, listening: socket.socket) -> None:
         for _ in range(min(WAITING_MAX, files_max() // 4) - len(self._waiting)):
             try:
-                self._waiting.append((listening.accept()[0], self._loop.time() + WAIT_S_MAX))
+                connection = listening.accept()[0]
             except (BlockingIOError, ConnectionAbortedError):
                 break
             except OSError as fault:
@@ -83,6 +86,10 @@ class AcceptLine:
                 self._loop.remove_reader(listening.fileno())
                 self._retries[listening] = self._loop.call_later(RETRY_S, self._watch, listening)
                 break
+            if self._open_files.urgent_refusal(connection.fileno()):
+                connection.close()
+            else:
+                self._waiting.append((connection, self._loop.time() + WAIT_S_MAX))
         if self._turn is None:
             self._begin_next()
 

@@ -19,8 +19,11 @@ from aiohttp.http import HttpProcessingError
 from aiohttp.http_exceptions import BadStatusLine, InvalidURLError, LineTooLong
 
 from quorumcache.net import accept_line, tls
+from quorumcache.net.accepting import keep_alive
+from quorumcache.net.open_files import OpenFiles, descriptor_of, is_spare
 from quorumcache.net.paced_writes import PacedWrites
 from quorumcache.net.slow_clients import SlowPeers
+from quorumcache.net.stopping import drained
 
 BACKLOG: Final = 512
 SHUTDOWN_S_MAX: Final = 1.0
@@ -28,6 +31,10 @@ SHUTDOWN_S_MAX: Final = 1.0
 HEAD_S_MAX: Final = 10.0
 #: How many connections that have not sent their first request may be open.
 SILENT_MAX: Final = 512
+#: Further connections are refused. A node has its own limits (admission.py).
+CONNECTIONS_MAX: Final = 10_000
+#: A server that is short of connections still answers these.
+MONITORING_PATHS: Final = frozenset(("/healthz", "/readyz", "/metrics"))
 KEEPALIVE_S_MAX: Final = 75.0
 #: Messages above this size usually arrive in several parts.
 LARGE_BYTES: Final = 64 << 10
@@ -60,11 +67,13 @@ class Connection(web.RequestHandler):
     """
 
     __slots__ = (
-        "_on_lost",
+        "_accepts",
         "_slow",
         "_wire",
         "_writes",
+        "answering_count",
         "client",
+        "is_admitted",
         "is_unwanted",
         "on_event",
         "on_large",
@@ -72,12 +81,14 @@ class Connection(web.RequestHandler):
         "unread_bytes",
     )
 
-    def __init__(
-        self, server: web.Server, slow: SlowPeers[Connection], on_lost: Callable[[Connection], None], **options: Any
-    ) -> None:
+    def __init__(self, server: web.Server, slow: SlowPeers[Connection], accepts: _Accepts, **options: Any) -> None:
         super().__init__(server, loop=asyncio.get_running_loop(), **options)
         self._slow = slow
-        self._on_lost = on_lost
+        self._accepts = accepts
+        #: The requests that have begun, and whose answers are not written yet.
+        self.answering_count = 0
+        #: Whether the server has found room for this client.
+        self.is_admitted = False
         self._wire: asyncio.Transport | None = None
         self._writes: PacedWrites | None = None
         self.received_bytes = self.unread_bytes = 0
@@ -97,13 +108,15 @@ class Connection(web.RequestHandler):
         super().connection_made(transport)
         if self.is_unwanted:
             self.abort()
+        else:
+            self._accepts.enter(self, self._wire)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         if self._writes is not None:
             self._writes.discard()
         self._wire = self._writes = None
         self._slow.remove(self)
-        self._on_lost(self)
+        self._accepts.leave(self)
         super().connection_lost(exc)
         if self.on_event is not None:
             self.on_event()
@@ -116,6 +129,17 @@ class Connection(web.RequestHandler):
         super().data_received(data)
         if self.on_event is not None:
             self.on_event()
+
+    def count_request(self) -> None:
+        """Count the running request. aiohttp gives it a task, which also writes the answer."""
+
+        def end(_task: object) -> None:
+            self.answering_count -= 1
+
+        task = asyncio.current_task()
+        assert task is not None
+        self.answering_count += 1
+        task.add_done_callback(end)
 
     def pace(self, websocket: web.WebSocketResponse) -> None:
         """Let the prepared `websocket` send large messages in pieces. aiohttp has no public way to do this."""
@@ -172,6 +196,13 @@ def error(status: int, name: str, detail: str) -> web.Response:
     return web.json_response({"error": name, "detail": detail}, status=status, headers=headers, dumps=_dumps)
 
 
+def _bytes_of_refusal(detail: str) -> bytes:
+    """Return a whole response for a client whose request is not read."""
+    body = _dumps({"error": "busy", "detail": detail}).encode()
+    head = "HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConnection: close\r\nContent-Type: application/json"
+    return f"{head}\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
+
+
 def _dumps(value: object) -> str:
     return json.dumps(value) + "\n"
 
@@ -183,8 +214,11 @@ class _Accepts:
     `KEEPALIVE_S_MAX`. With `for_sessions`, connections that open no session are closed too.
     """
 
-    def __init__(self, server: web.Server, *, for_sessions: bool) -> None:
+    def __init__(self, server: web.Server, open_files: OpenFiles, *, for_sessions: bool) -> None:
         self._server = server
+        self._open_files = open_files
+        self._open: set[Connection] = set()
+        self._is_draining = False
         self._for_sessions = for_sessions
         self._answer = server.request_handler
         server.request_handler = self._handle
@@ -195,7 +229,7 @@ class _Accepts:
         handler = Connection(
             self._server,
             self._slow,
-            self._forget,
+            self,
             logger=_log,
             access_log=None,
             keepalive_timeout=KEEPALIVE_S_MAX,
@@ -206,13 +240,57 @@ class _Accepts:
         self._silent[handler] = asyncio.get_running_loop().call_later(HEAD_S_MAX, self._end, handler)
         return handler
 
+    def enter(self, connection: Connection, transport: asyncio.Transport) -> None:
+        """Take a new connection, or close it at once if it has a reserved descriptor."""
+        self._open.add(connection)
+        keep_alive(transport.get_extra_info("socket"))
+        if why := self._open_files.urgent_refusal(descriptor_of(transport)):
+            transport.write(_bytes_of_refusal(why))
+            transport.close()
+
+    def leave(self, connection: Connection) -> None:
+        """Forget a connection that has ended."""
+        self._open.discard(connection)
+        self._forget(connection)
+
+    def close_idle(self) -> int:
+        """Take no further request, and close the connections that have their answers. Return how many are open."""
+        self._is_draining = True
+        for connection in list(self._open):
+            if not connection.answering_count:
+                connection.force_close()
+        return len(self._open)
+
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer a request.
 
         The first request cancels the connection's `HEAD_S_MAX` timer, unless the connection has to open a session.
         """
-        if not self._for_sessions:
-            self._forget(request.protocol)
+        if self._for_sessions:
+            return await self._answer_in_json(request)
+        connection = cast(Connection, request.protocol)
+        connection.count_request()
+        self._forget(connection)
+        refusal = self._refusal(connection, request)
+        answer = await self._answer_in_json(request) if refusal is None else refusal
+        if self._is_draining or not connection.is_admitted:
+            answer.force_close()
+        return answer
+
+    def _refusal(self, connection: Connection, request: web.BaseRequest) -> web.Response | None:
+        files = self._open_files
+        if self._is_draining:
+            return error(503, "unavailable", f"the {files.who} stops, so nothing was done: try again")
+        if connection.is_admitted:
+            return None
+        descriptor, is_crowded = descriptor_of(request.transport), len(self._open) > CONNECTIONS_MAX
+        connection.is_admitted = not (is_crowded or is_spare(descriptor))
+        if connection.is_admitted or request.path in MONITORING_PATHS:
+            return None
+        too_many = f"the {files.who} has {CONNECTIONS_MAX} connections: close unused ones"
+        return error(503, "busy", files.refusal(descriptor) or files.refuse(too_many))
+
+    async def _answer_in_json(self, request: web.BaseRequest) -> web.StreamResponse:
         try:
             return await self._answer(request)
         except web.HTTPException as fault:  # aiohttp would answer in plain text.
@@ -243,12 +321,19 @@ class Listener:
     """Listens at `host:port` for an application, over TLS if `context` is given.
 
     With port 0, the system chooses a free port, and `port` has its number after `start`. With `for_sessions`, only
-    connections that carry sessions may stay open.
+    connections that carry sessions may stay open. The listeners of one process share their `open_files`.
     """
 
     def __init__(
-        self, host: str, port: int, *, context: ssl.SSLContext | None = None, for_sessions: bool = False
+        self,
+        host: str,
+        port: int,
+        *,
+        context: ssl.SSLContext | None = None,
+        for_sessions: bool = False,
+        open_files: OpenFiles | None = None,
     ) -> None:
+        self.open_files = open_files or OpenFiles("server")
         self.host = host
         self.port = port
         #: The IP addresses that `host` stood for at the start.
@@ -264,7 +349,7 @@ class Listener:
         runner = web.AppRunner(app, shutdown_timeout=SHUTDOWN_S_MAX)
         await runner.setup()
         assert runner.server is not None
-        self._accepts = _Accepts(runner.server, for_sessions=self._for_sessions)
+        self._accepts = _Accepts(runner.server, self.open_files, for_sessions=self._for_sessions)
         try:
             self._server = await self._listen(self._accepts)
         except OSError:
@@ -292,19 +377,29 @@ class Listener:
             for each in listening:
                 each.listen(BACKLOG)
             on_failure.pop_all()
-        return accept_line.AcceptLine(listening, partial(loop.connect_accepted_socket, accepts, **options))
+        shake_hands = partial(loop.connect_accepted_socket, accepts, **options)
+        return accept_line.AcceptLine(listening, shake_hands, self.open_files)
+
+    async def drain(self) -> int:
+        """Take no further request, and wait for the answers to the begun ones. Return how many clients still wait."""
+        await self.stop_accepting()
+        return 0 if self._accepts is None else await drained(self._accepts.close_idle)
+
+    async def stop_accepting(self) -> None:
+        """Stop listening. Open connections stay."""
+        server, self._server = self._server, None
+        if isinstance(server, accept_line.AcceptLine):
+            await server.stop()
+        elif server is not None:
+            await _close(server)
+        if self._accepts is not None:
+            self._accepts.stop()
 
     async def stop(self) -> None:
         """Stop listening. Open requests have `SHUTDOWN_S_MAX` to end."""
         runner, self._runner = self._runner, None
         if runner is not None:
-            assert self._server is not None
-            assert self._accepts is not None
-            if isinstance(self._server, accept_line.AcceptLine):
-                await self._server.stop()
-            else:
-                await _close(self._server)
-            self._accepts.stop()
+            await self.stop_accepting()
             await runner.cleanup()
 
 

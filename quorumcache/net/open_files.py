@@ -1,40 +1,53 @@
-"""Keeps a node's last file descriptors from clients' sessions. The node needs them for its disk, peers and status.
+"""Keeps a server's last file descriptors from its clients. It needs them for its disk, its nodes and its status.
 
-POSIX always gives out the lowest free descriptor. So a descriptor's number tells how many others were open.
+POSIX always gives out the lowest free descriptor. So a descriptor's number tells how many others were open:
+
+- A client with a descriptor below the *spare* ones is served.
+- The first half of the spare descriptors is for refusals, health checks and a node's peers.
+- The second half is *reserved*. A connection that gets one of these is closed at once.
 """
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import logging
+import math
 import os
 import sys
 import time
 from typing import Final
 
-#: Sessions of clients leave this many descriptors free, or a quarter of a lower limit.
+from quorumcache.telemetry.prometheus import Metrics
+
+#: Clients leave this many descriptors free, or a sixteenth of a high limit, or a quarter of a low one.
 SPARE_COUNT: Final = 64
-#: A shortage is reported for this long after it was last seen.
+#: A shortage is reported for this long after it was last seen. The log has one line about refusals in this time.
 SHORTAGE_S: Final = 60.0
 
-_log = logging.getLogger("quorumcache.node")
+_log = logging.getLogger("quorumcache.server")
 
 
 class OpenFiles:
-    """Notices and logs that the process runs out of file descriptors."""
+    """Decides which clients a server has descriptors for, and counts and logs the others. `who` names the server."""
 
-    def __init__(self) -> None:
-        self._short_until_s = 0.0
+    def __init__(self, who: str = "node") -> None:
+        self.who = who
+        self.refused_count = 0
+        self._short_until_s = self._quiet_until_s = -math.inf
 
     def refusal(self, descriptor: int) -> str:
-        """Return why a client's session may not keep its socket `descriptor`, or an empty string if it may."""
-        limit = files_max()
-        if descriptor < limit - min(SPARE_COUNT, limit // 4):
-            return ""
-        why = f"the node is near its limit of {limit} open files: raise it with ulimit -n or LimitNOFILE"
-        if time.monotonic() >= self._short_until_s:
-            _log.error("further clients are refused, because %s", why, extra={"event": "open_files"})
-        self._short_until_s = time.monotonic() + SHORTAGE_S
+        """Return why a client may not keep its socket `descriptor`, or an empty string if it may."""
+        return self.refuse(self._note_shortage()) if is_spare(descriptor) else ""
+
+    def urgent_refusal(self, descriptor: int) -> str:
+        """Do the same as `refusal` for a connection that has to be closed at once, whatever it asks for."""
+        return self.refusal(descriptor) if _is_among_last(descriptor, 0.5) else ""
+
+    def refuse(self, why: str) -> str:
+        """Count and log that a client is refused, and return `why`."""
+        self.refused_count += 1
+        self._report(why)
         return why
 
     def are_short(self) -> bool:
@@ -44,7 +57,41 @@ class OpenFiles:
             os.close(descriptor)
         except OSError as fault:
             descriptor = files_max() if fault.errno in (errno.EMFILE, errno.ENFILE) else 0
-        return bool(self.refusal(descriptor)) or time.monotonic() < self._short_until_s
+        if is_spare(descriptor):
+            self._report(self._note_shortage())
+        return time.monotonic() < self._short_until_s
+
+    def add_metrics(self, metrics: Metrics) -> None:
+        """Add the metrics that all servers other than nodes have."""
+        metrics.number("server_refused_clients_total", "Connections beyond a limit.", self.refused_count)
+        metrics.number("server_open_files_short", "1 if open files were short in the last minute.", self.are_short())
+
+    def _note_shortage(self) -> str:
+        self._short_until_s = time.monotonic() + SHORTAGE_S
+        return f"the {self.who} is near its limit of {files_max()} open files: raise it with ulimit -n or LimitNOFILE"
+
+    def _report(self, why: str) -> None:
+        if (now_s := time.monotonic()) >= self._quiet_until_s:
+            self._quiet_until_s = now_s + SHORTAGE_S
+            text = "further clients are refused (%d so far), because %s"
+            _log.error(text, self.refused_count, why, extra={"event": "open_files"})
+
+
+def is_spare(descriptor: int) -> bool:
+    """Return whether no client may keep this descriptor."""
+    return _is_among_last(descriptor, 1)
+
+
+def _is_among_last(descriptor: int, part: float) -> bool:
+    """Return whether `descriptor` is in the last `part` of the spare descriptors."""
+    limit = files_max()
+    return descriptor >= limit - int(part * min(max(SPARE_COUNT, limit // 16), limit // 4))
+
+
+def descriptor_of(transport: asyncio.BaseTransport | None) -> int:
+    """Return the descriptor of a connection, or -1 if it has none."""
+    own = None if transport is None else transport.get_extra_info("socket")
+    return -1 if own is None else int(own.fileno())
 
 
 def files_max() -> int:

@@ -34,6 +34,7 @@ from quorumcache.net.held_answers import HeldAnswers
 from quorumcache.net.http_server import Connection, Listener, error
 from quorumcache.net.open_files import OpenFiles
 from quorumcache.net.pings import Pings, cut_when_silent
+from quorumcache.net.stopping import drained
 from quorumcache.telemetry.node_metrics import node_metrics
 from quorumcache.telemetry.prometheus import CONTENT_TYPE
 from quorumcache.telemetry.timings import Timings
@@ -139,7 +140,11 @@ class NodeServer:
             certificate = tls.certificate_of(key)
             context = tls.server_context(key, certificate)
             self._binding = tls.binding_of(certificate.public_bytes(Encoding.DER))
-        self._listener = Listener(host, port, context=context, for_sessions=True)
+        self.open_files = OpenFiles()
+        self._listener = Listener(host, port, context=context, for_sessions=True, open_files=self.open_files)
+        #: The frames that are being answered.
+        self._answering_count = 0
+        self._is_draining = False
         self.sessions_count = 0
         #: Open sessions of clients and nodes that speak only protocols before 5.
         self.outdated_count = 0
@@ -162,7 +167,6 @@ class NodeServer:
         self._admission = Admission(sessions_max, frozenset(node.key for node in configuration.nodes))
         #: Decides which key's requests are next. Nodes are exempt, because they forward what clients wrote.
         self.turns = Turns(is_exempt=lambda client: client in self._admission.nodes)
-        self.open_files = OpenFiles()
         self._wrap = wrap
         self._timings = Timings()
         self._backlog = Backlog()
@@ -180,7 +184,7 @@ class NodeServer:
             "clients": self._admission.clients_count,
             "outdated": self.outdated_count,
             "earlier": self.earlier_count,
-            "refused": self.sessions_refused_count,
+            "refused": self.sessions_refused_count + self.open_files.refused_count,
             "broken": self.sessions_broken_count,
         }
 
@@ -215,6 +219,15 @@ class NodeServer:
     def port(self) -> int:
         """The port on which the server listens. After `start` it is never 0."""
         return self._listener.port
+
+    async def drain(self) -> int:
+        """Take no further request, and answer the begun ones. Return how many are open after `op_time`.
+
+        No client accepts a later answer. Clients send the other requests again over their next session.
+        """
+        self._is_draining = True
+        await self._listener.stop_accepting()
+        return await drained(lambda: self._answering_count, self._configuration.op_time_us / 1e6)
 
     async def stop(self) -> None:
         """Close all sessions and stop listening."""
@@ -372,7 +385,8 @@ class NodeServer:
             return None
         socket = None if hello.client in self._admission.nodes else websocket.get_extra_info("socket")
         if socket is not None and (why := self.open_files.refusal(socket.fileno())):
-            await self._refuse(websocket, h.TOO_MANY, why)
+            self.last_refusal = why
+            await websocket.send_bytes(h.refusal(h.TOO_MANY, why))  # `open_files` has counted it.
             return None
         channel, answer = h.welcome(
             opening,
@@ -477,6 +491,15 @@ class NodeServer:
         waiting, now_s = self._backlog.since_s, asyncio.get_running_loop().time
 
         async def answer(frame: bytes) -> None:
+            if self._is_draining:
+                return
+            self._answering_count += 1
+            try:
+                await answer_frame(frame)
+            finally:
+                self._answering_count -= 1
+
+        async def answer_frame(frame: bytes) -> None:
             connection.unread_bytes = 0
             if large:
                 large.discard(connection)

@@ -315,3 +315,16 @@ async def test_a_late_beat_does_not_set_a_workers_clock_back(lead_us: int) -> No
     for late_us in (0, 60_000_000):
         clock.note(now_us() + lead_us - late_us)
         assert lead_us - 100 <= clock.lead_us <= lead_us
+
+
+async def test_many_readers_of_one_large_value_share_its_answer(
+    agent: LocalAgent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorumcache.agent.session.HELD_BYTES_MAX", 5 << 20)
+    monkeypatch.setattr("quorumcache.agent.session.UNREAD_BYTES_MAX", 1 << 20)
+    await (cache := await agent.worker()).set("page", page := random.randbytes(100_000))
+    for _ in range(100):  # The worker's window opens.
+        await asyncio.gather(*(cache.get(f"other{number}") for number in range(20)))
+    assert set(await asyncio.gather(*(cache.get("page") for _ in range(300)))) == {page}
+    assert not agent.running._events["dropped"]
+    assert not any(session.held_bytes() for session in agent.running._sessions)

@@ -9,7 +9,8 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ec import SECP256R1, generate_private_key
 
-from quorumcache.cli.gateway import PASSWORD_VARIABLE, _tls, read_password
+from quorumcache.cli.certificates import ServedCertificate
+from quorumcache.cli.gateway import PASSWORD_VARIABLE, read_password
 from quorumcache.errors import KeyFileError
 from tests.support.tracebacks import told
 
@@ -45,7 +46,7 @@ def test_secrets_of_the_gateway_that_others_can_read_are_refused(tmp_path: Path)
         read_password(path, PASSWORD_VARIABLE)
     path = secret_file(tmp_path / "key.pem", PLAIN, 0o640)
     with pytest.raises(KeyFileError, match=f"--tls-key: .*chmod 600 {path}"):
-        _tls(tmp_path / "cert.pem", path)
+        ServedCertificate(tmp_path / "cert.pem", path)
 
 
 @pytest.mark.parametrize("content", ["", "\n" + PASSWORD, PASSWORD * 100])
@@ -66,7 +67,7 @@ def test_an_invalid_password_is_refused_and_not_shown(tmp_path: Path, content: s
 )
 def test_an_invalid_tls_key_is_refused_and_not_shown(tmp_path: Path, content: str, said: str) -> None:
     path = secret_file(tmp_path / "file", content)
-    text = told(lambda: _tls(tmp_path / "cert.pem", path))
+    text = told(lambda: ServedCertificate(tmp_path / "cert.pem", path))
     assert said in text
     assert content[60:80] not in text
 
@@ -76,3 +77,10 @@ def test_a_password_in_place_of_its_file_is_not_repeated() -> None:
     with pytest.raises(KeyFileError, match="--password-file: there is no such file") as caught:
         read_password(Path(PASSWORD), PASSWORD_VARIABLE)
     assert PASSWORD not in str(caught.value)
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+def test_a_final_line_end_is_no_part_of_a_password(monkeypatch: pytest.MonkeyPatch, end: str) -> None:
+    monkeypatch.setenv(PASSWORD_VARIABLE, f"{PASSWORD} {end}")
+    for given in (None, Path(f"env:{PASSWORD_VARIABLE}")):
+        assert read_password(given, PASSWORD_VARIABLE) == f"{PASSWORD} "

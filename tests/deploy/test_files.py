@@ -14,10 +14,14 @@ import yaml
 
 from quorumcache.agent.agent import Agent
 from quorumcache.cli.app import app
+from quorumcache.cli.certificates import ServedCertificate
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.gateway.redis.metrics import redis_metrics
+from quorumcache.net.stopping import STOP_S_MAX
+from quorumcache.telemetry.prometheus import Metrics
 from quorumcache.testing import LocalCluster
+from tests.cli.test_certificates import deliver
 from tests.support.monitoring import DEPLOY, alert_rules, get, grafana_queries, program
 
 DOCS = DEPLOY.parent / "docs"
@@ -31,12 +35,18 @@ async def test_queries_and_docs_name_the_metrics_that_are_served(tmp_path: Path)
         pages += HttpGateway(client, host="127.0.0.1", port=0)._metrics().page().decode()
         pages += redis_metrics(RedisGateway(client, Settings())).page().decode()
         pages += Agent(client, print).metrics().page().decode()
+    ServedCertificate(*deliver(tmp_path, 1, 30)).add_metrics(metrics := Metrics())
+    pages += metrics.page().decode()
     served = set(re.findall(r"# TYPE quorumcache_(\w+)", pages))
     queries = " ".join([*grafana_queries(), *(rule["expr"] for rule in alert_rules())])
     assert set() < set(re.findall(r"(?<!:)quorumcache_(\w+?)(?:_bucket|_count)?\b", queries)) <= served
     assert set(re.findall(r"\w+:\w+:\w+", queries)) == {rule["record"] for rule in alert_rules() if "record" in rule}
     assert (
-        set(re.findall(r"`((?:node|client|agent|outbox|redis|http)_\w+)", (DOCS / "reference/metrics.md").read_text()))
+        set(
+            re.findall(
+                r"`((?:node|client|agent|outbox|redis|http|server)_\w+)", (DOCS / "reference/metrics.md").read_text()
+            )
+        )
         == served
     )
 
@@ -60,6 +70,16 @@ def test_the_services_use_options_that_exist_and_survive_a_power_cut() -> None:
         context = typer.main.get_command(app).get_command(None, name).make_context(name, options)
         assert not context.args
         assert name != "node" or (context.params["storage"], context.params["durability"]) == ("sqlite", "power")
+
+
+def test_the_services_allow_for_an_orderly_stop() -> None:
+    allowed_s = [re.findall(r"TimeoutStopSec=(\d+)", unit.read_text())[0] for unit in DEPLOY.glob("systemd/*")]
+    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"].values()
+    allowed_s += [service["stop_grace_period"].removesuffix("s") for service in services if "command" in service]
+    for text in ((DEPLOY / f"kubernetes/{name}.yaml").read_text() for name in ("nodes", "application")):
+        waits_s = sum(map(int, re.findall(r"--stop-wait=(\d+)", text)))
+        allowed_s.append(int(re.findall(r"terminationGracePeriodSeconds: (\d+)", text)[0]) - waits_s)
+    assert min(map(int, allowed_s)) > STOP_S_MAX
 
 
 def _fake(directory: Path, name: str, script: str) -> dict[str, str]:

@@ -166,7 +166,8 @@ async def test_a_node_near_its_limit_of_open_files_refuses_clients_and_still_rep
     node = await machine.start()
     try:
         assert "open_files_short 0" in await machine.shown()
-        monkeypatch.setattr(open_files, "files_max", lambda: 4)
+        # Each descriptor is a spare one, and none is reserved.
+        monkeypatch.setattr(open_files, "_is_among_last", lambda descriptor, part: part == 1)
         connecting = asyncio.create_task(machine.client())
         await _until(lambda: "open files" in node.server.last_refusal)
         connecting.cancel()

@@ -85,12 +85,13 @@ class Raw:
 class GatewayProcess:
     """`quorumcache gateway` on a port that stays the same after a restart. Its log must have no traceback."""
 
-    def __init__(self, cluster: LocalCluster, directory: Path) -> None:
+    def __init__(self, cluster: LocalCluster, directory: Path, *options: str) -> None:
         (directory / "cluster.toml").write_text(to_toml(cluster.signed))
         write_key_file(directory / "writer.key", cluster.writers["default"], role="writer")
         (self.port,) = free_ports(1)
         self._log = directory / "log"
         self._options = ["-c", str(directory), "-k", str(directory / "writer.key"), "--port", str(self.port)]
+        self._options += options
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -102,14 +103,22 @@ class GatewayProcess:
     async def start(self) -> None:
         with self._log.open("w") as log:
             command = [sys.executable, "-m", "quorumcache.cli", "gateway", *self._options]
-            self._process = await asyncio.create_subprocess_exec(*command, stdout=log, stderr=subprocess.STDOUT)
+            self.process = await asyncio.create_subprocess_exec(*command, stdout=log, stderr=subprocess.STDOUT)
         while "Serving" not in self._log.read_text():
-            assert self._process.returncode is None, self._log.read_text()
+            assert self.process.returncode is None, self._log.read_text()
             await asyncio.sleep(0.05)
 
+    async def terminate(self) -> int:
+        """Stop the gateway with SIGTERM, and return its exit code."""
+        self.process.terminate()
+        code = await self.process.wait()
+        assert "Traceback" not in self._log.read_text(), self._log.read_text()
+        return code
+
     async def kill(self) -> None:
-        self._process.kill()
-        await self._process.wait()
+        if self.process.returncode is None:
+            self.process.kill()
+        await self.process.wait()
         assert "Traceback" not in self._log.read_text(), self._log.read_text()
 
 

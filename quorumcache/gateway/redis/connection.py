@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from quorumcache.gateway.redis.execution.batches import Batches
 from quorumcache.gateway.redis.execution.dispatch import Dispatch
 from quorumcache.gateway.redis.execution.gets import RunningGets, keys_of_gets
+from quorumcache.gateway.redis.execution.jobs import STOPS
 from quorumcache.gateway.redis.protocol.encoding import encode
 from quorumcache.gateway.redis.protocol.output import Output
 from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, Requests
 from quorumcache.gateway.redis.state.session import Session
+from quorumcache.net.open_files import descriptor_of
 from quorumcache.redis_store.errors import Fault
 from quorumcache.redis_store.executor.memory import LARGE_VALUE_BYTES
 
@@ -30,6 +32,8 @@ _LARGE_REQUESTS_BYTES: Final = 64 << 10
 _STRANGER_BYTES_MAX: Final = 16 << 10
 #: Before a connection says LOADING, it waits this long for further requests of the same pipeline.
 _REST_OF_PIPELINE_S: Final = 0.1
+#: Redis's own text, because libraries look for it.
+TOO_MANY: Final = "ERR max number of clients reached"
 
 
 class Connection(asyncio.Protocol):
@@ -46,6 +50,8 @@ class Connection(asyncio.Protocol):
         self._is_held = False
         self._is_paused = False
         self._wants_end = False
+        #: During the gateway's stop, further bytes from the client are dropped.
+        self._is_finishing = False
         #: Whether a command may have had an effect since the client last had the replies to all its requests.
         self._may_have_written = False
         self._pushes: list[bytes] = []
@@ -66,8 +72,11 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         self._output = Output(self._transport, self._gateway.slow)
         peer = transport.get_extra_info("peername") or (self._gateway.settings.unix_socket or "?", 0)
-        if not self._gateway.admit(self):
-            self.refuse("ERR max number of clients reached")
+        if self._gateway.is_stopping:
+            self._output.close()
+            return
+        if not self._gateway.admit(self, descriptor_of(transport)):
+            self.refuse(TOO_MANY)
             return
         self.session = Session(self._gateway, self._gateway.next_id(), f"{peer[0]}:{peer[1]}", self)
         self._batches = Batches(self.session, self._requests)
@@ -75,7 +84,7 @@ class Connection(asyncio.Protocol):
         self._is_connected = True
 
     def data_received(self, data: bytes) -> None:
-        if not self._is_connected:
+        if not self._is_connected or self._is_finishing:
             return
         self._requests.feed(data)
         self._gateway.counts.input_bytes += len(data)
@@ -96,7 +105,7 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         # Earlier requests are still answered. For example, `printf ... | nc` closes its side first.
-        if not self._is_connected or self._batches.may_block:
+        if not self._is_connected or self._batches.may_block or self._output.is_lingering:
             return False  # Close at once. Otherwise a waiting BLPOP could take an item that nobody receives.
         self._wants_end = True
         if self.is_idle:
@@ -119,6 +128,15 @@ class Connection(asyncio.Protocol):
     def is_idle(self) -> bool:
         """Whether the connection waits for its client."""
         return self._dispatch is None and not self._is_held
+
+    def finish(self) -> None:
+        """Answer the requests that have arrived, and then close the connection. End the wait of a blocked command."""
+        self._is_finishing = True
+        if self.is_idle:
+            self._send_pushes()
+            self._output.close()
+        elif self.session.unblock is not None:
+            self.session.unblock(STOPS)
 
     def push(self, message: Any) -> None:
         """Send a message other than a reply. If replies are being made, it is sent after them."""
@@ -186,6 +204,8 @@ class Connection(asyncio.Protocol):
             if self._output.drained is not None:
                 self._output.drained.add_done_callback(self._caught_up)
                 return False
+            if self._is_finishing and self._gateway.loop.time() >= self._gateway.begins_until_s:
+                break
             if self._requests.is_empty and self._batches.is_empty:
                 batch = []
             elif keys := self._batches.take_gets():
@@ -195,7 +215,8 @@ class Connection(asyncio.Protocol):
                 batch = [[b"GET", key] for key in keys]
             elif (batch := self._take()) and session.is_ordinary and self._start_gets(keys_of_gets(batch)):
                 return True
-            if self._wants_end and (not batch or (self._batches.may_block and session.queue is None)):
+            is_last = self._wants_end or self._is_finishing
+            if is_last and (not batch or (self._batches.may_block and session.queue is None)):
                 break
             if not batch:
                 self._may_have_written = self._may_have_written and self._has_more_requests()
@@ -213,7 +234,11 @@ class Connection(asyncio.Protocol):
             if self._dispatch is not None:
                 return True
         self._send_pushes()
-        self._output.close()
+        if self._is_finishing and not self._wants_end:
+            self._resume_reading()
+            self._output.linger()
+        else:
+            self._output.close()
         return False
 
     def _start_gets(self, keys: list[bytes]) -> bool:
@@ -229,7 +254,7 @@ class Connection(asyncio.Protocol):
         self._go_on()
 
     def _has_more_requests(self) -> bool:
-        return self._is_paused or self._batches.has_more()
+        return self._is_paused or self._is_finishing or self._batches.has_more()
 
     def _may_say_loading(self) -> bool:
         """Return whether the client may send its whole pipeline again (protocol/unavailable.py)."""
@@ -254,7 +279,10 @@ class Connection(asyncio.Protocol):
         try:
             if bug is not None:
                 raise bug
-            self._reply(dispatch.encoded(says_loading))
+            if self._is_finishing and isinstance(dispatch, Dispatch) and any(x is STOPS for x in dispatch.replies):
+                self.session.is_ending = True
+            else:
+                self._reply(dispatch.encoded(says_loading))
         except Exception as error:  # noqa: BLE001 - a bug must not leave a client waiting
             self._fail(error)
         self._go_on()

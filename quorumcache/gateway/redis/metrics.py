@@ -21,6 +21,7 @@ def redis_metrics(gateway: SharedState) -> Metrics:
     number("redis_evicted_keys_total", "Keys that the gateway evicted.", gateway.executor.eviction.evicted_count)
     number("redis_open_connections", "Open connections.", len(gateway.sessions))
     number("redis_connections_total", "Connections that were accepted.", gateway.connections_count)
-    number("redis_refused_connections_total", "Connections beyond --connections-max.", gateway.refused_count)
+    number("redis_refused_connections_total", "Connections beyond a limit.", gateway.refused_count)
     number("redis_queued_bytes", "Memory of the commands that wait for their replies.", gateway.held_bytes)
+    gateway.open_files.add_metrics(metrics)
     return metrics

@@ -16,10 +16,12 @@ from typing import Final
 
 from quorumcache.client import Client
 from quorumcache.gateway.redis import commands
-from quorumcache.gateway.redis.connection import Connection
-from quorumcache.gateway.redis.protocol.listening import REDIS_BACKLOG, listening, port_of, tls_options
+from quorumcache.gateway.redis.connection import TOO_MANY, Connection
+from quorumcache.gateway.redis.protocol.listening import listening, port_of, tls_options
 from quorumcache.gateway.redis.settings import Settings, Worker
 from quorumcache.gateway.redis.state.shared import SharedState
+from quorumcache.net import stopping
+from quorumcache.net.accepting import accept_all, keep_alive
 from quorumcache.net.slow_clients import SlowPeers
 from quorumcache.redis_store.executor.memory import ReplyBudget
 
@@ -44,7 +46,9 @@ class RedisGateway(SharedState):
         )
         self.connections: dict[Connection, None] = {}  # The oldest first.
         self._sockets = ExitStack()
-        self._servers: list[asyncio.Server] = []
+        #: The TLS context for further connections. Replace it to show a renewed certificate.
+        self.tls = settings.tls
+        self._accepting: list[asyncio.Task[None]] = []
         self._handshakes: set[asyncio.Task[None]] = set()
         self._sweeper: asyncio.TimerHandle | None = None
         self._ending: asyncio.Task[None] | None = None
@@ -56,27 +60,31 @@ class RedisGateway(SharedState):
             settings = self.settings
             sockets = self._sockets.enter_context(listening(settings.host, settings.port, settings.unix_socket))
             self.port = port_of(sockets)
-            for each in sockets:
-                options = tls_options(settings.tls, each)
-                self._servers.append(
-                    await self.loop.create_server(
-                        partial(Connection, self), sock=each, backlog=REDIS_BACKLOG, **options
-                    )
-                )
+            self._accepting = [
+                self.loop.create_task(accept_all(each, self.adopt), name="accepting") for each in sockets
+            ]
         self.executor.start()
         self.client._engine.statistics.served = self.counts.served
         self._sweep()
 
+    async def drain(self) -> int:
+        """Take no further request, answer those that have arrived, and close each connection after its last reply.
+
+        A blocked command takes no item and gets no reply, as in Redis. Return how many connections are left after
+        `DRAIN_S_MAX`.
+        """
+        self.begins_until_s = self.loop.time() + stopping.BEGIN_S_MAX
+        for connection in list(self.connections):
+            connection.finish()
+        await self._stop_accepting()
+        return await stopping.drained(lambda: len(self.connections))
+
     async def stop(self) -> None:
-        """Stop listening, close all connections, and end the Lua worker."""
+        """Stop listening, close all connections at once, and end the Lua worker. Call `drain` first."""
         self.lua.close()
         if self._sweeper is not None:
             self._sweeper.cancel()
-        for server in self._servers:
-            server.close()
-        self._sockets.close()
-        for handshake in self._handshakes:
-            handshake.cancel()
+        await self._stop_accepting()
         for connection in list(self.connections):
             connection.abort()
         await asyncio.sleep(0)
@@ -84,15 +92,20 @@ class RedisGateway(SharedState):
         await self.executor.stop()
         await self.notifications.stop()
         self.deadlines.stop()
-        for server in self._servers:
-            await server.wait_closed()
 
     def adopt(self, link: socket.socket) -> None:
-        """Serve a connection that another process has accepted."""
+        """Serve a connection that this process or its parent has accepted."""
+        options = tls_options(self.tls, link)
+        link.setblocking(False)
+        if self.is_stopping or self.open_files.urgent_refusal(link.fileno()):
+            with link, suppress(OSError):  # The client has left.
+                if not (options or self.is_stopping):
+                    link.send(f"-{TOO_MANY}\r\n".encode())
+            return
+        keep_alive(link)
 
         async def connect() -> None:
             with suppress(OSError):  # The client has left, or failed in the TLS handshake. asyncio closes the socket.
-                options = tls_options(self.settings.tls, link)
                 await self.loop.connect_accepted_socket(partial(Connection, self), link, **options)
 
         task = self.loop.create_task(connect())
@@ -101,15 +114,17 @@ class RedisGateway(SharedState):
 
     # --- called by connections ---
 
-    def admit(self, connection: Connection) -> bool:
+    def admit(self, connection: Connection, descriptor: int) -> bool:
         """Add a new connection, or return False if there is no room.
 
         At `connections_max`, make room by closing the oldest connection that has not authenticated.
         """
+        if self.open_files.refusal(descriptor):
+            return False
         if len(self.connections) >= self.connections_max:
             stranger = next((each for each in self.connections if not each.session.is_authenticated), None)
             if stranger is None:
-                self.refused_count += 1
+                self.open_files.refuse(f"the gateway has {self.connections_max} connections: raise --connections-max")
                 return False
             del self.connections[stranger]
             stranger.abort()
@@ -136,6 +151,15 @@ class RedisGateway(SharedState):
         )
 
     # --- helpers ---
+
+    async def _stop_accepting(self) -> None:
+        for task in self._accepting:
+            task.cancel()
+        if self._accepting:
+            await asyncio.wait(self._accepting)
+        self._sockets.close()
+        for handshake in self._handshakes:
+            handshake.cancel()
 
     def _sweep(self) -> None:
         """Close connections that are idle for too long or do not authenticate in time. Renew the rates of INFO."""

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from redis.asyncio import Redis
 
-from quorumcache.cli.gateway import _tls as tls_of
+from quorumcache.cli.certificates import ServedCertificate
 from quorumcache.client import Client
 from quorumcache.errors import Misuse
 from quorumcache.gateway.redis import RedisGateway, Settings
@@ -475,7 +475,7 @@ def certificate(tmp_path: Path) -> tuple[Path, Path]:
 
 async def test_tls(client: Client, certificate: tuple[Path, Path], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TLS_KEY", certificate[1].read_text())
-    context = tls_of(certificate[0], Path("env:TLS_KEY"))
+    context = ServedCertificate(certificate[0], Path("env:TLS_KEY")).context
     async with serving(client, tls=context, password="secret", host="0.0.0.0") as gateway:
         r = Redis(host="localhost", port=gateway.port, ssl=True, ssl_ca_certs=str(certificate[0]), password="secret")
         async with r:

@@ -25,6 +25,8 @@ from quorumcache.redis_store.structures import long_string
 #: The size limit of all replies to commands that run together, or in one transaction.
 REPLIES_BYTES_MAX: Final = 256 << 20
 TOO_MUCH: Final = f"ERR the command ran, but the replies exceed {REPLIES_BYTES_MAX} bytes in all: request less at once"
+#: Ends the wait of a blocked command when the gateway stops. The connection closes in place of this reply.
+STOPS: Final = Fault("UNAVAILABLE the gateway stops")
 _WITH_FIELDS: Final = ("hash", "set")
 #: The commands and options with a time to live, and its unit. No time of `_LIFETIME_DIGITS_MAX` digits is too long.
 _LIFETIME_UNITS_MS: Final = {b"SETEX": 1000, b"PSETEX": 1, b"EX": 1000, b"PX": 1}
@@ -114,6 +116,8 @@ async def run_blocking(call: Call) -> Any:
     job = _job_of(call, partial(_resolve, future), may_wait=True)
     session.gateway.executor.submit(job)
     session.unblock = unblock = partial(session.gateway.executor.abandon, job)
+    if session.gateway.is_stopping:
+        unblock(STOPS)
     try:
         return await future
     finally:

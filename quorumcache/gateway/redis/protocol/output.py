@@ -11,6 +11,8 @@ from quorumcache.net.slow_clients import GRACE_S, SlowPeers
 _HIGH_BYTES: Final = 1 << 20
 #: Whenever a client has read this much, its time to read starts again.
 _PROGRESS_BYTES: Final = 256 << 10
+#: How long a client has to close its side after the last reply.
+_LINGER_S: Final = 1.0
 
 
 class Output:
@@ -22,6 +24,7 @@ class Output:
         self._slow = slow
         #: Ends when the client has caught up. None if the client is not behind.
         self.drained: asyncio.Future[None] | None = None
+        self.is_lingering = False
         self._counted_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
         #: Data that waits for a future.
@@ -49,6 +52,17 @@ class Output:
         self._release(everything=True)
         self._transport.close()
 
+    def linger(self) -> None:
+        """Do the same as `close` for a client that may still be sending. The caller has to go on reading.
+
+        The system answers data for a closed socket with a reset, and drops the replies that it has not delivered.
+        """
+        self._release(everything=True)
+        self.is_lingering = True
+        if self._transport.can_write_eof() and not self._transport.is_closing():
+            self._transport.write_eof()
+        asyncio.get_running_loop().call_later(_LINGER_S, self._transport.close)
+
     def pause(self) -> None:
         """Note that the client is behind."""
         self.drained = asyncio.get_running_loop().create_future()
@@ -67,7 +81,7 @@ class Output:
         if self.drained is not None:
             self._counted_bytes += len(data)
             self._slow.add(self._transport, len(data))
-        if not self._transport.is_closing():
+        if not (self.is_lingering or self._transport.is_closing()):
             self._transport.write(data)
 
     def _release(self, *, everything: bool) -> None:

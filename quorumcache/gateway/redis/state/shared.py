@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import time
 from typing import TYPE_CHECKING
@@ -28,6 +29,7 @@ from quorumcache.gateway.redis.state.departures import Departures
 from quorumcache.gateway.redis.state.messaging.channels import Channels
 from quorumcache.gateway.redis.state.messaging.notifications import Notifications
 from quorumcache.gateway.redis.state.pipelines import LongPipelines
+from quorumcache.net.open_files import OpenFiles
 from quorumcache.redis_store.database import databases_of
 from quorumcache.redis_store.executor.executor import Executor
 from quorumcache.redis_store.executor.memory import ReplyBudget, ReplyMemory
@@ -79,7 +81,9 @@ class SharedState:
         self.libraries = Libraries(self.databases[0].strings)
         self.began_s = time.monotonic()
         self.connections_count = 0
-        self.refused_count = 0
+        self.open_files = OpenFiles("gateway")
+        #: During an orderly stop: the loop's time after which no further request begins.
+        self.begins_until_s = math.inf
         #: The memory that the requests of all connections take.
         self.held_bytes = 0
         self.replies = replies
@@ -88,10 +92,20 @@ class SharedState:
         #: The open sessions by their numbers, the oldest first.
         self.sessions: dict[int, Session] = {}
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether an orderly stop has begun."""
+        return self.begins_until_s < math.inf
+
+    @property
+    def refused_count(self) -> int:
+        """The connections for which the gateway had no room."""
+        return self.open_files.refused_count
+
     def reset_counts(self) -> None:
         """Set the counts of this process to 0."""
         self.counts.reset()
-        self.connections_count = self.refused_count = self.executor.eviction.evicted_count = 0
+        self.connections_count = self.open_files.refused_count = self.executor.eviction.evicted_count = 0
 
     def totals(self) -> Totals:
         """Return the counts of this process."""

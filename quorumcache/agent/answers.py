@@ -1,0 +1,52 @@
+"""The answers that wait for a worker's socket. Many readers of one large value share one copy of it."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+#: A frame of this size is large. `Answers.take` returns about `TAKE_BYTES` at a time.
+LARGE_BYTES: Final = 8 << 10
+TAKE_BYTES: Final = 1 << 20
+#: Equal answers to two requests differ only in so many bytes at the start of their frames.
+_OWN_BYTES: Final = 32
+
+
+class Answers:
+    """A queue of frames. `size_bytes` is their memory."""
+
+    def __init__(self) -> None:
+        #: The two parts of each frame. A large frame shares its second part with an equal one before it.
+        self._frames: deque[tuple[bytes, bytes]] = deque()
+        self.size_bytes = 0
+
+    def __bool__(self) -> bool:
+        return bool(self._frames)
+
+    def add(self, frame: bytes) -> int:
+        """Queue `frame`, and return by how much `size_bytes` has grown."""
+        own, rest, added_bytes = frame, b"", len(frame)
+        if len(frame) >= LARGE_BYTES:
+            own, before = frame[:_OWN_BYTES], self._frames[-1][1] if self._frames else b""
+            if len(before) == len(frame) - _OWN_BYTES and frame.endswith(before):
+                rest, added_bytes = before, _OWN_BYTES
+            else:
+                rest = frame[_OWN_BYTES:]
+        self._frames.append((own, rest))
+        self.size_bytes += added_bytes
+        return added_bytes
+
+    def take(self) -> list[bytes]:
+        """Remove the first frames, and return their parts."""
+        frames, parts, taken_bytes = self._frames, list[bytes](), 0
+        while frames and taken_bytes < TAKE_BYTES:
+            own, rest = frames.popleft()
+            parts += own, rest
+            taken_bytes += len(own) + len(rest)
+            self.size_bytes -= len(own) + (0 if frames and frames[0][1] is rest else len(rest))
+        return parts
+
+    def clear(self) -> None:
+        """Drop all frames."""
+        self._frames.clear()
+        self.size_bytes = 0
