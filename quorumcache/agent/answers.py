@@ -10,6 +10,8 @@ LARGE_BYTES: Final = 8 << 10
 TAKE_BYTES: Final = 1 << 20
 #: Equal answers to two requests differ only in so many bytes at the start of their frames.
 _OWN_BYTES: Final = 32
+#: About the memory of the objects for one frame.
+_OBJECT_BYTES: Final = 128
 
 
 class Answers:
@@ -33,8 +35,8 @@ class Answers:
             else:
                 rest = frame[_OWN_BYTES:]
         self._frames.append((own, rest))
-        self.size_bytes += added_bytes
-        return added_bytes
+        self.size_bytes += added_bytes + _OBJECT_BYTES
+        return added_bytes + _OBJECT_BYTES
 
     def take(self) -> list[bytes]:
         """Remove the first frames, and return their parts."""
@@ -43,7 +45,7 @@ class Answers:
             own, rest = frames.popleft()
             parts += own, rest
             taken_bytes += len(own) + len(rest)
-            self.size_bytes -= len(own) + (0 if frames and frames[0][1] is rest else len(rest))
+            self.size_bytes -= _OBJECT_BYTES + len(own) + (0 if frames and frames[0][1] is rest else len(rest))
         return parts
 
     def clear(self) -> None:

@@ -75,7 +75,7 @@ class Rota:
 
     def add(self, job: Job) -> None:
         """Begin `job` now or later."""
-        if not job.owner.backlog and self._engine.window.take():
+        if not (job.owner.backlog or job.owner.is_blocked) and self._engine.window.take():
             self._submit(job)
         else:
             job.owner.backlog[job] = None

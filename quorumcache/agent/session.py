@@ -94,10 +94,12 @@ class Session(asyncio.Protocol):
         except Exception as fault:  # noqa: BLE001 - it is logged, and ends only the worker that has caused it
             self.drop(fault)
         self._hold(len(data))
+        # Until then, requests join the backlog. In the socket, they would grow too old behind many large answers.
+        if self.is_blocked and self._answers.size_bytes > UNREAD_BYTES_MAX:
+            self._transport.pause_reading()
 
     def pause_writing(self) -> None:
         self.is_blocked = True
-        self._transport.pause_reading()
 
     def resume_writing(self) -> None:
         self.is_blocked = False
