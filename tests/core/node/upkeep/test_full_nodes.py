@@ -114,7 +114,10 @@ def test_pages_do_not_push_out_a_set_that_nobody_reads(quota_bytes: int) -> None
     group = Full(namespaces=(NamespaceInfo("test", quota_bytes=quota_bytes), NamespaceInfo("set", "set")))
     for number in range(10):
         finish(group.writer, put(group.writer, "set", b"a", key=f"k{number}"))
-    group.add_pages(50)
+    for number in range(50):
+        group.add_pages(1)
+        for node in [*range(4)] * 2:  # Beyond the share of merged data, pages in use would win.
+            group.use(slot(f"page{number}"), node=node)
     assert group.slots.evicted_count
     assert [value_of(group.writer, "set", f"k{number}") for number in range(10)] == [{b"a"}] * 10
 
