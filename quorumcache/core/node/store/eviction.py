@@ -302,7 +302,8 @@ class Policy:
 
     def probation_share(self, may_evict: Callable[[bytes], bool]) -> float:
         """Return the small queue's share of the bytes, or 0 unless its next victim may be evicted."""
-        head = self._small_head()
+        # A moved key may be alone in its main queue, and so at its head. Without uses, it would lose the contest.
+        head = self._small_head(keeps_uses=True)
         return self._small_bytes / max(1, self.keys_bytes) if head is not None and may_evict(head.key) else 0
 
     def step(self) -> tuple[float, bool]:
@@ -322,7 +323,7 @@ class Policy:
             main.rotate(-1)
         return place.cost / max(1, self._main_bytes), not is_used
 
-    def _small_head(self) -> Place | None:
+    def _small_head(self, *, keeps_uses: bool = False) -> Place | None:
         """Return the small queue's next victim. Used keys before it move to the main queue."""
         small = self._small
         looks = 0
@@ -334,7 +335,7 @@ class Policy:
             elif place.uses < USES_TO_STAY or looks > SKIPPED_KEYS_MAX:
                 return place
             else:
-                place.uses = 0
+                place.uses = place.uses if keeps_uses else 0
                 place.in_main = True
                 self._main.append(place)
                 self._small_bytes -= place.cost
