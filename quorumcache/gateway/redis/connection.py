@@ -129,6 +129,11 @@ class Connection(asyncio.Protocol):
         """Whether the connection waits for its client."""
         return self._dispatch is None and not self._is_held
 
+    @property
+    def is_popping(self) -> bool:
+        """Whether a blocking command is running."""
+        return self._dispatch is not None and self._batches.may_block
+
     def finish(self) -> None:
         """Answer the requests that have arrived, and then close the connection. End the wait of a blocked command."""
         self._is_finishing = True
@@ -215,8 +220,9 @@ class Connection(asyncio.Protocol):
                 batch = [[b"GET", key] for key in keys]
             elif (batch := self._take()) and session.is_ordinary and self._start_gets(keys_of_gets(batch)):
                 return True
-            is_last = self._wants_end or self._is_finishing
-            if is_last and (not batch or (self._batches.may_block and session.queue is None)):
+            would_block = bool(batch) and self._batches.may_block and session.queue is None
+            self._is_finishing |= would_block and self._gateway.is_stopping
+            if (self._wants_end or self._is_finishing) and (not batch or would_block):
                 break
             if not batch:
                 self._may_have_written = self._may_have_written and self._has_more_requests()

@@ -28,6 +28,8 @@ from quorumcache.redis_store.executor.memory import ReplyBudget
 SWEEP_S: Final = 1.0
 #: The time that a connection has to authenticate.
 AUTHENTICATION_S_MAX: Final = 10.0
+#: A stopping gateway runs other commands until this long after the last item of a blocking command.
+AFTER_POP_S: Final = 1.0
 
 assert commands.LOADED, "the commands are in the table"
 
@@ -74,9 +76,7 @@ class RedisGateway(SharedState):
         `DRAIN_S_MAX`.
         """
         self.begins_until_s = self.loop.time() + stopping.BEGIN_S_MAX
-        for connection in list(self.connections):
-            connection.finish()
-        await self._stop_accepting()
+        await asyncio.gather(self._finish_connections(), self._stop_accepting())
         return await stopping.drained(lambda: len(self.connections))
 
     async def stop(self) -> None:
@@ -151,6 +151,19 @@ class RedisGateway(SharedState):
         )
 
     # --- helpers ---
+
+    async def _finish_connections(self) -> None:
+        """End the blocking commands first. Celery notes a popped job over another connection, or loses the job."""
+
+        def popping_count() -> int:
+            is_recent = self.loop.time() < self.popped_s + AFTER_POP_S
+            return is_recent + sum(connection.is_popping for connection in self.connections)
+
+        for connection in [each for each in self.connections if each.is_popping]:
+            connection.finish()
+        await stopping.drained(popping_count, 2 * AFTER_POP_S)
+        for connection in list(self.connections):
+            connection.finish()
 
     async def _stop_accepting(self) -> None:
         for task in self._accepting:

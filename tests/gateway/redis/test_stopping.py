@@ -48,6 +48,20 @@ async def test_each_popped_item_reaches_its_client_wherever_the_stop_falls(own_c
         await link.close()
 
 
+async def test_a_worker_may_note_its_popped_job_but_gets_no_further_one(own_client: Client) -> None:
+    async with serving(own_client) as gateway:
+        popper, other = await Raw.open(gateway.port), await Raw.open(gateway.port)
+        await other.ask(b"RPUSH jobs job job\r\n", b":2\r\n")
+        await popper.ask(b"BRPOP jobs 0\r\n", b"*2\r\n$4\r\njobs\r\n$3\r\njob\r\n")
+        draining = asyncio.create_task(gateway.drain())
+        await other.ask(b"HSET unacked 1 job\r\n", b":1\r\n")
+        popper.writer.write(b"BRPOP jobs 0\r\n")
+        assert await last_bytes(popper) == b""
+        await other.ask(b"LLEN jobs\r\n", b":1\r\n")
+        assert await last_bytes(other) == b""
+        assert await draining == 0
+
+
 @pytest.mark.parametrize(("begin_s_max", "is_whole"), [(3, True), (0, False)])
 async def test_a_pipeline_that_has_arrived_runs_and_later_requests_do_not(
     own_client: Client, monkeypatch: pytest.MonkeyPatch, begin_s_max: float, is_whole: bool

@@ -119,7 +119,9 @@ async def run_blocking(call: Call) -> Any:
     if session.gateway.is_stopping:
         unblock(STOPS)
     try:
-        return await future
+        if isinstance(reply := await future, bytes | list | dict):
+            session.gateway.popped_s = session.gateway.loop.time()
+        return reply
     finally:
         session.unblock = None
         unblock()

@@ -84,6 +84,8 @@ class SharedState:
         self.open_files = OpenFiles("gateway")
         #: During an orderly stop: the loop's time after which no further request begins.
         self.begins_until_s = math.inf
+        #: The loop's time at which a blocking command last returned an item.
+        self.popped_s = -math.inf
         #: The memory that the requests of all connections take.
         self.held_bytes = 0
         self.replies = replies
