@@ -102,7 +102,7 @@ async def _serve(
 
     from quorumcache.agent.listening import serving
     from quorumcache.cli.exit_codes import CannotListen
-    from quorumcache.cli.service import Service
+    from quorumcache.cli.service import Service, report_stop
     from quorumcache.cli.service_manager import report_started
     from quorumcache.client import Client
     from quorumcache.gateway.monitoring import Monitoring
@@ -137,3 +137,4 @@ async def _serve(
             leaving.cancel()
         if not work.cancel():
             work.result()
+    report_stop(running.open_files)

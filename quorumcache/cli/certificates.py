@@ -114,9 +114,12 @@ class ServedCertificate:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         try:
+            own = x509.load_pem_x509_certificates(chain)[0]
+        except ValueError:
+            raise Misuse(f"--tls-cert {self._certificate} cannot be used: it is incomplete, or not PEM") from None
+        try:
             show_certificate(context, chain, self._private)
-            own = x509.load_pem_x509_certificate(chain)
-        except (OSError, ValueError) as fault:  # This includes ssl.SSLError.
+        except OSError as fault:  # This includes ssl.SSLError.
             raise _unusable(self._certificate, self._key, fault) from None
         return _Loaded(context, chain, own.not_valid_before_utc.timestamp(), own.not_valid_after_utc.timestamp())
 

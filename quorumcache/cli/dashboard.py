@@ -55,7 +55,7 @@ async def _serve(server: Dashboard, watch_stdin: bool) -> None:
 
     from quorumcache.cli.event_loops import words_of
     from quorumcache.cli.exit_codes import CannotListen
-    from quorumcache.cli.service import Service
+    from quorumcache.cli.service import Service, report_stop
     from quorumcache.cli.service_manager import report_started
 
     with Service(with_stdin=watch_stdin) as service:
@@ -72,3 +72,4 @@ async def _serve(server: Dashboard, watch_stdin: bool) -> None:
         await server.stop()
         if not refreshing.cancel():
             refreshing.result()  # Raises the error that ended the task.
+    report_stop(server.open_files)

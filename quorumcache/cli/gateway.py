@@ -289,7 +289,7 @@ async def _serve(
     worker: Worker | None,
 ) -> None:
     from quorumcache.cli.gateway_processes import take_connections
-    from quorumcache.cli.service import Service, check_drained
+    from quorumcache.cli.service import Service, report_stop
     from quorumcache.cli.service_manager import report_started
     from quorumcache.client import Client
     from quorumcache.gateway.monitoring import Monitoring
@@ -322,7 +322,7 @@ async def _serve(
         monitoring.is_stopping = True
         cut_count = await gateway.drain()
         await gateway.stop()
-    check_drained(cut_count)
+    report_stop(gateway.open_files, cut_count)
 
 
 def _follow_renewals(gateway: RedisGateway, certificate: ServedCertificate) -> asyncio.Task[None]:

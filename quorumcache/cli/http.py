@@ -95,7 +95,7 @@ async def _serve(
 ) -> None:
     from quorumcache.cli.event_loops import words_of
     from quorumcache.cli.exit_codes import CannotListen
-    from quorumcache.cli.service import Service, check_drained
+    from quorumcache.cli.service import Service, report_stop
     from quorumcache.cli.service_manager import report_started
     from quorumcache.client import Client
     from quorumcache.gateway.http import HttpGateway
@@ -122,4 +122,4 @@ async def _serve(
         await service.end.wait()
         cut_count = await gateway.drain()
         await gateway.stop()
-    check_drained(cut_count)
+    report_stop(gateway.open_files, cut_count)

@@ -16,6 +16,7 @@ from quorumcache.cli.event_loops import end_of_service
 from quorumcache.cli.exit_codes import EXIT_OTHER
 from quorumcache.errors import OutcomeUnknown
 from quorumcache.net import stopping
+from quorumcache.net.open_files import OpenFiles
 
 _log = logging.getLogger("quorumcache.server")
 
@@ -66,8 +67,10 @@ def on_hangup(reload: Callable[[], None]) -> None:
         signal.signal(signal.SIGHUP, handle)
 
 
-def check_drained(cut_count: int) -> None:
-    """Raise OutcomeUnknown if a stop has cut connections that still waited for an answer."""
+def report_stop(open_files: OpenFiles, cut_count: int = 0) -> None:
+    """Log that a server has stopped. Raises OutcomeUnknown if it has cut connections that waited for an answer."""
+    text = "the %s has stopped. It had no room for %d client(s) since its start"
+    _log.info(text, open_files.who, open_files.refused_count, extra={"event": "stopped"})
     if cut_count:
         raise OutcomeUnknown(
             f"the stop has cut {cut_count} connection(s) that did not get or read all answers in time. "

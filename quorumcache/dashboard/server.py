@@ -48,7 +48,8 @@ class Dashboard:
         self._trusted = trusted
         self._examine = examine
         self._draft_file = draft_file
-        self._listener = Listener("127.0.0.1", port, open_files=OpenFiles("dashboard"))
+        self.open_files = OpenFiles("dashboard")
+        self._listener = Listener("127.0.0.1", port, open_files=self.open_files)
         self._history = History()
         self._events = Events()
         self._found: Examination | None = None
@@ -90,7 +91,7 @@ class Dashboard:
         if (refusal := refusal_of_web_page(request)) is not None:
             return refusal
         if request.path == "/metrics":
-            self._listener.open_files.add_metrics(metrics := Metrics())
+            self.open_files.add_metrics(metrics := Metrics())
             return web.Response(body=metrics.page(), headers={"Content-Type": CONTENT_TYPE})
         if request.path in _FILES:
             body = (resources.files("quorumcache.dashboard") / request.path[1:]).read_bytes()

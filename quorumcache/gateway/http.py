@@ -69,7 +69,8 @@ class HttpGateway:
     """
 
     def __init__(self, client: Client, *, host: str, port: int, any_name: bool = False) -> None:
-        self._listener = Listener(host, port, open_files=OpenFiles("gateway"))
+        self.open_files = OpenFiles("gateway")
+        self._listener = Listener(host, port, open_files=self.open_files)
         self.requests_count = 0
         self._client = client
         self._clients: dict[str, Client] = {}
@@ -85,7 +86,7 @@ class HttpGateway:
         self._under_way = self._writing_bytes = 0
         self._timings = Timings()
         self._errors = Counter[str]()
-        self.monitoring = Monitoring(client, self._metrics, self._listener.open_files)
+        self.monitoring = Monitoring(client, self._metrics, self.open_files)
 
     async def start(self) -> None:
         """Start to listen. Raises OSError if the address is not available."""
@@ -223,7 +224,7 @@ class HttpGateway:
         metrics = client_metrics(self._client)
         metrics.durations("http_request_duration_seconds", "Time that a request waits for the cluster.", self._timings)
         metrics.by_label("http_errors_total", "Requests for keys that failed.", "error", self._errors)
-        self._listener.open_files.add_metrics(metrics)
+        self.open_files.add_metrics(metrics)
         return metrics
 
     @web.middleware

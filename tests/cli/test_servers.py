@@ -214,6 +214,7 @@ def test_a_server_does_its_duties(site: Site, kind: str) -> None:
     finds_vanished_clients(server)
     keeps_descriptors_and_refuses_clients(server)
     answers_begun_work_when_it_stops(server)
+    assert re.search("has stopped|n0 stops", server.log)
     assert "Traceback" not in server.log
 
 

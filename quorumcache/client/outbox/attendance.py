@@ -58,6 +58,6 @@ def backlog_warning(directory: str, status: OutboxStatus) -> str:
     if status.oldest_s <= WAIT_S_MAX or absence_s <= ABSENCE_S_MAX:
         return ""
     return (
-        f"{status.waiting} changes have waited in {directory} for up to {status.oldest_s:.0f} s, and no process has "
+        f"{status.waiting} change(s) waited in {directory} for up to {status.oldest_s:.0f} s, and no process has "
         "stayed to deliver them. Call flush or close before a job exits, or keep the outbox open in a lasting process"
     )
