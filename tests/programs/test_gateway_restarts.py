@@ -6,6 +6,8 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import json
 import shutil
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -13,6 +15,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
+from redis.asyncio import Redis
 
 from quorumcache.net.http_server import free_ports
 from quorumcache.testing import LocalCluster
@@ -29,8 +32,15 @@ STUCK_S = 45
 STREAMS = sorted(PROGRAMS.glob("*/stream_*"))
 
 
+async def unacknowledged(port: int) -> set[str]:
+    """Return the jobs that Celery has noted for a worker. It delivers them again after its visibility timeout."""
+    async with Redis(host="127.0.0.1", port=port) as broker:
+        messages = [json.loads(each)[0] for each in await broker.hvals("unacked")]
+    return {json.loads(base64.b64decode(message["body"]))[0][0] for message in messages}
+
+
 async def lost_jobs(program: Path, directory: Path, port: int, restart: Callable[[], Awaitable[None]]) -> int:
-    """Return how many confirmed jobs never ran. Both queues may run a job twice, so those are only printed."""
+    """Return how many confirmed jobs will never run. Both queues may run a job twice, so those are only printed."""
 
     def names(file: str) -> list[str]:
         return (directory / file).read_text().split()
@@ -70,9 +80,10 @@ async def lost_jobs(program: Path, directory: Path, port: int, restart: Callable
             while True:  # A job may still come, or come a second time.
                 await progress(1)
     doubled = sum(count - 1 for count in Counter(names("done")).values())
-    counts = f"{len(names('added'))} jobs, {len(lost())} lost, {doubled} doubled"
+    gone = lost() - await unacknowledged(port)
+    counts = f"{len(names('added'))} jobs, {len(gone)} lost, {len(lost() - gone)} delayed, {doubled} doubled"
     print(f"\n{program.stem}: {counts}, {replaced_count} restarts of the worker")
-    return len(lost())
+    return len(gone)
 
 
 @pytest.mark.parametrize("program", STREAMS, ids=lambda path: path.stem)
