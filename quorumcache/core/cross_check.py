@@ -145,6 +145,8 @@ def check_listing(configuration: Configuration, verifier: Verifier, new_id: Call
         return PASSED
     if header_is_delete(header) or header_is_mark(header) or 0 < header_expires_at(header) <= listed.clock_us:
         return PASSED
+    if configuration.counts_as_tombstone(header):
+        return PASSED
     return FALSE_LISTING if (yield from _read_in_full(configuration, new_id, slot)) == first else PASSED
 
 

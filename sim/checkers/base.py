@@ -147,6 +147,11 @@ class Checker:
         """Note that some keys or times are not judged. A summary counts the runs with each `what`."""
         self._left_out[f"judged except for {what}"] = None
 
+    def _loses_exact_entries(self, writer: bytes) -> bool:
+        """Return whether `writer` is revoked for old versions, so that nodes drop its exact entries and locks."""
+        configuration = self.view.configuration
+        return configuration.is_revoked(writer) and writer not in configuration.revoked_with_tombstones
+
     def is_of_revoked_writer(self, slot: bytes) -> bool:
         """Return whether `slot` is left out, because a writer that is revoked has tried to write it."""
         view = self.view

@@ -21,7 +21,9 @@ from sim.world.reformed import is_honest
 
 
 def _is_live(header: bytes, view: View) -> bool:
-    """Return whether no correct node can regard the entry of `header` as deleted or expired."""
+    """Return whether no correct node can regard the entry of `header` as deleted, expired or revoked."""
+    if view.configuration.is_revoked(header_writer(header)):
+        return False
     return not header_is_delete(header) and not 0 < header_expires_at(header) <= view.now_us + view.max_skew_us
 
 
@@ -59,7 +61,7 @@ class LiveEntriesStay(Checker):
         """Compare each correct node's entries with those that it had at the last look."""
         nodes = [process for process in self.view.nodes if not (process.is_byzantine or process.down)]
         for slot in self._slots:
-            if not self.view.revoked.keys().isdisjoint(self._writers.get(slot, ())):
+            if any(map(self._loses_exact_entries, self._writers.get(slot, ()))):
                 self.leave_out("keys of a revoked writer")
                 continue
             for process in nodes:

@@ -7,9 +7,9 @@ The decided headers of a slot are ordered by their stamps (invariant I3 in docs/
 replace its predecessor, or start over as if the slot was empty. Starting over has two conditions:
 
 - The time `gap` (2 op_time + 4 max_skew) has passed since the predecessor was granted.
-- The predecessor has expired or is a delete. The checker requires this only while nodes lose their state one at a time,
-  and if an operation has returned or written the predecessor. Otherwise nodes may have forgotten it: they may drop a
-  lock that was never committed.
+- The predecessor has expired, is revoked or is a delete. The checker requires this only while nodes lose their state
+  one at a time, and if an operation has returned or written the predecessor. Otherwise nodes may have forgotten it:
+  they may drop a lock that was never committed.
 
 After an accepted loss, an older entry may come back (docs/operate/lost-memory.md). Reads may then return it, and a
 header may replace it.
@@ -128,7 +128,7 @@ class Exactness(Checker):
 
     def _compare(self, slot: bytes, state: _Slot, at: int) -> None:
         for before, after in ((at - 1, at), (at, at + 1)):
-            # Nodes drop a revoked writer's lock, so another header may replace the same entry, with a lower stamp too.
+            # If nodes drop a revoked writer's lock, another header may replace the same entry, with a lower stamp too.
             if before >= 0 and after < len(state.line) and not self._may_be_undone(state.line[after]):
                 if self._replaces_an_old_entry(state, state.line[before], state.line[after]):
                     continue
@@ -158,8 +158,8 @@ class Exactness(Checker):
         return is_accepted
 
     def _may_be_undone(self, decided: _Decided) -> bool:
-        """Return whether the header may have disappeared: its writer is revoked, and no operation ever reported it."""
-        return not decided.is_told and header_writer(decided.header) in self.view.revoked
+        """Return whether the header may have disappeared: a revocation drops it, and no operation ever reported it."""
+        return not decided.is_told and self._loses_exact_entries(header_writer(decided.header))
 
     def _told(self, decided: _Decided) -> str:
         value = self._values.get(decided.digest, b"?")
@@ -174,12 +174,12 @@ class Exactness(Checker):
             return ""
         if after.after != ABSENT_DIGEST:
             return "was decided, but replaces another entry than"
-        if header_writer(before.header) in self.view.revoked:
+        if self._loses_exact_entries(header_writer(before.header)):
             return ""  # The epoch that revoked the writer dropped `before`, so the slot may start over at once.
         gap_us = 2 * configuration.op_time_us + 4 * configuration.max_skew_us
         if header_time(after.header) <= before.granted_us + gap_us:
             return "starts over too soon after"
-        if before.is_told:
+        if before.is_told and not configuration.is_revoked(header_writer(before.header)):
             ends_us = header_expires_at(before.header)
             over = header_is_delete(before.header) or 0 < ends_us <= self.view.now_us + configuration.max_skew_us
             if not (over or self._may_be_lost(before)):

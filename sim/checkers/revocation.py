@@ -2,7 +2,7 @@
 
 Once q nodes have activated an epoch that revokes a writer, no later read may return that writer's values. Writes that a
 revoked or retired writer starts afterwards must fail. And no correct node in such an epoch may hold the revoked
-writer's entries, except in keys with fields. field_integrity.py checks the reads of those.
+writer's entries, except those that count as tombstones. field_integrity.py checks the reads of keys with fields.
 """
 
 from __future__ import annotations
@@ -61,7 +61,9 @@ class Revocation(Checker):
             held = process.node.slots.current.get(slot)
             if held is None or process.is_byzantine:
                 continue
-            if process.node.configuration.is_revoked(header_writer(held.header)):
+            configuration, writer = process.node.configuration, header_writer(held.header)
+            is_tombstone = configuration.is_exact(slot) and writer in configuration.revoked_with_tombstones
+            if configuration.is_revoked(writer) and not is_tombstone:
                 self.fail(
                     f"node {process.number} holds an entry of slot {slot[-8:]!r} of a writer revoked in its epoch"
                 )

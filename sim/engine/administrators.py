@@ -24,6 +24,8 @@ SETTLING_US: Final = 12_000_000
 #: That makes revocations more frequent, to test that nodes drop a revoked writer's locks. The other epochs can also
 #: test nodes that join.
 _WHERE_NODES_STAY: Final = ("revoke", "retire", "grace", "writer")
+#: The share of revocations that are drafted for versions before protocol 7.
+_FOR_OLD_VERSIONS: Final = 0.25
 
 
 class Administrators:
@@ -69,7 +71,12 @@ class Administrators:
         cluster, last = self._cluster, self._epochs.chain[-1]
         keys = [each.key.public for each in cluster.writers or cluster.clients if each.key is not None]
         name = next(info.name for info in last.writers if info.key == keys[choice % len(keys)])
-        self.propose(amend.revoke_writer(last, name), list(range(len(last.nodes))))
+        self.propose(self._revocation(last, name), list(range(len(last.nodes))))
+
+    def _revocation(self, last: Configuration, name: str) -> Configuration:
+        """Revoke a writer. Some revocations are for old versions, so that nodes drop its exact entries."""
+        draw = self._cluster.world.random(f"revocation {last.epoch}")
+        return amend.revoke_writer(last, name, for_old_versions=draw.random() < _FOR_OLD_VERSIONS)
 
     def propose(self, successor: Configuration, targets: list[int]) -> None:
         """Sign `successor`, and ask the nodes at `targets` to seal for it."""
@@ -176,7 +183,7 @@ class Administrators:
         if not chosen or (chosen is good and len(good) < 3):
             return None
         name = draw.choice(chosen).name
-        return amend.revoke_writer(last, name) if change == "revoke" else amend.retire_writer(last, name)
+        return self._revocation(last, name) if change == "revoke" else amend.retire_writer(last, name)
 
     def _publish(self, signed: SignedConfiguration) -> None:
         """Tell the adversary about the signed configuration, and start the nodes that are to join."""

@@ -5,6 +5,7 @@
 
    A ballot is a number, which is also its time. It proposes a new header of the same number, or finishes an earlier
    header. Its requests may reach each node at any time, or never.
+   With REVOCATION, nobody deletes. Instead one writer is revoked, who may have written any of the headers so far.
    -DNO_<RULE> removes a rule. run.py lists the rules, and the property that each one protects. */
 
 #define BALLOTS 3
@@ -21,6 +22,8 @@ byte shown[BALLOTS + 1];     /* the ballot of the lock certificate in its Vote *
 byte votes[BALLOTS + 1], grants[BALLOTS + 1];  /* sets of nodes, or QUORUM */
 byte after[BALLOTS + 1];     /* a header's predecessor */
 byte tombstones;             /* a set of headers */
+byte revoked;                /* the revoked writer's headers, which count as tombstones too */
+bool has_revoked;
 bool forgotten;              /* some node has forgotten an entry or a lock */
 
 /* Nodes. `certified` and `locked` are the ballots of the certificates of the entry and the lock. */
@@ -47,7 +50,13 @@ hidden byte chain, writable;  /* the properties */
 #endif
 #define ABOVE_FLOOR(n, h) (certified[n] -> (h) > CURRENT(n) : (h) > floor[n] || header[locked[n]] == (h))
 #define IN_TIME(n, b) ((b) <= last && (b) > expired && (b) > floor[n])
-#define ADMITS(n, b) (IN_TIME(n, b) && !SILENT(n) && FOLLOWS(n, header[b]) && ABOVE_FLOOR(n, header[b]))
+#ifdef NO_FINISH_OF_REVOKED
+#define MAY_FINISH(h) (!HAS(revoked, h))
+#else
+#define MAY_FINISH(h) true
+#endif
+#define ALLOWED(b) (!HAS(revoked, header[b]) || (shown[b] || LOCKABLE(b)) && MAY_FINISH(header[b]))
+#define ADMITS(n, b) (IN_TIME(n, b) && ALLOWED(b) && !SILENT(n) && FOLLOWS(n, header[b]) && ABOVE_FLOOR(n, header[b]))
 #if defined(NO_LOCKED_REFUSAL)
 #define UNLOCKED(n, h, proof) true
 #elif defined(NO_HIGHER_CERTIFICATE)
@@ -86,7 +95,12 @@ inline grant(n, b) {
     grants[b] = WITH(grants[b], n)
 }
 
-#define STORES(n, b) (DECIDED(b) && header[b] > CURRENT(n) && ABOVE_FLOOR(n, header[b]))
+#ifdef NO_REVOKED_ENTRY_STAYS
+#define MAY_STORE(h) (!HAS(revoked, h))
+#else
+#define MAY_STORE(h) true
+#endif
+#define STORES(n, b) (DECIDED(b) && MAY_STORE(header[b]) && header[b] > CURRENT(n) && ABOVE_FLOOR(n, header[b]))
 
 inline store(n, b) {
     certified[n] = b;
@@ -98,7 +112,7 @@ inline store(n, b) {
 #endif
 }
 
-#define MAY_GO(n) (!certified[n] || HAS(tombstones, CURRENT(n)))
+#define MAY_GO(n) (!certified[n] || HAS(tombstones | revoked, CURRENT(n)))
 #define CAN_FORGET(n) (LATEST(n) && LATEST(n) <= expired && !promised[n] && MAY_GO(n))
 
 inline forget(n) {
@@ -117,10 +131,28 @@ inline tick() {
     votes[expired] = (LOCKABLE(expired) -> QUORUM : 0);
     grants[expired] = (DECIDED(expired) -> QUORUM : 0);
     if
-    :: !LOCKABLE(expired) -> header[expired] = 0; after[expired] = 0; tombstones = tombstones & ~(1 << expired)
+    :: !LOCKABLE(expired) -> header[expired] = 0; after[expired] = 0; tombstones = tombstones & ~(1 << expired);
+       revoked = revoked & ~(1 << expired)
     :: else
     fi;
     for (i : 0 .. 2) { promised[i] = (promised[i] > expired -> promised[i] : 0) }
+}
+
+/* Epoch rules 14 and 16: the nodes change nothing. Without these rules, they drop entries or locks below a floor. */
+inline revoke(headers) {
+    has_revoked = true;
+    revoked = headers;
+    for (i : 0 .. 2) {
+        if
+#ifdef NO_REVOKED_ENTRY_STAYS
+        :: HAS(revoked, CURRENT(i)) -> floor[i] = MAX(floor[i], certified[i]); certified[i] = 0
+#endif
+#ifdef NO_REVOKED_LOCK_STAYS
+        :: HAS(revoked, header[locked[i]]) -> floor[i] = MAX(floor[i], locked[i]); locked[i] = 0
+#endif
+        :: else -> skip
+        fi
+    }
 }
 
 inline lose_state() {
@@ -168,7 +200,9 @@ inline check() {
         for (j : i + 1 .. BALLOTS) {
             chain = !DECIDED(i) || !LOCKABLE(j) || DESCENDS(header[j], header[i]) ||
                     forgotten && FIRST(header[j]) > i;
+#ifndef ONLY_BLOCKS
             assert(chain)
+#endif
         }
     }
 }
@@ -177,6 +211,7 @@ inline check() {
    header of the highest lock, or else a new one. All three correct nodes have to vote for it. Slots in which a node
    has forgotten or lost something are left to repair.pml. */
 #define ENTRY_AT(n) (header[entry] > CURRENT(n))
+#define TAKES_ENTRY(n) (!ENTRY_AT(n) || certified[n] || header[entry] > floor[n])
 #define LOCK_STAYS(n) (locked[n] && (!ENTRY_AT(n) || locked[n] > entry && header[locked[n]] > header[entry]))
 
 inline check_progress() {
@@ -185,8 +220,9 @@ inline check_progress() {
     lock = 0;
     for (i : 0 .. 2) { lock = (LOCK_STAYS(i) -> MAX(lock, locked[i]) : lock) }
     accepting = 0;
-    for (i : 0 .. 2) { accepting = accepting + (!LOCK_STAYS(i) || UNLOCKED(i, header[lock], lock)) }
-    writable = forgotten || lost || accepting == 3 && (!lock || after[header[lock]] == header[entry]);
+    for (i : 0 .. 2) { accepting = accepting + (TAKES_ENTRY(i) && (!LOCK_STAYS(i) || UNLOCKED(i, header[lock], lock))) }
+    writable = forgotten || lost ||
+               accepting == 3 && (!lock || after[header[lock]] == header[entry] && MAY_FINISH(header[lock]));
     assert(writable)
 }
 
@@ -202,10 +238,18 @@ inline check_progress() {
 #define CAN_REPORT(e, l) (CAN_RECOVER && (e == 0 || DECIDED(e)) && (l == 0 || LOCKABLE(l)))
 #define FOR_REPORT(e, l) STEP(CAN_REPORT(e, l), recover(e, l))
 
+#ifdef REVOCATION
+#define MAY_DELETE false
+#define FOR_WRITER(headers) STEP(!has_revoked && (headers) < (2 << last), revoke(headers))
+#else
+#define MAY_DELETE true
+#define FOR_WRITER(headers)
+#endif
+
 #define FOR_BALLOT(b) \
     FOR_REQUEST(0, b) FOR_REQUEST(1, b) FOR_REQUEST(2, b) \
     STEP(CAN_FOLLOW(b), begin(last, b, 0, 0)) \
-    STEP(CAN_FOLLOW(b), begin(last, b, 1, 0)) \
+    STEP(MAY_DELETE && CAN_FOLLOW(b), begin(last, b, 1, 0)) \
     STEP(last < BALLOTS && LOCKABLE(b), begin(header[b], 0, 0, b)) \
     FOR_REPORT(b, 0) FOR_REPORT(0, b) FOR_REPORT(1, b) FOR_REPORT(2, b)
 
@@ -214,6 +258,7 @@ active proctype cluster() {
     :: atomic { if
     FOR_BALLOT(1) FOR_BALLOT(2) FOR_BALLOT(3)
     FOR_REPORT(0, 0)
+    FOR_WRITER(2) FOR_WRITER(4) FOR_WRITER(6) FOR_WRITER(8) FOR_WRITER(10) FOR_WRITER(12) FOR_WRITER(14)
     STEP(last < BALLOTS, begin(last, 0, 0, 0))
     STEP(CAN_FORGET(0), forget(0))
     STEP(CAN_FORGET(1), forget(1))

@@ -29,6 +29,7 @@ from sim.mutants import (
     primary,
     proofs,
     recovery,
+    revocation,
     transactions,
     whole_recovery,
 )
@@ -54,6 +55,7 @@ MUTANTS: Final[dict[str, Mutant]] = {
     **client_primary.catalogue.mutants,
     **epochs.catalogue.mutants,
     **client_epochs.catalogue.mutants,
+    **revocation.catalogue.mutants,
     **joining.catalogue.mutants,
     **lasting.catalogue.mutants,
     **loads.catalogue.mutants,

@@ -99,9 +99,14 @@ def _unchanged_by_a_guess(patches: Patches) -> None:
         def mutant(self: ExactQueue, now_us: int) -> Any:
             cluster_us = self._context.clock.time_us(now_us)
             for item in list(self._starting):
-                if item.is_guess and item.known and change_of(item.change, *item.known, cluster_us) is None:
+                configuration = self._context.configuration
+                if (
+                    item.is_guess
+                    and item.known
+                    and change_of(item.change, *item.known, cluster_us, configuration) is None
+                ):
                     self._starting.remove(item)
-                    self._ended(item, Unchanged(*visible(*item.known, cluster_us)), now_us)
+                    self._ended(item, Unchanged(*visible(*item.known, cluster_us, configuration)), now_us)
             return method(self, now_us)
 
         return mutant

@@ -107,7 +107,7 @@ def _read_takes_any_generation(patches: Patches) -> None:
     # alone, too few old answers would remain for a quorum. The read would miss instead of returning wrong fields.
     def make(evaluate: Any) -> Any:
         def mutant(self: FullKeyRead, now_us: int) -> None:
-            target = self._highest_good(self._context.configuration.q)
+            target = self._highest_good(self._context.configuration.q, self._context.clock.time_us(now_us))
             for view in self._tally.answers.values() if target is not None else ():
                 if view.base is not None:
                     view.generation = generation_of(target.header)  # type: ignore[union-attr]

@@ -244,7 +244,7 @@ def _locks_left_behind(patches: Patches) -> None:
 
 
 @add(
-    "17, epochs: nodes drop the locks of a revoked writer, so that nobody finishes its headers",
+    "17, epochs: a revocation for old versions drops the writer's locks, which nobody may finish",
     fast=True,
     scenario="revoked_lock",
 )

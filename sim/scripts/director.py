@@ -196,10 +196,11 @@ class Director:
             yield down_us
         node.restart(wipe=True)
 
-    def revocation(self) -> Configuration:
+    def revocation(self, *, for_old_versions: bool = False) -> Configuration:
         """Return a successor of the last configuration that revokes the Byzantine writer."""
         last = self.cluster.chain[-1]
-        return amend.revoke_writer(last, next(w.name for w in last.writers if w.key == self.attacker.key.public))
+        name = next(w.name for w in last.writers if w.key == self.attacker.key.public)
+        return amend.revoke_writer(last, name, for_old_versions=for_old_versions)
 
     def order(self, successor: Configuration, node: NodeProcess) -> None:
         """Let the administrators sign `successor`, and ask `node` to seal its epoch for it."""

@@ -1,6 +1,6 @@
 """Scripts about compare-and-set while a group changes (§17, "Epochs").
 
-A node that joins may miss locks or vote in old ballots. All scripts need f = 1. All except the last one replace a node.
+A node that joins may miss locks or vote in old ballots. All scripts need f = 1. Most of them replace a node.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ def read_while_joining(director: Director) -> Iterator[int]:
 
 @script("exact", epochs=True, repair=False)
 def revoked_lock(director: Director) -> Iterator[int]:
-    """A writer locks a header that is to replace an entry, and is then revoked.
+    """A writer locks a header that is to replace an entry, and is then revoked for old versions.
 
     Nobody may finish this header, and it must not block other clients.
     """
@@ -134,7 +134,7 @@ def revoked_lock(director: Director) -> Iterator[int]:
     yield director.between(4_000, 10_000)
     proposal.lock(ballot, [here.index, behind.index])
     yield director.between(4_000, 10_000)
-    director.order(director.revocation(), here)
+    director.order(director.revocation(for_old_versions=True), here)
     yield director.between(100_000, 300_000)
     yield from director.ended(
         director.start_exact(director.reader, "read")
@@ -142,3 +142,41 @@ def revoked_lock(director: Director) -> Iterator[int]:
     # The lock must not block this write, so it has to succeed unless other faults disturb it.
     phase = "final" if set(director.cluster.features) <= {"epochs"} else "faults"
     yield from director.ended(director.reader.start_exact("set", director.exact_slot, phase=phase, lane=LANE, ttl_us=0))
+
+
+def _revoke_amid_write(director: Director, *, is_committed: bool) -> Iterator[int]:
+    """Let the Byzantine writer replace an entry. Its commit reaches one node, or all nodes after the next write."""
+    here, *_ = roles_of(director)
+    yield from write_first_entry(director)
+    if not director.first_header:
+        return
+    proposal, ballot = proposed(director, director.first_header)
+    yield director.between(4_000, 10_000)
+    proposal.lock(ballot, list(proposal.group.members))
+    yield director.between(4_000, 10_000)
+    if is_committed:
+        proposal.commit([here.index])
+        yield director.between(4_000, 10_000)
+    director.order(director.revocation(), here)
+    yield director.between(100_000, 300_000)
+    reader, phase = director.reader, "final" if director.is_alone else "faults"
+    yield from director.ended(director.start_exact(reader, "read"))  # The client is in the new epoch after this read.
+    director.cut(director.liars, [reader])
+    yield from director.ended(director.start_exact(reader, "read"))
+    yield from director.ended(reader.start_exact("set", director.exact_slot, phase=phase, lane=LANE, ttl_us=0))
+    director.mend()
+    proposal.commit(list(proposal.group.members))
+    yield director.between(4_000, 10_000)
+    yield from director.found(director.start_exact(reader, "read"))
+
+
+@script("exact", epochs=True, repair=False)
+def revoked_at_one_node(director: Director) -> Iterator[int]:
+    """A writer is revoked when one correct node has its exact entry. The key has to work without the liars."""
+    yield from _revoke_amid_write(director, is_committed=True)
+
+
+@script("exact", epochs=True, repair=False)
+def revoked_before_commit(director: Director) -> Iterator[int]:
+    """A writer is revoked when its header is decided. Others finish that header, so its late commit changes nothing."""
+    yield from _revoke_amid_write(director, is_committed=False)

@@ -219,7 +219,7 @@ def revoked_tombstone(director: Director) -> Iterator[int]:
     if written.outcome != OK or len(deletion.grants) < cluster.configuration.q:
         return
     director.order(director.revocation(), director.keepers[0])
-    yield director.between(200_000, 300_000)
+    yield director.op_time_us + 3 * director.skew_us + director.between(200_000, 300_000)  # The deletion gets old.
     yield from director.ended(director.start_keyed(reader, "read"))  # The reader learns the epoch.
     role.slot, role.shown = base, deletion.entry()
     director.hold(m.ReadFull, [reader], director.keepers)

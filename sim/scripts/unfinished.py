@@ -194,7 +194,7 @@ def _revoke_while_behind(director: Director, *, is_exact: bool) -> Iterator[int]
         yield from director.ended(director.start(revoked, "write"))
     assert revoked.key is not None
     name = next(each.name for each in cluster.configuration.writers if each.key == revoked.key.public)
-    director.order(amend.revoke_writer(cluster.configuration, name), director.forgetful)
+    director.order(amend.revoke_writer(cluster.configuration, name, for_old_versions=True), director.forgetful)
     yield 3 * director.op_time_us
     for node in director.behind:
         node.crash()

@@ -170,7 +170,7 @@ class TransactionExplorer:
         at, q = self._slots.index(slot), self._configuration.q
         header, salted, count = state.cells[at]
         if swap is None:
-            return state, outcome_of(header, salted, state.now_us, q) if header else Missed(q)
+            return state, outcome_of(header, salted, state.now_us, q, self._configuration) if header else Missed(q)
         change = swap(header, salted, state.now_us)
         if change is None:
             return state, Unchanged(b"", b"")

@@ -24,7 +24,7 @@ class ExactHistory:
         self._granted: dict[bytes, bytes] = {}
         self._reported: dict[bytes, bytes] = {}
         self._acknowledged: dict[bytes, bytes] = {}
-        #: Slot -> the stamp of the latest granted header that deletes or expires.
+        #: Slot -> the stamp of the latest granted header that deletes, expires or counts as a tombstone.
         self._ending: dict[bytes, bytes] = {}
         #: Slot -> the stamps of all granted headers, and those of all acknowledged writes.
         self._begun: dict[bytes, set[bytes]] = {}
@@ -48,7 +48,7 @@ class ExactHistory:
                 self._finished.setdefault(op.slot, set()).add(op.stamp)
 
     def is_orderly(self, slot: bytes) -> bool:
-        """Return whether each granted write of the slot was acknowledged, and none was revoked."""
+        """Return whether each granted write of the slot was acknowledged, and no revocation dropped one."""
         return slot not in self.dropped and self._begun.get(slot, set()) <= self._finished.get(slot, set())
 
     def has_lasting_value(self, slot: bytes) -> bool:
@@ -69,8 +69,11 @@ class ExactHistory:
             if slots.instances.prefixes:
                 locked = [each.locked.header for _, each in slots.instances.items() if each.locked is not None]
                 for header in (*locked, *(held.header for held in slots.current.values() if held.ballot)):
-                    if successor.is_revoked(header_writer(header)):
-                        self.dropped.setdefault(header_slot(header), set()).add(header_writer(header))
+                    slot, writer = header_slot(header), header_writer(header)
+                    if writer in successor.revoked_with_tombstones:
+                        self._ending[slot] = max(self._ending.get(slot, b""), header_stamp(header))
+                    elif successor.is_revoked(writer):
+                        self.dropped.setdefault(slot, set()).add(writer)
 
     def note_forfeited(self, lost: NodeProcess, correct_peers: list[NodeProcess]) -> None:
         """Add the slots whose latest entry `lost` is about to ignore, while a correct peer refuses that entry."""

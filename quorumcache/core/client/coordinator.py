@@ -123,15 +123,28 @@ class Coordinator(Context):
 
         They have to be of one group, and 1 to READ_SLOTS_MAX. No other `Copies` may keep any of them.
         """
-        self._claims.append(Claim(copies, wanted, token))
+        if self._drop_revoked(copies, wanted):
+            self.finish([token], Confirmed(0, wanted))
+        else:
+            self._claims.append(Claim(copies, wanted, token))
 
     def read_copy(self, copies: Copies, copy: Copy, token: Token) -> None:
         """Queue a read of the slot of `copy`, whose data is an outcome. The read ends with that if it is current."""
         rights = self.configuration.rights_table
-        if rights.reading_is_open or rights.may_read(self.writer or b"", copy.slot):
+        may_read = rights.reading_is_open or rights.may_read(self.writer or b"", copy.slot)
+        if may_read and not self._drop_revoked(copies, [copy]):
             self._claims.append(Claim(copies, [copy], token, True))
         else:
-            self.read(copy.slot, token)  # The copy is from an earlier epoch. This denies the read.
+            self.read(copy.slot, token)  # The copy is from an earlier epoch. Without the right, this denies the read.
+
+    def _drop_revoked(self, copies: Copies, wanted: list[Copy]) -> bool:
+        """Drop the copies of revoked values, and return whether there were any. Nodes may still confirm them."""
+        if not (writers := self.configuration.revoked):
+            return False
+        revoked = [copy for copy in wanted if copy.writer in writers]
+        for copy in revoked:
+            copies.drop(copy)
+        return bool(revoked)
 
     def exact(self, slot: bytes, change: Changer, token: Token) -> None:
         """Queue a compare-and-set of `slot`, which has to be in an exact namespace (§17).

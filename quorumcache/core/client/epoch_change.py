@@ -8,21 +8,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import pairwise, starmap
-from typing import Final
+from typing import Any, Final
 
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.exact.batch import ExactBatch
-from quorumcache.core.client.exact.draft import Item
+from quorumcache.core.client.exact.draft import Changer, Item, Swap
 from quorumcache.core.client.exact.silence import SilenceCheck
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.full_read import commit_of
-from quorumcache.core.client.outcome import UNKNOWN, Failed
+from quorumcache.core.client.outcome import UNKNOWN, Failed, Unchanged
 from quorumcache.core.client.overtaken import Overtaken
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
 from quorumcache.core.client.write import WriteBatch
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Entry
-from quorumcache.core.proofs.seals import drops_entries
+from quorumcache.core.proofs.seals import drops_exact_entries
+from quorumcache.core.types.revoked import is_revoked_between
 
 _MOVED: Final = "the cluster changed its configuration in the meantime"
 
@@ -38,7 +39,8 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
         for token in tokens:
             new.read(slot, token, full=full)
     committing: dict[bytes, tuple[PendingWrite, Entry]] = {}
-    may_resume = all(starmap(keeps_entries, pairwise([old.configuration, *chain])))
+    is_revoked = new.configuration.is_revoked(new.writer or b"")
+    may_resume = not is_revoked and all(starmap(keeps_entries, pairwise([old.configuration, *chain])))
     for operation in old.operations():
         for slot, tokens, full in operation.open_reads():
             for token in tokens:
@@ -51,9 +53,9 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
             new.finish(tokens, outcome)
         operation.finished = True
         if isinstance(operation, ExactBatch | ExactWrite | SilenceCheck):
-            _move_exact(new, operation.open_items(), may_resume, now_us)
+            _move_exact(old, new, operation.open_items(), may_resume, now_us)
     for slot, change, token in old.unsent_exact():
-        new.exact(slot, change, token)
+        _begin_again(old, new, slot, change, token)
     is_primary = old.configuration.is_primary
     for write, is_sent in old.unwritten():
         if write.begins or not write.tokens:
@@ -72,22 +74,31 @@ def move_to_epoch(old: Coordinator, chain: Sequence[Configuration], now_us: int)
 
 def keeps_entries(before: Configuration, after: Configuration) -> bool:
     """Return whether nodes take all exact entries and locks from the epoch of `before` into that of `after`."""
-    return not drops_entries(after, before) and after.loss_accepted_epoch == before.loss_accepted_epoch
+    return not drops_exact_entries(after, before) and after.loss_accepted_epoch == before.loss_accepted_epoch
 
 
-def _move_exact(new: Coordinator, items: list[Item], may_resume: bool, now_us: int) -> None:
+def _move_exact(old: Coordinator, new: Coordinator, items: list[Item], may_resume: bool, now_us: int) -> None:
     """Give the `items` of one operation to `new`, or end them as unknown (§17, epoch rule 13)."""
-    resumed = []
+    before, after, resumed = old.configuration, new.configuration, []
     for item in items:
+        rests_on_revoked = item.certified is None and is_revoked_between(before, after, item.replaced)
         if item.proposal is None:
             for change, token in item.asked:
-                new.exact(item.slot, change, token)
-        elif may_resume and not item.has_dropped:
+                _begin_again(old, new, item.slot, change, token)
+        elif may_resume and not (item.has_dropped or rests_on_revoked):
             resumed.append(item)
         else:
             new.finish(item.tokens, Failed(UNKNOWN, _MOVED))
     if resumed:
         new.resume_exact(resumed, now_us)
+
+
+def _begin_again(old: Coordinator, new: Coordinator, slot: bytes, change: Changer, token: Any) -> None:
+    """Queue a change that no node has heard of. A swap has lost if the entry that it names was revoked meanwhile."""
+    if type(change) is Swap and is_revoked_between(old.configuration, new.configuration, change.header):
+        new.finish([token], Unchanged(b"", b""))
+    else:
+        new.exact(slot, change, token)
 
 
 def _untried_copy(write: PendingWrite) -> PendingWrite:

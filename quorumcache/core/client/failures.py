@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from quorumcache.core import messages as m
+from quorumcache.core.blame import without_blame
 from quorumcache.core.client.outcome import MISMATCH, NO_PERMISSION, UNAVAILABLE, UNKNOWN, Failed, Reason
 from quorumcache.core.client.tally import Tally, Unreachable
 from quorumcache.core.config import Configuration
@@ -118,7 +119,7 @@ def summary_of(refusals: dict[int, m.Refusal], answered: int, configuration: Con
 
 def refusal_text(name: str, code: int, detail: str = "") -> str:
     """Return in words that the node `name` refused a header with `code`."""
-    return _text(name, _REFUSALS.get(code, "refused the write"), detail)
+    return _text(name, _REFUSALS.get(code, "refused the write"), without_blame(detail))
 
 
 def commit_refusal_text(name: str, code: int) -> str:

@@ -40,7 +40,8 @@ def confirms(context: Context, code: int, header: bytes, now_us: int) -> bool:
     """
     if code != m.EVICTED:
         return code == m.OK
-    return not context.configuration.is_exact(header_slot(header)) or is_gone(header, context.clock.time_us(now_us))
+    configuration, cluster_us = context.configuration, context.clock.time_us(now_us)
+    return not configuration.is_exact(header_slot(header)) or is_gone(header, cluster_us, configuration)
 
 
 class WriteBack:
@@ -272,7 +273,7 @@ class FullRead(Operation):
             context.finish(tokens, Missed(self._vouchers(position)))
         else:
             cluster_us = context.clock.time_us(now_us)
-            outcome = outcome_of(entry.header, entry.salted, cluster_us, context.configuration.q)
+            outcome = outcome_of(entry.header, entry.salted, cluster_us, context.configuration.q, context.configuration)
             if isinstance(outcome, Found):
                 outcome = Found(entry.header, entry.salted, entry)
             context.finish(tokens, outcome)

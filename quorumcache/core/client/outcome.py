@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from quorumcache.core.config import Configuration
 from quorumcache.core.messages import ChangesReply, Position
 from quorumcache.core.model import Entry, header_expires_at, header_is_delete
 
@@ -30,7 +31,7 @@ class Missed(msgspec.Struct, frozen=True, gc=False):
     """A read that found no value.
 
     `vouchers` nodes answered that the slot is absent, deleted or expired. Among f+1 of them, one is correct.
-    `header` is that of the tombstone or expired entry, if the read settled one.
+    `header` is that of the tombstone, or of the expired or revoked entry, if the read settled one.
     """
 
     vouchers: int
@@ -177,6 +178,11 @@ Outcome = (
 )
 
 
-def is_gone(header: bytes, cluster_us: int) -> bool:
-    """Return whether `header` is a tombstone, or has expired at `cluster_us`."""
+def is_gone(header: bytes, cluster_us: int, configuration: Configuration | None = None) -> bool:
+    """Return whether `header` is a tombstone, or has expired at `cluster_us`.
+
+    Pass the `configuration` if the header may be another writer's exact entry, which a revocation may have ended.
+    """
+    if configuration is not None and configuration.counts_as_tombstone(header):
+        return True
     return header_is_delete(header) or 0 < header_expires_at(header) <= cluster_us

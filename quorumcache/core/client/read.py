@@ -18,14 +18,16 @@ from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, is_gone
 from quorumcache.core.client.ranking import WITHHELD_WEIGHT
 from quorumcache.core.client.tally import LOST, WON, Tally
-from quorumcache.core.config import Group
+from quorumcache.core.config import Configuration, Group
 from quorumcache.core.model import (
     ABSENT_DIGEST,
     EXPIRY_AT,
     KIND_AT,
+    NO_EXPIRY,
     TIME_AT,
     TIME_US_MAX,
     VALUE_HASH_AT,
+    WRITER_AT,
     digest_of,
     header_time,
     value_hash_of,
@@ -42,9 +44,9 @@ _PROMPT_BYTES_MAX: Final = 16 << 10
 _OPEN, _AGREED, _DONE = 0, 1, 2
 
 
-def outcome_of(header: bytes, salted: bytes, cluster_us: int, q: int) -> Outcome:
+def outcome_of(header: bytes, salted: bytes, cluster_us: int, q: int, configuration: Configuration) -> Outcome:
     """Return the outcome for a settled entry: its value, or a miss if it is a tombstone or has expired."""
-    return Missed(q, header) if is_gone(header, cluster_us) else Found(header, salted)
+    return Missed(q, header) if is_gone(header, cluster_us, configuration) else Found(header, salted)
 
 
 def outcome_of_key(base: bytes, contents: tuple[list[FieldEntry] | None, int], cluster_us: int, q: int) -> Outcome:
@@ -325,8 +327,8 @@ class ReadBatch(Operation):
                 delivered += 1
                 size += len(salted)
                 outcome: Outcome
-                if header[KIND_AT] or header[EXPIRY_AT] != b"\0\0\0\0\0\0\0\0":
-                    outcome = outcome_of(header, salted, cluster_us, q)
+                if header[KIND_AT] or header[EXPIRY_AT] != NO_EXPIRY or (revoked and header[WRITER_AT] in revoked):
+                    outcome = outcome_of(header, salted, cluster_us, q, context.configuration)
                 else:
                     outcome = Found(header, salted)
                 if header[TIME_AT] > cluster_time:
@@ -458,7 +460,9 @@ class ReadBatch(Operation):
                 digest, self._slots[i], header, salted, cluster_us, self._context.configuration.revoked
             )
             return None if contents is None else self._outcome_of_key(i, header, contents, cluster_us)
-        return outcome_of(header, salted, cluster_us, q) if is_value_of(digest, header, salted) else None
+        if not is_value_of(digest, header, salted):
+            return None
+        return outcome_of(header, salted, cluster_us, q, self._context.configuration)
 
     def _outcome_of_key(
         self, i: int, base: bytes, contents: tuple[list[FieldEntry] | None, int], cluster_us: int

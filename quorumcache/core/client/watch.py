@@ -64,7 +64,7 @@ class Subject(msgspec.Struct, frozen=True):
 
 
 class Told(msgspec.Struct, frozen=True, gc=False):
-    """A change to report. `header` is None if a read only showed that the slot was deleted."""
+    """A change to report. `header` is None if a read only showed a deletion, or for a revoked exact entry."""
 
     slot: bytes
     header: bytes | None
@@ -229,12 +229,13 @@ class Watching:
             return None
         if node not in self.configuration.group_of(header.slot).members:
             return None
-        if header_is_mark(raw) and self.configuration.is_exact(header.slot):
+        is_revoked = self.configuration.counts_as_tombstone(raw)
+        if header_is_mark(raw) and self.configuration.is_exact(header.slot) and not is_revoked:
             return None  # The write that replaces a transaction's mark is the change.
         rank = rank_of(raw) if self._has_fields else header.stamp
         if self._ranks.get(header.slot, b"") >= rank:
             return None
-        return _Hint(header.slot, rank, header.kind == DELETE, set(), now_us, self.places)
+        return _Hint(header.slot, rank, header.kind == DELETE or is_revoked, set(), now_us, self.places)
 
     def _forget(self, raw: bytes, hint: _Hint) -> None:
         del self._hints[raw]
@@ -244,7 +245,7 @@ class Watching:
     def _tell(self, slot: bytes, rank: bytes, header: bytes) -> None:
         if self._ranks.get(slot, b"") < rank:
             self._remember(slot, rank)
-            self.told.append(Told(slot, header))
+            self.told.append(Told(slot, None if self.configuration.counts_as_tombstone(header) else header))
 
     def _remember(self, slot: bytes, rank: bytes) -> None:
         self._ranks[slot] = rank

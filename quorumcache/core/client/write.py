@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
+from quorumcache.core.blame import blamed_in, without_blame
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.draft import draft
 from quorumcache.core.client.failures import commit_refusal_text, denial, rejection, summary_of, too_few
@@ -255,10 +256,11 @@ class WriteBatch(Operation):
         """
         context, configuration = self._context, self._context.configuration
         i, write, stamp, refusals, granted, judgement = refused
+        blame = blamed_in((each.detail for each in refusals.values()), configuration, context.writer)
         if len(judgement.denials) > configuration.f:
-            self._fail(i, denial(judgement.denials[0]), now_us)
+            self._fail(i, denial(without_blame(judgement.denials[0]) + blame), now_us)
             return True
-        write.reason = summary_of(refusals, len(self._tally.answers), configuration)
+        write.reason = summary_of(refusals, len(self._tally.answers), configuration) + blame
         ahead_us = stamp_time(stamp) - context.clock.time_us(now_us)
         hoped = granted + self._tally.silent_count()
         # Further stamps would use up a field's open promises, before a late node can make up for a denial.

@@ -78,12 +78,17 @@ def retire_writer(config: Configuration, name: str) -> Configuration:
     return _with_writer(config, replace(writer, status="retired"))
 
 
-def revoke_writer(config: Configuration, name: str) -> Configuration:
-    """Revoke a writer: it gets no new grants, and its entries are dropped."""
+def revoke_writer(config: Configuration, name: str, *, for_old_versions: bool = False) -> Configuration:
+    """Revoke a writer: it gets no new grants, and nobody reads its values.
+
+    If the cluster has exact namespaces, nodes and clients need protocol 7 afterwards. With `for_old_versions`, any
+    protocol is enough, but an unfinished write of the writer can block its exact key.
+    """
     writer = writer_named(config, name)
     if writer.status == "revoked":
         raise fault("writers", f"{name} is revoked already")
-    return _with_writer(config, replace(writer, status="revoked"))
+    leaves_tombstones = bool(config.exact_prefixes) and not for_old_versions
+    return _with_writer(config, replace(writer, status="revoked", leaves_tombstones=leaves_tombstones))
 
 
 def rotate_key(config: Configuration, name: str, key: bytes) -> Configuration:

@@ -178,6 +178,7 @@ def _writer(table: "_Table") -> WriterInfo:
         key=table.data("key"),
         status=table.text("status", "active"),
         limits=Limits(**{name: table.integer(name, 0) for name in LIMIT_NAMES}),
+        leaves_tombstones=table.boolean("leaves_tombstones", False),
     )
     table.done()
     return writer

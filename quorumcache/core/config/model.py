@@ -10,7 +10,7 @@ from quorumcache.core.config import rules
 from quorumcache.core.config.parts import ANYONE, LIMIT_NAMES, NamespaceInfo, NodeInfo, RightInfo, WriterInfo
 from quorumcache.core.config.rights import WRITE, Rights
 from quorumcache.core.config.rules import ADMINS_MAX, DIGEST_BYTES, US, fault, why_unreachable
-from quorumcache.core.model import Verify
+from quorumcache.core.model import WRITER_AT, Verify, header_slot
 from quorumcache.core.placement import groups_for
 
 CONFIGURATION_TAG = b"quorumcache configuration 1\0"
@@ -19,6 +19,8 @@ EXACT = "exact"
 #: The mode of namespaces whose writes need no quorum (§10).
 PRIMARY = "primary"
 GROUP_TAG = b"quorumcache group 1\0"
+#: From this protocol on, a revoked writer can leave tombstones in exact namespaces.
+REVOKED_EXACT_PROTOCOL = 7
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +111,8 @@ class Configuration:
     @property
     def protocol_min(self) -> int:
         """Return the earliest version of the protocol that can read this configuration."""
+        if self.revoked_with_tombstones:
+            return REVOKED_EXACT_PROTOCOL
         if self.removal_epoch or self.admin_names:
             return 5
         return 2 if self.loss_accepted_epoch or self.has_teams else 1
@@ -210,6 +214,11 @@ class Configuration:
         return frozenset(writer.key for writer in self.writers if writer.status == "revoked")
 
     @cached_property
+    def revoked_with_tombstones(self) -> frozenset[bytes]:
+        """The keys of the revoked writers whose exact entries count as tombstones."""
+        return frozenset(writer.key for writer in self.writers if writer.leaves_tombstones)
+
+    @cached_property
     def rights_table(self) -> Rights:
         """Return the rights of all writers and readers."""
         return Rights(self.namespaces, self.writers, self.rights, frozenset(self._nodes_by_key))
@@ -274,6 +283,11 @@ class Configuration:
         """Return whether the key belongs to a revoked writer. An unknown key is not revoked, but may not write
         either."""
         return writer_key in self.revoked
+
+    def counts_as_tombstone(self, header: bytes) -> bool:
+        """Return whether a revocation has made a tombstone of the exact entry with `header`, which may be empty."""
+        writers = self.revoked_with_tombstones
+        return bool(writers) and header[WRITER_AT] in writers and self.is_exact(header_slot(header))
 
 
 @dataclass(frozen=True, slots=True)
@@ -355,6 +369,7 @@ def to_document(config: Configuration) -> dict[str, object]:
                 "name": x.name,
                 "key": x.key.hex(),
                 "status": x.status,
+                **({"leaves_tombstones": True} if x.leaves_tombstones else {}),
                 **{name: value for name in LIMIT_NAMES if (value := getattr(x.limits, name))},
             }
             for x in config.writers

@@ -57,6 +57,8 @@ class WriterInfo:
     key: bytes
     status: str = "active"
     limits: Limits = field(default_factory=Limits)
+    #: Whether the exact entries of this revoked writer count as tombstones. Otherwise nodes drop them (§17).
+    leaves_tombstones: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -102,6 +102,8 @@ def check_writers(writers: Sequence[WriterInfo]) -> None:
         check_name(f"writers[{index}].name", writer.name)
         check_bytes(f"writers[{index}].key", writer.key, KEY_BYTES)
         _check_choice(f"writers[{index}].status", writer.status, STATUSES)
+        if writer.leaves_tombstones and writer.status != "revoked":
+            raise fault(f"writers[{index}].leaves_tombstones", "only a revoked writer may have this")
     _check_distinct("writers, name", (writer.name for writer in writers))
     _check_keys("writers, key", ((writer.name, writer.key) for writer in writers))
 

@@ -52,7 +52,7 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
     2. The cluster keeps its id, `max_skew`, `op_time` and `tls`.
     3. `oldest_epoch` does not fall. `loss_accepted_epoch` stays, or names the successor.
     4. A revoked key stays listed as revoked while certificates of earlier epochs count. If the key were removed from
-       the list, its entries would be valid again.
+       the list, its entries would be valid again. It also keeps `leaves_tombstones`.
     5. A namespace keeps its type, mode and encryption while certificates of earlier epochs count. If one is removed
        meanwhile, `removal_epoch` names the successor. Otherwise that field stays.
     """
@@ -87,6 +87,8 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
             raise fault(
                 "writers", f"{writer.name} is revoked, and has to stay listed as revoked, or its entries come back"
             )
+        if writer.status == "revoked" and writer.leaves_tombstones != (writer.key in successor.revoked_with_tombstones):
+            raise fault(f"writers, {writer.name}, leaves_tombstones", "cannot change after the revocation")
     kept = {namespace.name: namespace for namespace in successor.namespaces}
     for before in after.namespaces:
         now = kept.get(before.name, before)
@@ -379,6 +381,10 @@ def _writers(now: Iterable[WriterInfo], before: Iterable[WriterInfo]) -> list[st
             lines.append(f"{name} was called {was.name}")
         if was is not None and was.status != writer.status:
             lines.append(f"{name} {_STATUS_WORDS[writer.status]}")
+        if writer.leaves_tombstones and (was is None or not was.leaves_tombstones):
+            lines.append(f"{name} leaves tombstones in place of its exact entries")
+        elif was is not None and was.leaves_tombstones and not writer.leaves_tombstones:
+            lines.append(f"{name} no longer leaves tombstones")
         lines += limit_changes(writer.name, writer.limits, limits.get(writer.name, Limits()))
     lines += [f"writer {x.name} ({x.key.hex()[:16]}) is no longer listed; its entries stay valid" for x in old.values()]
     return lines

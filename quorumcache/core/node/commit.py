@@ -121,7 +121,7 @@ def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent
     end needs holders too.
     """
     is_earlier = not node.verifier.is_latest(held.batch.origin.configuration)
-    is_orphan = is_earlier and node.verifier.needs_holders(held.header, held.batch.certificate, held.position)
+    is_orphan = is_earlier and _needs_holders(node, header, held, now_us)
     is_of_base = header.slot in node.slots.keys
     is_late = is_of_base and (fields.is_late_base(node, header, now_us) or fields.is_late_end(node, header, now_us))
     if is_orphan or is_late:
@@ -131,6 +131,14 @@ def offer(node: NodeState, header: Header, held: Held, now_us: int, *, is_urgent
             node.suspects.add("orphan", header.slot, CLIENT if is_urgent else ITSELF)
             return m.ORPHAN
     return store(node, header, held, now_us)
+
+
+def _needs_holders(node: NodeState, header: Header, held: Held, now_us: int) -> bool:
+    """Return whether the rules for orphans apply. A former writer's end is exempt while its commit may be under way."""
+    certificate = held.batch.certificate
+    if node.slots.outlives(now_us, header.stamp):
+        return node.verifier.needs_holders(held.header, certificate, held.position)
+    return node.verifier.is_orphan(certificate, held.position)
 
 
 def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:

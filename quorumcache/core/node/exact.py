@@ -29,7 +29,7 @@ from quorumcache.core.model import (
 from quorumcache.core.node import admission, exact_room
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Held, Instance
-from quorumcache.core.node.store.instances import Instances, ended_at_us
+from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.proofs.certificate import check_value, exact_grant_string, intent_string, vote_string
 from quorumcache.core.proofs.lineage import FIRST, check_lineage, is_ballot, passes_over, successor_of
 
@@ -105,7 +105,7 @@ def take_vote(
 def vacant_us(node: NodeState, slot: bytes) -> int:
     """Return from when on `slot` has no value."""
     held = node.slots.current.get(slot)
-    return 0 if held is None else ended_at_us(held)
+    return 0 if held is None else node.slots.instances.ended_at_us(held.header)
 
 
 def _over_limits(node: NodeState, request: m.Vote, header: Header, now_us: int) -> m.BallotReply | None:
@@ -223,11 +223,12 @@ def _denied(
     """Return a refusal if the header's writer or its proposer lacks the right to write.
 
     If the header `is_locked`, q nodes have checked its writer's right, and it may be decided. It has to be finished
-    even if its writer has retired since, unless the writer is revoked.
+    even if its writer has retired since. Other writers finish a revoked header, if it counts as a tombstone.
     """
     proposer = stamp_parts(request.ballot)[1]
     why, who = "", header.writer
-    if not is_locked or node.configuration.is_revoked(who):
+    is_ended_by_other = proposer != who and node.configuration.counts_as_tombstone(header.raw)
+    if not is_locked or (node.configuration.is_revoked(who) and not is_ended_by_other):
         why = writer_denial(node, header)
     if not why and client is not None and client != proposer:
         why, who = "the sender is not the proposer that the ballot names", client
@@ -315,7 +316,7 @@ def store(node: NodeState, header: Header, held: Held, now_us: int) -> int:
         instances.untouched.discard(slot)
         if _keeps_out(node, instances, header, held, now_us):
             return _refuse_entry(node, instances, header, now_us)
-    elif _is_passed_over(instances, header, held) and ended_at_us(before) <= now_us:
+    elif _is_passed_over(instances, header, held) and instances.ended_at_us(before.header) <= now_us:
         return m.EVICTED  # The node has voted as if the slot was empty.
     if put_entry(node, instances, header, held, now_us):
         return m.OK
@@ -361,7 +362,7 @@ def put_entry(node: NodeState, instances: Instances, header: Header, held: Held,
         return False
     instances.stored(header.slot, header.stamp, held.ballot)
     if header.slot in instances.turns:
-        instances.turns.stored(header.slot, (header.stamp, held.ballot), ended_at_us(held), now_us)
+        instances.turns.stored(header.slot, (header.stamp, held.ballot), instances.ended_at_us(header.raw), now_us)
     if header.time_us < now_us - instances.life_us:
         instances.agreement.stored_late(slots.shard(header.slot).number, header.time_us)
     return True

@@ -13,7 +13,6 @@ from quorumcache.core.node.exact import instances_of
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.instances import Instances
-from quorumcache.core.node.store.slots import needs_reaping
 from quorumcache.core.quorum import reached_by
 
 NO_FENCE: Final = m.SlotFence(b"", 0, 0)
@@ -32,7 +31,7 @@ def of_shards(node: NodeState, instances: Instances, numbers: list[int], now_us:
     configuration, current = node.configuration, node.slots.current
     limits_us = dict.fromkeys(instances.unsure, 0)
     for slot, instance in instances.items():
-        if instance.open_from_us and (slot not in current or needs_reaping(current[slot].header)):
+        if instance.open_from_us and (slot not in current or node.slots.will_reap(current[slot].header)):
             number, below_us = configuration.shard_of(slot), instance.open_from_us - 1
             limits_us[number] = min(below_us, limits_us.get(number, below_us))
     fences_us, named_us = [], instances.named_fences_us

@@ -6,9 +6,11 @@ generation therefore has every field that it ever stored under it, except those 
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
 from quorumcache.core import messages as m
+from quorumcache.core.blame import SAMPLE_MAX, with_blame
 from quorumcache.core.model import (
     DELETE,
     STAMP_CLIENT_AT,
@@ -109,7 +111,12 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
     promised, promised_bytes = slots.promised_in_key.get(base_slot, (0, 0))
     if promised >= kind.promised_max or promised_bytes > KEY_SIZE_MAX:
         # Promises need their own bound, because promised fields are stored even beyond the bounds below.
-        return m.Refusal(position, m.BUSY, 0, None, "too much is promised in this key")
+        latest = (each.header for each in islice(reversed(slots.promises), SAMPLE_MAX))
+        in_key = (each.raw for each in latest if base_slot_of(each.slot) == base_slot)
+        detail = with_blame(
+            "too much is promised in this key", in_key, node.configuration, by_size=promised_bytes > KEY_SIZE_MAX
+        )
+        return m.Refusal(position, m.BUSY, 0, None, detail)
     is_current = key is not None and generation == key.generation
     fault = kind.fault_beside(
         header,
@@ -125,8 +132,11 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
         return m.Refusal(position, m.BUSY, 0, None, checkpoints.UNSURE)
     if checkpoints.is_void(kind, key, header.raw) or checkpoints.is_doomed(kind, key, header):
         return m.Refusal(position, m.DENIED, 0, None, FIELD_ENDED)
-    fault = _lack_of_room(kind, key, header, held, now_us)
-    return m.Refusal(position, m.DENIED, 0, None, fault) if fault else None
+    if not (fault := _lack_of_room(kind, key, header, held, now_us)):
+        return None
+    fields = (each.header for each in islice(reversed(key.fields.values()), SAMPLE_MAX))
+    is_too_large = key.size + len(header.raw) + header.size > KEY_SIZE_MAX
+    return m.Refusal(position, m.DENIED, 0, None, with_blame(fault, fields, node.configuration, by_size=is_too_large))
 
 
 def _lack_of_room(kind: FieldType, key: Key, header: Header, held: Held | None, now_us: int) -> str:
@@ -185,7 +195,8 @@ def _refusal_to_begin(node: NodeState, wanted: Promise, key: Key | None, now_us:
         return m.Refusal(wanted.position, m.GENERATION, 0, key.base.entry())
     if rivals := [each for each in _rival_bases(node, wanted) if _holds_back(node, each, wanted, now_us)]:
         time_us = max(each.header.time_us for each in rivals)
-        return m.Refusal(wanted.position, m.BUSY, time_us, None, "another writer is beginning this key")
+        detail = with_blame("another writer is beginning this key", (x.header.raw for x in rivals), node.configuration)
+        return m.Refusal(wanted.position, m.BUSY, time_us, None, detail)
     if later := _later_bases(node, wanted.header):
         # The node could confirm no field of `wanted` while these are open, and their clients may be dead.
         return m.Refusal(wanted.position, m.BELOW_FLOOR, max(each.header.time_us for each in later))

@@ -19,7 +19,7 @@ from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.instances import instance_cost
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import PROMISE_OVERHEAD_BYTES, PROMISED_BATCH_OVERHEAD_BYTES, Pool, batch_cost
-from quorumcache.core.node.store.slots import KEY_OVERHEAD_BYTES, Slots, needs_reaping
+from quorumcache.core.node.store.slots import KEY_OVERHEAD_BYTES, Slots
 from quorumcache.core.node.store.tombstones import Buried
 from quorumcache.core.types.base import base_slot_of, generation_of, rank_of
 from quorumcache.core.types.revoked import is_dropped
@@ -146,7 +146,7 @@ def _check_entries(slots: Slots) -> None:
         assert header_slot(header) == slot, "an entry stands in its own slot"
         assert held.salted or held.row, "a value leaves the memory only after storage has it"
         assert not is_dropped(slots.configuration, header), "no entry stays that a revocation drops"
-        if needs_reaping(header) and slot in slots.shard(slot).slots:
+        if slots.will_reap(header) and slot in slots.shard(slot).slots:
             assert slot in planned, "each deleted or expiring key will be reaped"
 
 
@@ -186,6 +186,7 @@ def _check_promises(slots: Slots) -> None:
     by_slot = [promise for promises in slots.open.values() for promise in promises]
     assert all(slots.open.values()), "a slot without promises is not listed"
     assert len(by_slot) == len(slots.promises), "each promise is listed once by slot, and once by age"
+    assert slots.promised_ends.keys() <= slots.promises.keys(), "a node asks only for ends whose promises are open"
     in_key: dict[bytes, list[int]] = {}
     for promise in slots.promises:
         header = promise.header

@@ -76,7 +76,8 @@ def _matching(
 
     This is one expression for speed, because it runs for each slot of a shard.
     """
-    current = slots.current
+    current, configuration = slots.current, slots.configuration
+    has_revoked = bool(configuration.revoked_with_tombstones)
     length_at, key_at = len(head), len(head) + 2
     return [
         slot
@@ -87,6 +88,7 @@ def _matching(
         and len(slot) == key_at + (slot[length_at] << 8 | slot[length_at + 1]) + 2
         and not header_is_delete(header := held.header)
         and (header[EXPIRY_AT] == NO_EXPIRY or header_expires_at(header) > now_us)
+        and not (has_revoked and configuration.counts_as_tombstone(header))
     ]
 
 

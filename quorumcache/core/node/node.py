@@ -73,6 +73,9 @@ class Node(NodeState):
     def tick(self, now_us: int) -> None:
         """Drop old promises, expired entries and tombstones: a bounded number of them in each call."""
         self.slots.drop_old_promises(now_us, TICK_WORK_MAX)
+        if self.slots.promised_ends and self.configuration.f:
+            for slot in self.slots.overdue_ends(now_us, TICK_WORK_MAX):
+                self.suspects.add("end", slot)
         self.slots.reap(now_us, TICK_WORK_MAX)
         if self.slots.values is not None:
             self.slots.values.cool_excess()

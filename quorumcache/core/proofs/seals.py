@@ -221,7 +221,12 @@ class EpochSealer:
 
 def drops_entries(successor: Configuration, before: Configuration) -> bool:
     """Return whether some entries of the epoch of `before` may not count in the next."""
-    revokes = any(each.status == "revoked" and not before.is_revoked(each.key) for each in successor.writers)
+    return bool(successor.revoked - before.revoked) or drops_exact_entries(successor, before)
+
+
+def drops_exact_entries(successor: Configuration, before: Configuration) -> bool:
+    """Do the same as `drops_entries` for the entries and locks of exact namespaces."""
+    revokes = bool(successor.revoked - before.revoked - successor.revoked_with_tombstones)
     removes = (successor.oldest_epoch, successor.removal_epoch) != (before.oldest_epoch, before.removal_epoch)
     return revokes or removes or all_nodes_rejoin(successor, before)
 

@@ -1,7 +1,7 @@
 """Decides which of a revoked writer's entries go, and which count as tombstones (§6, revoked fields).
 
 Nodes drop them, unless that would take other writers' data along or bring an older entry back. Readers take the fields
-that stay for tombstones.
+that stay for tombstones. The configuration says whether exact entries stay too (§17, revocation).
 """
 
 from __future__ import annotations
@@ -18,13 +18,18 @@ from quorumcache.core.types.counter import Counter, has_totals, without_shares
 
 def is_dropped(configuration: Configuration, raw: bytes) -> bool:
     """Return whether nodes drop and refuse the entry with the header `raw`, because its writer is revoked."""
-    if not configuration.is_revoked(raw[WRITER_AT]):
+    if not configuration.is_revoked(raw[WRITER_AT]) or configuration.counts_as_tombstone(raw):
         return False
     slot = header_slot(raw)
     namespace = configuration.namespace(slot_parts(slot)[0])
     if namespace is None or (kind := FIELD_TYPES.get(namespace.type)) is None:
         return True
     return isinstance(kind, Counter) and not is_base_slot(slot)
+
+
+def is_revoked_between(before: Configuration, after: Configuration, raw: bytes) -> bool:
+    """Return whether the exact entry with the header `raw` counts as a tombstone under `after`, but not `before`."""
+    return after.counts_as_tombstone(raw) and not before.counts_as_tombstone(raw)
 
 
 def header_as_read(raw: bytes, revoked: Collection[bytes]) -> bytes:

@@ -23,12 +23,15 @@ from quorumcache.testing.behaviours import Behaviour
 from sim.adversary.former_keys import plant
 from sim.product.cluster import Cluster
 from sim.product.environment import FastKey
+from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
 from sim.product.programs import Programs
 from sim.product.stage import Stage
 
 _CHECKER: Final = "held-back-ends"
 _KINDS: Final = ("map", "set", "counter")
 _TTL_S: Final = 1.0
+#: For so long after its stamp, nodes still take a former writer's end (§9, former keys 9).
+_YOUNG_S: Final = (OP_TIME_US + 4 * CLOCK_SKEW_US) / 1e6
 #: A correct node is this late in the last reads, so that clients have to look at the liar's answers.
 _DELAY_US: Final = 120_000
 
@@ -94,6 +97,7 @@ async def run(stage: Stage) -> None:
     for node in cluster.nodes:
         node.machine.behaviour = None
     await cluster.change(lambda configuration: retire_writer(configuration, "leaked"))
+    await asyncio.sleep(_YOUNG_S)
     await programs.insist(partial(_add, "late"))
     liar, names = draw.randrange(len(cluster.nodes)), {"early", "late"}
     stage.start_faults(0.2)

@@ -24,8 +24,9 @@ def after_retirement(
     ttl_s: int = 0,
     new_ttl_s: int = 0,
     leave=amend.retire_writer,
+    age_s: int = 8,
 ) -> tuple[Move, m.Commit]:
-    """Let only `holders` get w2's deletion of a set, or its `new_ttl_s`. Retire w2, and return the commit."""
+    """Let only `holders` get w2's deletion of a set, or its `new_ttl_s`. Retire w2 `age_s` later, and return the commit."""
     before = configuration(shards=1)
     after = amend.successor_of(before, nodes=with_nodes(before, list(nodes)).nodes, writers=leave(before, "w2").writers)
     move, kept = Move(after, before), []
@@ -46,6 +47,7 @@ def after_retirement(
     else:
         delete_key(leaving, "set")
     leaving.run()
+    move.old.now_us += age_s * S
     for step in (move.seal, move.activate):
         for index in range(4):
             step(index)
@@ -103,6 +105,14 @@ def test_a_node_that_missed_the_later_fields_does_not_become_the_liars_second_ho
         cluster.answer(index, commit)
         cluster.ask_questions(index)
         assert not cluster.nodes[index].slots.keys[base_slot("set")].is_deleted
+
+
+@pytest.mark.parametrize("leave", [amend.retire_writer, amend.revoke_writer])
+@pytest.mark.parametrize("new_ttl_s", [0, 2000])
+@pytest.mark.parametrize(("age_s", "code"), [(6, m.OK), (8, m.ORPHAN)])
+def test_an_end_needs_no_holders_while_it_is_young(age_s: int, code: int, new_ttl_s: int, leave) -> None:
+    move, commit = after_retirement(set(), new_ttl_s=new_ttl_s, leave=leave, age_s=age_s)
+    assert [move.new.answer(index, commit).codes[0] for index in range(4)] == [code] * 4
 
 
 def test_a_deletion_that_no_node_holds_is_not_taken() -> None:

@@ -291,7 +291,7 @@ class ExactBatch(Operation):
         context, drafts, size = self._context, [], 0
         cluster_us = context.clock.time_us(now_us)
         for item, (header, salted) in zip(self._items, entries, strict=True):
-            change = change_of(item.change, header, salted, cluster_us)
+            change = change_of(item.change, header, salted, cluster_us, context.configuration)
             size += 0 if change is None else len(change.value)
             if change is None or size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:
                 return []
@@ -324,9 +324,9 @@ class ExactBatch(Operation):
             early.close()
         proposed, drafts, unchanged, size = list[Item](), [], [], 0
         for item, value in zip(plain, salted, strict=True):
-            change = change_of(item.change, item.replaced, value, cluster_us)
+            change = change_of(item.change, item.replaced, value, cluster_us, context.configuration)
             if change is None:
-                unchanged.append((item, Unchanged(*visible(item.replaced, value, cluster_us))))
+                unchanged.append((item, Unchanged(*visible(item.replaced, value, cluster_us, context.configuration))))
                 continue
             size += len(change.value)
             if size > m.TOGETHER_BYTES_MAX or len(change.value) > VALUE_BYTES_MAX:

@@ -10,6 +10,7 @@ import msgspec
 from quorumcache.core import merkle
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.outcome import is_gone
+from quorumcache.core.config import Configuration
 from quorumcache.core.messages.turns import TICKET_RANDOM_BYTES
 from quorumcache.core.model import (
     DELETE,
@@ -190,17 +191,19 @@ class Item:
         return type(change) is Creating and self.known is None and not change.is_outdated()
 
 
-def visible(header: bytes, salted: bytes, cluster_us: int) -> tuple[bytes, bytes]:
-    """Return header and salted value as a `Changer` sees them: empty for a tombstone or an expired entry."""
-    if header and is_gone(header, cluster_us):
+def visible(header: bytes, salted: bytes, cluster_us: int, configuration: Configuration) -> tuple[bytes, bytes]:
+    """Return header and salted value as a `Changer` sees them: empty if the entry is deleted, expired or revoked."""
+    if header and is_gone(header, cluster_us, configuration):
         return b"", b""
     return header, salted
 
 
-def change_of(changer: Changer, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+def change_of(
+    changer: Changer, header: bytes, salted: bytes, cluster_us: int, configuration: Configuration
+) -> Change | None:
     """Return the change that `changer` makes of a slot's current entry. Only a `Swap` changes a mark."""
     if type(changer) is not Swap:
-        header, salted = visible(header, salted, cluster_us)
+        header, salted = visible(header, salted, cluster_us, configuration)
         if header_is_mark(header):
             return None
     return changer(header, salted, cluster_us)

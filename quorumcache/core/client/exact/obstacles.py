@@ -7,7 +7,7 @@ from typing import Final
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import Context
 from quorumcache.core.messages.verification import is_orphan_lock, verify_lock
-from quorumcache.core.model import Entry, Malformed, header_stamp, stamp_of, stamp_time
+from quorumcache.core.model import Entry, Malformed, header_stamp, stamp_of, stamp_parts, stamp_time
 from quorumcache.core.proofs.lineage import is_ballot
 from quorumcache.core.types.base import metadata_of
 
@@ -23,14 +23,27 @@ class Obstacles:
     - `locked`: the lock with the highest ballot.
     - `misleading`: the nodes that showed a lock which nobody can finish.
     - `blocker`: the highest entry above the one that the proposal replaces.
+    - `rivals`: for each node, the last other writer whose ballot or lock it has shown.
     """
 
-    __slots__ = ("_context", "_forgotten", "_shown_by", "_slot", "above", "blocker", "floor", "locked", "misleading")
+    __slots__ = (
+        "_context",
+        "_forgotten",
+        "_shown_by",
+        "_slot",
+        "above",
+        "blocker",
+        "floor",
+        "locked",
+        "misleading",
+        "rivals",
+    )
 
     def __init__(self, context: Context, slot: bytes) -> None:
         self._context = context
         self._slot = slot
         self._forgotten: set[bytes] = set()  # Headers of entries that q nodes no longer have.
+        self.rivals: dict[int, bytes] = {}
         self.forget()
 
     def forget(self) -> None:
@@ -53,16 +66,21 @@ class Obstacles:
                 return
             if stamp_time(reply.locked.ballot) > credible_us and is_orphan_lock(context.verifier, reply.locked):
                 return  # Former keys can sign any ballot.
-            self.above = max(self.above, reply.locked.ballot)
+            self._note_ballot(node, reply.locked.ballot)
             if node not in self.misleading and metadata_of(reply.locked.header) == metadata_of(proposed):
                 self.lock(reply.locked)
                 if self.locked is reply.locked:
                     self._shown_by[reply.locked.header] = node
         elif reply.code == m.BUSY and is_ballot(reply.ballot):
             if stamp_time(reply.ballot) <= credible_us:
-                self.above = max(self.above, reply.ballot)
+                self._note_ballot(node, reply.ballot)
         elif reply.code == m.BELOW_FLOOR and is_ballot(reply.ballot) and reply.time_us <= credible_us:
             self.floor = max(self.floor, stamp_of(reply.time_us, b"", 0))
+
+    def _note_ballot(self, node: int, ballot: bytes) -> None:
+        self.above = max(self.above, ballot)
+        if (proposer := stamp_parts(ballot)[1]) != self._context.writer:
+            self.rivals[node] = proposer
 
     def lock(self, locked: m.Locked) -> None:
         """Keep `locked` if it has the highest ballot so far."""

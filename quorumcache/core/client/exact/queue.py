@@ -229,7 +229,7 @@ class ExactQueue:
         """End the next changes whose condition fails on the same value. They must have come before `item` began."""
         waiting, context = self._waiting[item.slot], self._context
         cluster_us = context.clock.time_us(now_us)
-        if not outcome.header or is_gone(outcome.header, cluster_us):
+        if not outcome.header or is_gone(outcome.header, cluster_us, context.configuration):
             return
         while waiting and waiting[0][2] - context.configuration.op_time_us < item.began_us:
             change, token, _ = waiting[0]

@@ -9,8 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
+from quorumcache.core.blame import blame_text
 from quorumcache.core.client.context import Context
 from quorumcache.core.client.exact.draft import (
     Change,
@@ -221,7 +224,7 @@ class ExactWrite(Operation):
         """Return whether the entry to replace is deleted or expired, and so old that nodes may forget it."""
         cluster_us = self._context.clock.time_us(now_us)
         is_old = bool(self._replaced) and header_time(self._replaced) + self._gap_us < cluster_us
-        return is_old and is_gone(self._replaced, cluster_us)
+        return is_old and is_gone(self._replaced, cluster_us, self._context.configuration)
 
     def _may_begin_anew(self, now_us: int) -> bool:
         """Return whether the proposal may give way to a first header, once nodes have forgotten its predecessor."""
@@ -262,15 +265,15 @@ class ExactWrite(Operation):
 
     def _is_wanted_after(self, entry: Entry, now_us: int) -> bool:
         cluster_us = self._context.clock.time_us(now_us)
-        return change_of(self._change, entry.header, entry.salted, cluster_us) is not None
+        return change_of(self._change, entry.header, entry.salted, cluster_us, self._context.configuration) is not None
 
     def _changed(self, entry: Entry | None, now_us: int) -> Change | None:
         """Return the caller's change of `entry`. If there is none, end the operation as `Unchanged`."""
         cluster_us = self._context.clock.time_us(now_us)
         header, salted = (b"", b"") if entry is None else (entry.header, entry.salted)
-        change = change_of(self._change, header, salted, cluster_us)
+        change = change_of(self._change, header, salted, cluster_us, self._context.configuration)
         if change is None:
-            self._end(Unchanged(*visible(header, salted, cluster_us)), now_us)
+            self._end(Unchanged(*visible(header, salted, cluster_us, self._context.configuration)), now_us)
         return change
 
     def _ballot_at(self, time_us: int) -> bytes:
@@ -679,7 +682,9 @@ class ExactWrite(Operation):
         return self._phase != _COMMIT_PHASE and self._tally.result_for(len(self._signed)) != LOST
 
     def _give_up(self, now_us: int, failed: Failed | None) -> None:
+        blame = blame_text(self._obstacles.rivals.values(), self._context.configuration, self._context.writer)
         failed = failed or Failed(UNAVAILABLE, self._reason)
+        failed = replace(failed, detail=failed.detail + blame)
         self._end(Failed(UNKNOWN, failed.detail) if self._is_sent else failed, now_us)
 
     def _end(self, outcome: Outcome, now_us: int) -> None:

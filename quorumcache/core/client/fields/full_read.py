@@ -411,7 +411,7 @@ class FullKeyRead(Operation):
         if self._tally.result_for(absent) == WON:
             self._end(Missed(absent), now_us)
             return
-        target = self._highest_good(q)
+        target = self._highest_good(q, self._context.clock.time_us(now_us))
         if target is None:
             has_all_views = self._context.patience.are_away(set(self._group.members) - views.keys(), now_us)
             if has_all_views and not self._asked:
@@ -492,19 +492,22 @@ class FullKeyRead(Operation):
         bounds = [v.floor_us if v.base is None else stamp_time(v.generation) for v in self._tally.answers.values()]
         return nth_lowest(bounds, self._context.configuration.q)
 
-    def _highest_good(self, q: int) -> Entry | None:
+    def _highest_good(self, q: int, cluster_us: int) -> Entry | None:
         """Return the highest base that is the latest entry of some good set, or None.
 
         A base qualifies if q views have either a base up to its rank, or no base and a floor below its generation.
+        For a base that has ended, any floor will do, because the result is a miss either way.
         """
         best: Entry | None = None
         best_rank = NO_RANK
         for view in self._tally.answers.values():
             if view.base is None or view.rank <= best_rank:
                 continue
-            time_us = stamp_time(view.generation)
+            time_us, has_ended = stamp_time(view.generation), is_gone(view.base.header, cluster_us)
             members = sum(
-                other.rank <= view.rank if other.base is not None else other.floor_us < time_us
+                other.rank <= view.rank
+                if other.base is not None
+                else other.floor_us < time_us or (has_ended and not other.is_unknown)
                 for other in self._tally.answers.values()
             )
             if members >= q:

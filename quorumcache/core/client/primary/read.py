@@ -148,7 +148,7 @@ class GetBatch(InOrder):
             return
         entry = best[1]
         context.counts["reads_fast"] += 1
-        outcome = outcome_of(entry.header, entry.salted, context.clock.time_us(now_us), 1)
+        outcome = outcome_of(entry.header, entry.salted, context.clock.time_us(now_us), 1, context.configuration)
         if self._full and isinstance(outcome, Found):
             outcome = Found(entry.header, entry.salted, entry)
         context.finish(tokens, outcome)

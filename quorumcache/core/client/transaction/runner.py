@@ -35,6 +35,7 @@ from quorumcache.core.client.transaction.streaks import Streaks
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
 from quorumcache.core.model import DELETE, header_is_delete, header_is_mark, slot_parts
+from quorumcache.core.types.revoked import is_revoked_between
 
 #: The most slots that one transaction reads or writes.
 _TRANSACTION_SLOTS_MAX: Final = 16_384
@@ -83,6 +84,8 @@ class _Job(msgspec.Struct, eq=False):
     tokens: list[Any]
     needs: Collection[bytes]
     holds: Collection[bytes]
+    #: The client's configuration when the job was queued.
+    began_under: Configuration
     reads_in_full: bool = False
     may_answer_early: bool = False
     step_began_us: int = 0
@@ -272,7 +275,7 @@ class Transactions:
     ) -> _Job:
         actor = Actor(self.host.configuration, self.host.writer or b"", self.host.random_bytes)
         actor.trusts_mark = self.trusts_mark
-        job = _Job(actor, begin(actor), tokens, needs, holds)
+        job = _Job(actor, begin(actor), tokens, needs, holds, actor.configuration)
         self._jobs[job] = None
         self._ready.append(job)
         return job
@@ -332,6 +335,9 @@ class Transactions:
             if not job.missing:
                 self._ready.append(job)
             for slot, swap in step.by_slot.items():
+                if is_revoked_between(job.began_under, self.host.configuration, swap.header):
+                    self._take(job, slot, Unchanged(b"", b""))  # The swap may rest on a value that no longer counts.
+                    continue
                 jobs = self._swapping.setdefault((slot, swap), [])
                 jobs.append(job)
                 if len(jobs) == 1:
@@ -344,7 +350,7 @@ class Transactions:
         for slot in job.needs if job.holds else ():
             if (entry := self._recent.take(slot, now_us)) is not None:
                 header, salted = entry
-                is_live = salted and not is_gone(header, actor.cluster_us)
+                is_live = salted and not is_gone(header, actor.cluster_us, actor.configuration)
                 actor.recent[slot] = seen_in(header, salted) if is_live else Seen(header)
 
     def _remember(self, job: _Job, outcomes: Mapping[bytes, Outcome]) -> None:

@@ -12,9 +12,8 @@ from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
-from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.inquiry import Inquiry
-from quorumcache.core.client.outcome import UNAVAILABLE, Confirmed, Failed, Found, Outcome
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Outcome
 from quorumcache.core.client.ranking import LIE_WEIGHT
 from quorumcache.core.client.tally import Unreachable
 from quorumcache.core.client.verifying.answers import Answers, Intents, Unproven
@@ -127,28 +126,6 @@ class VerifyingCoordinator(Coordinator):
         except Malformed:
             return False
         return True
-
-    # --- copies of revoked values ---
-
-    def read_copy(self, copies: Copies, copy: Copy, token: Token) -> None:
-        """See `Coordinator.read_copy`."""
-        if self._drop_revoked(copies, [copy]):
-            self.read(copy.slot, token)
-        else:
-            super().read_copy(copies, copy, token)
-
-    def confirm(self, copies: Copies, wanted: list[Copy], token: Token) -> None:
-        """See `Coordinator.confirm`."""
-        if self._drop_revoked(copies, wanted):
-            self.finish([token], Confirmed(0, wanted))
-        else:
-            super().confirm(copies, wanted, token)
-
-    def _drop_revoked(self, copies: Copies, wanted: list[Copy]) -> bool:
-        revoked = [copy for copy in wanted if self.configuration.is_revoked(copy.writer)]
-        for copy in revoked:
-            copies.drop(copy)
-        return bool(revoked)
 
     # --- outcomes ---
 

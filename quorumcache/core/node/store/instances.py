@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from quorumcache.core.messages import Locked
 from quorumcache.core.model import (
-    DELETE,
     TIME_US_MAX,
     Header,
     digest_of,
@@ -203,7 +202,7 @@ class Instances:
             return
         if self._slots.frozen:
             self._unnoted[header.slot] = header, ballot
-        elif end_us := header.time_us if header.kind == DELETE else header.expires_at_us:
+        elif (end_us := self.ended_at_us(header.raw)) < TIME_US_MAX:
             self.put(header.slot, replace(before, ending_us=(header.time_us, self._end_due_us(ballot, end_us))))
 
     def ended_us(self, slot: bytes, now_us: int) -> int:
@@ -377,6 +376,12 @@ class Instances:
         may_evict_for_it = _is_roomy(slots.uses_of_room(slot, only_exact=True))
         return may_evict_for_it and self.kept_ends.admit(slot, slots.current[slot].size, slots.room_bytes)
 
+    def ended_at_us(self, header: bytes) -> int:
+        """Return when an entry was deleted or expires, or TIME_US_MAX. A revoked exact entry is like a deletion."""
+        if header_is_delete(header) or self._slots.configuration.counts_as_tombstone(header):
+            return header_time(header)
+        return header_expires_at(header) or TIME_US_MAX
+
     def hidden_until_us(self, slot: bytes, now_us: int) -> int:
         """Return the floor that clients see in place of the slot's entry, or 0 if they see the entry.
 
@@ -384,7 +389,7 @@ class Instances:
         stop showing the entry at the same time.
         """
         held = self._slots.current.get(slot)
-        if held is None or (end_us := ended_at_us(held)) > now_us:
+        if held is None or (end_us := self.ended_at_us(held.header)) > now_us:
             return 0
         locked = self.get(slot).locked
         if locked is not None and header_metadata(locked.header) != FIRST:
@@ -443,7 +448,7 @@ class Instances:
         self._slots.floors.raise_promises(shard, now_us - self.life_us)
 
     def _note_end(self, slot: bytes, held: Held, now_us: int) -> None:
-        is_over = ended_at_us(held) + 2 * self._slots.configuration.max_skew_us < now_us
+        is_over = self.ended_at_us(held.header) + 2 * self._slots.configuration.max_skew_us < now_us
         # Even a peer that agrees may need the note: its slot may be empty, and take an earlier entry later.
         if (is_over and self.isolation.has_peers) or held.time_us <= self.ended_us(slot, now_us):
             self._ends_us[digest_of(slot)] = held.time_us
@@ -500,12 +505,6 @@ class Instances:
     def items(self) -> list[tuple[bytes, Instance]]:
         """Return all instances with their slots."""
         return list(self._table.items())
-
-
-def ended_at_us(held: Held) -> int:
-    """Return when an entry was deleted or expires, or TIME_US_MAX if it never ends."""
-    header = held.header
-    return held.time_us if header_is_delete(header) else header_expires_at(header) or TIME_US_MAX
 
 
 def _is_roomy(uses: Iterable[tuple[int, int]]) -> bool:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
+from itertools import islice, takewhile
 from typing import Final
 
 from quorumcache.core.config import Configuration
@@ -35,6 +36,8 @@ from quorumcache.core.types.checkpoints import (
 _HORIZON_STEP_US: Final = 500_000
 #: One call that drops old promises passes over at most this many that have to stay.
 _RENEWALS_MAX: Final = 4096
+#: A node asks for a promised end of a key once in each op_time divided by this number.
+_END_WAIT_PART: Final = 4
 
 
 class Promises:
@@ -72,11 +75,14 @@ class Promises:
         self.open: dict[bytes, list[Promise]] = {}
         #: Base slot -> [the number of open promises for the key's fields, their bytes].
         self.promised_in_key: dict[bytes, list[int]] = {}
+        #: The promises for bases that delete their key or expire -> when to ask the peers for such a base.
+        self.promised_ends: OrderedDict[Promise, int] = OrderedDict()
         # The oldest first. In a plain dict, finding the first item is slow after many deletions.
         self.promises: OrderedDict[Promise, None] = OrderedDict()
         self.shards = [Shard(i, floor_us, recovering) for i in range(configuration.shards)]
         self.floors = NodeFloors(self)
         self.promise_age_us = 2 * configuration.max_skew_us + configuration.op_time_us
+        self._end_wait_us = configuration.op_time_us // _END_WAIT_PART
 
     @property
     def recovering(self) -> list[int]:
@@ -238,6 +244,12 @@ class Promises:
             self.allowances.promised(promise.header, 1)
         if promise.header.metadata:  # Every field has metadata: its generation.
             self._count_in_key(promise.header, 1)
+        if self._is_end_of_key(promise.header):
+            self.promised_ends[promise] = promise.recorded_us + self._end_wait_us
+
+    def _is_end_of_key(self, header: Header) -> bool:
+        ends = header.expires_at_us > 0 or header.kind == DELETE
+        return ends and self.type_of(header.slot) is not None and is_base_slot(header.slot)
 
     def _forget_promise(self, promise: Promise) -> None:
         del self.promises[promise]
@@ -246,6 +258,7 @@ class Promises:
             self.allowances.promised(promise.header, -1)
         if promise.header.metadata:
             self._count_in_key(promise.header, -1)
+        self.promised_ends.pop(promise, None)
 
     def _count_in_key(self, header: Header, count: int) -> None:
         base_slot = base_slot_of(header.slot)
@@ -273,6 +286,15 @@ class Promises:
             else:
                 dropped += self.retire_promise(promise, now_us)
         return dropped
+
+    def overdue_ends(self, now_us: int, count_max: int) -> list[bytes]:
+        """Return at most `count_max` keys whose promised end is late. Each comes again while it is open."""
+        waiting = self.promised_ends
+        due = list(islice(takewhile(lambda promise: waiting[promise] < now_us, waiting), count_max))
+        for promise in due:
+            waiting[promise] = now_us + self._end_wait_us
+            waiting.move_to_end(promise)
+        return [promise.header.slot for promise in due if not promise.is_withdrawn]
 
     def retire_promise(self, promise: Promise, now_us: int) -> bool:
         """Drop an old promise, and return True. But keep a new base until all fields on their way outlive it."""

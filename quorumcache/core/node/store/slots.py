@@ -19,6 +19,7 @@ from quorumcache.core.model import (
     HEADER_BYTES_MAX,
     KIND_AT,
     NO_EXPIRY,
+    WRITER_AT,
     Entry,
     header_expires_at,
     header_is_delete,
@@ -229,11 +230,13 @@ class Slots(Promises):
     def put_packed(self, entries: Mapping[bytes, Held]) -> None:
         """Make packed exact `entries` current, by slot. The caller has found room for them."""
         only_sizes_count = self.values is None and self.allowances is None
+        revoked = self.configuration.revoked
         for slot, held in entries.items():
             before, header = self.current.get(slot), held.header
             if self.journal is not None:
                 self.journal.entries.setdefault(slot, before)
-            if only_sizes_count and type(before) is Held and _differ_only_in_size(before, held):
+            is_simple = only_sizes_count and not (revoked and header[WRITER_AT] in revoked)
+            if is_simple and type(before) is Held and _differ_only_in_size(before, held):
                 if change := _packed_bytes(held) - _packed_bytes(before):
                     self.memory.charge_exact(slot, change)
                 self.shard(slot).sum, self.current[slot] = b"", held
@@ -304,6 +307,8 @@ class Slots(Promises):
         self._enter(slot, held)
         if held.batch.origin.ballot == PACKED and type(held) is Held and held.header[KIND_AT] == DELETE:
             self.graveyard.waiting[slot] = None
+        elif self.configuration.counts_as_tombstone(held.header):
+            self.schedule_reap(slot, held, held.time_us)
         elif needs_reaping(held.header) and (self.type_of(slot) is None or is_base_slot(slot)):
             self.schedule_reap(slot, held, max(header_expires_at(held.header), held.time_us, end_min_us))
 
@@ -707,7 +712,7 @@ class Slots(Promises):
         assert (self.values is None) == (old.values is None), "both have their values in the same place"
         self.current, self.keys, self.journal, self.frozen = old.current, old.keys, old.journal, old.frozen
         self.open, self.promises, self.promised_in_key = old.open, old.promises, old.promised_in_key
-        self._reap, self.worn = old._reap, old.worn
+        self._reap, self.worn, self.promised_ends = old._reap, old.worn, old.promised_ends
         self.floors.take_over(old.floors)
         for key in map(self.keys.get, self.worn) if self.rounds.length_us != old.rounds.length_us else ():
             if key is not None and key.wear is not None:
@@ -895,6 +900,10 @@ class Slots(Promises):
         The removal comes `age_us` later, when no older entry can still arrive.
         """
         self._reap.add(Plan(ends_us + self.age_us, slot, held.digest), self.current)
+
+    def will_reap(self, header: bytes) -> bool:
+        """Return whether an entry has to be removed some day: it is a tombstone, counts as one, or expires."""
+        return needs_reaping(header) or self.configuration.counts_as_tombstone(header)
 
     def planned_to_reap(self) -> set[bytes]:
         """Return the slots whose current entries `reap` will look at."""

@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterable
 from quorumcache.core.model import TIME_US_MAX, Header, header_is_delete
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.reports import time_at
-from quorumcache.core.node.store.instances import ended_at_us
 from quorumcache.core.node.upkeep.adoption import may_take_from_one
 from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
 from quorumcache.core.quorum import reached_by
@@ -68,7 +67,8 @@ class CatchUp:
         """End the comparison before the key's deletion or expiry, unless the peer cannot take that base anyway."""
         base, number = self._node.slots.current[shown.slot], self._node.configuration.shard_of(shown.slot)
         if self._peer_can_take(shown):
-            self._unspread_us[number] = min(ended_at_us(base), self._unspread_us.get(number, TIME_US_MAX))
+            end_us = self._node.slots.instances.ended_at_us(base.header)
+            self._unspread_us[number] = min(end_us, self._unspread_us.get(number, TIME_US_MAX))
 
     def _peer_can_take(self, shown: Header) -> bool:
         """Return whether the peer, which has the base `shown`, would take the node's base from the node alone."""

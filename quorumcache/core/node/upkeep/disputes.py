@@ -14,7 +14,6 @@ from quorumcache.core import messages as m
 from quorumcache.core.node import exact
 from quorumcache.core.node.fences import NO_FENCE
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.instances import ended_at_us
 from quorumcache.core.node.upkeep.entries_beside_locks import EntriesBesideLocks, take_below_floor
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry
@@ -124,7 +123,7 @@ class Disputes(Question):
             instances.note_split(slot, held.digest)
             if instances.given_up.get(slot) != held.digest:
                 return  # A liar and a node that missed the entry would give the same answers.
-        if is_live := ended_at_us(held) > now_us:
+        if is_live := instances.ended_at_us(held.header) > now_us:
             slots.note_exact_lack(now_us)  # It lacks the deletion.
         is_due = instances.due_us(slot) < now_us and instances.has_caught_up(slot, now_us)
         keeps_all = slots.frozen or slots.shard(slot).recovering

@@ -14,7 +14,6 @@ from quorumcache.core.model import (
     Header,
     Malformed,
     header_is_delete,
-    parse_header,
     slot_of,
     slot_parts,
 )
@@ -25,6 +24,7 @@ from quorumcache.core.node.upkeep.adoption import is_vouched_lock
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 from quorumcache.core.proofs.lineage import successor_of
+from quorumcache.core.types.revoked import is_dropped
 
 
 def take_below_floor(node: Node, header: Header, entry: Entry, lock: m.Locked | None, now_us: int) -> None:
@@ -32,9 +32,9 @@ def take_below_floor(node: Node, header: Header, entry: Entry, lock: m.Locked | 
     instances, slot = exact.instances_of(node), header.slot
     is_untouched = slot in instances.untouched and slot not in node.slots.current
     is_unlocked = not instances.is_silent(slot) and instances.get(slot).locked is None
-    has_ended = header_is_delete(header.raw) or 0 < header.expires_at_us <= now_us
-    writers = [header.writer] if lock is None else [header.writer, parse_header(lock.header).writer]
-    is_live = not has_ended and not any(map(node.configuration.is_revoked, writers))
+    has_ended = header_is_delete(header.raw) or instances.ended_at_us(header.raw) <= now_us
+    headers = [header.raw] if lock is None else [header.raw, lock.header]
+    is_live = not has_ended and not any(is_dropped(node.configuration, raw) for raw in headers)
     if not (is_untouched and is_unlocked and is_live):
         return
     node.slots.note_exact_lack(now_us)  # Room may be short, and the queue may have refused further slots.

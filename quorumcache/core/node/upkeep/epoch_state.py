@@ -17,14 +17,14 @@ from quorumcache.core.config.model import Configuration
 from quorumcache.core.config.succession import all_nodes_rejoin, removed_namespaces
 from quorumcache.core.model import header_time, header_writer, stamp_time
 from quorumcache.core.node.store.departure import Departure
-from quorumcache.core.node.store.held import Instance, Promise, Shard
+from quorumcache.core.node.store.held import Held, Instance, Promise, Shard
 from quorumcache.core.node.store.index import SlotIndex
 from quorumcache.core.node.store.instances import NONE, Instances
 from quorumcache.core.node.store.memory import Memory, Pool
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import Values
 from quorumcache.core.proofs.seals import drops_entries
-from quorumcache.core.types.revoked import is_dropped
+from quorumcache.core.types.revoked import is_dropped, is_revoked_between
 
 #: To report shards that it left, a node loads values from disk. They may take 1 / `LEFT_PART` of its memory.
 LEFT_PART: Final = 4
@@ -174,7 +174,8 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
        voted. The node does not vote in the shard until it has learned what others locked.
     3. Entries of revoked writers, and entries whose certificates no longer count, are dropped, and the floor rises to
        their stamps. A key with fields goes as a whole if one certificate no longer counts: otherwise a removed field
-       could come back. A revocation leaves such a key (core/types/revoked.py). Entries without room are dropped too.
+       could come back. A revocation leaves such a key, and may leave exact entries (core/types/revoked.py). Entries
+       without room are dropped too.
     4. Promises for such entries are dropped, and the floor rises to their stamps. The other promises stay if the
        node keeps their shard, because their certificates count in the next epoch. Their intents go, because no proof of
        misbehaviour spans two epochs.
@@ -224,6 +225,7 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     left.put_back(stays)
     if after.revoked != before.revoked:
         _revoke_fields(new)
+        _revoke_exact_entries(new, before)
     _make_fit(new, now_us)
     kept = sum(len(shard.slots) for shard in new.shards)
     return Carried(kept, count - kept, len(new.promises), tuple(joined))
@@ -246,7 +248,7 @@ class _Left:
         """Leave only these shards in `old`, and the floors of the shards in `stays`."""
         old, departure = self._old, self._departure
         old.current, old.keys, old.open, old.promises = departure.current, departure.keys, {}, OrderedDict()
-        old.journal = None
+        old.journal, old.promised_ends = None, OrderedDict()
         old.memory = Memory(old.configuration, old.memory.bytes_max // LEFT_PART, 0)
         if old.instances.prefixes:
             under_way, unsure = self._instances
@@ -284,6 +286,15 @@ def _revoke_fields(slots: Slots) -> None:
             for slot in [slot for slot, held in key.fields.items() if is_dropped(configuration, held.header)]:
                 slots.replace_field(slot)
             slots.note_waste(base_slot)
+
+
+def _revoke_exact_entries(slots: Slots, before: Configuration) -> None:
+    """Plan to reap the exact entries that count as tombstones from this epoch on."""
+    after = slots.configuration
+    if after.revoked_with_tombstones != before.revoked_with_tombstones:
+        for slot, held in slots.current.items():
+            if type(held) is Held and is_revoked_between(before, after, held.header):  # Any other is in a grave.
+                slots.schedule_reap(slot, held, held.time_us)
 
 
 def _drop_namespaces(old: Slots, names: Container[bytes]) -> None:
@@ -334,13 +345,13 @@ def _cover(slots: Slots, slot: bytes, time_us: int) -> None:
 
 
 def _drop_locks(instances: Instances, old: Slots, after: Configuration) -> None:
-    """Drop compare-and-set locks that nobody may finish: those of revoked writers, and those of namespaces that are no
-    longer exact. The floor rises over a revoked writer's lock, as it does over a forgotten entry (§17)."""
+    """Drop compare-and-set locks that nobody may finish: of namespaces that are no longer exact, and of revoked writers
+    that leave no tombstones. The floor rises over such a writer's lock, as it does over a forgotten entry (§17)."""
     for slot, instance in instances.items():
         locked = instance.locked
         if not after.is_exact(slot):
             instances.put(slot, NONE)
-        elif locked is not None and after.is_revoked(header_writer(locked.header)):
+        elif locked is not None and is_dropped(after, locked.header):
             _cover(old, slot, max(header_time(locked.header), stamp_time(locked.ballot)))
             instances.put(slot, Instance(instance.promised, instance.voted))
 
@@ -361,6 +372,7 @@ def _renew_promises(old: Slots, after: Configuration, stays: Collection[int]) ->
         old.put_back_promises(slot, kept)
     # The oldest promises are dropped first, so the order has to be that of their age.
     old.promises = OrderedDict.fromkeys(sorted(old.promises, key=lambda promise: promise.recorded_us))
+    old.promised_ends = OrderedDict(sorted(old.promised_ends.items(), key=lambda item: item[1]))
 
 
 def _make_fit(new: Slots, now_us: int) -> None:

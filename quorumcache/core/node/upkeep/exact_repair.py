@@ -14,7 +14,6 @@ from quorumcache.core.node.fences import of_shards
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.instances import Instances
-from quorumcache.core.node.store.slots import needs_reaping
 from quorumcache.core.quorum import reached_by
 
 
@@ -165,7 +164,7 @@ class ExactRepair:
 
     def _compare(self, shard: int, held: Held, listed_us: int) -> None:
         """End the agreement before the peer's later entry, or before a deletion or expiry that the peer has missed."""
-        peer_lacks_end = listed_us < held.time_us and needs_reaping(held.header)
+        peer_lacks_end = listed_us < held.time_us and self._node.slots.will_reap(held.header)
         if listed_us > held.time_us or peer_lacks_end:
             self._differ(shard, header_slot(held.header), max(listed_us, held.time_us))
 

@@ -10,6 +10,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import Header, stamp_time
 from quorumcache.core.node.upkeep.entry_verdicts import Reported
 from quorumcache.core.proofs.lineage import passes_over
+from quorumcache.core.types.revoked import is_dropped
 
 ReportedLock = tuple[Header, m.Locked]
 
@@ -47,15 +48,15 @@ class SlotReport:
         return any(part[0].time_us == time_us for part in (self.entry, self.locked) if part is not None)
 
     def drop_revoked(self, configuration: Configuration) -> None:
-        """Replace the entry or lock of a revoked writer with a floor, as epoch_state.py does.
+        """Replace an entry or lock that a revocation drops with a floor, as epoch_state.py does.
 
         A peer still reports these if it has not entered the epoch of the revocation.
         """
         entry, locked = self.entry, self.locked
-        if entry is not None and configuration.is_revoked(entry[0].writer):
+        if entry is not None and is_dropped(configuration, entry[0].raw):
             self.floor_us = max(entry[0].time_us, stamp_time(entry[1].certificate.ballot))
             self.entry = None
-        if locked is not None and configuration.is_revoked(locked[0].writer):
+        if locked is not None and is_dropped(configuration, locked[0].raw):
             self.floor_us = max(self.floor_us, locked[0].time_us, stamp_time(locked[1].ballot))
             self.locked = None
 

@@ -6,6 +6,7 @@
 | orphan | `Adoption` | it takes an entry that enough peers hold |
 | dispute | `Disputes`, then `Fetch` or `EntriesBesideLocks` | it drops an obsolete exact entry, or takes a missed one |
 | used | `Refetch` | it takes a key in use that it lacks |
+| end | `PromisedEnds` | it takes a deletion or an expiring base whose commit it has missed |
 """
 
 from __future__ import annotations
@@ -22,13 +23,14 @@ from quorumcache.core.node.upkeep.budget import Budget
 from quorumcache.core.node.upkeep.disputes import Disputes
 from quorumcache.core.node.upkeep.leftovers import Leftovers
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
+from quorumcache.core.node.upkeep.promised_ends import PromisedEnds
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import work_of
 from quorumcache.core.node.upkeep.used_keys import Refetch
 
 #: The most large questions in one op_time. The slots of further ones are found again later.
 LARGE_QUESTIONS_MAX: Final = 4
-_FIRST_QUESTIONS: Final = (Leftovers, Adoption, Disputes, Refetch)
+_FIRST_QUESTIONS: Final = (Leftovers, Adoption, Disputes, Refetch, PromisedEnds)
 
 
 class Questions:
