@@ -131,7 +131,7 @@ class _Rounds:
             return True
         row, is_informed = self._take_row()
         cluster_us = self._owner.view.cluster_us()
-        header, salted = visible(*self._entry, cluster_us)
+        header, salted = visible(*self._entry, cluster_us, self._owner.view.configuration)
         self._entry, self._informed_count, changes = None, 0, Row([job.request.change for job in row])
         try:
             made = changes(header, salted, cluster_us)
