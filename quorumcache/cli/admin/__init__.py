@@ -149,6 +149,15 @@ def revoke_writer(
             "--key", "-k", help="A writer's key file, to count keys in namespaces that not everybody may read."
         ),
     ] = None,
+    old_versions: Annotated[
+        bool | None,
+        typer.Option(
+            "--old-versions/--no-old-versions",
+            help="Whether nodes and clients of 0.5.0 and earlier have to keep working. The writer's unfinished changes "
+            "can then block exact keys. Default: only if such a node or client is connected.",
+            show_default=False,
+        ),
+    ] = None,
 ) -> None:
     """Draft that a writer may no longer write, and that its entries are dropped. Cannot be undone.
 
@@ -157,6 +166,7 @@ def revoke_writer(
 
     Example: [bold]quorumcache admin revoke-writer bob.1[/bold]
     """
+    from quorumcache.cli.admin.revocation import has_old_versions
     from quorumcache.core.config import amend
     from quorumcache.errors import Misuse
 
@@ -171,6 +181,9 @@ def revoke_writer(
             f"the writer {writer} was rotated, so this name stands for the NEW key. Revoking it would drop all that it "
             f"has written or kept. The old key is called {old.name}. {advice}. If you mean the new key, add --new-key"
         )
+    if old_versions is None:
+        old_versions = after.protocol_min > config.protocol_min and has_old_versions(config, after.protocol_min)
+    after = amend.revoke_writer(config, writer, for_old_versions=old_versions)
     draft_change(file, config, after, out, apply_with, key)
 
 

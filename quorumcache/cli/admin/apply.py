@@ -217,16 +217,12 @@ def _check_versions(before: Configuration, needed: int) -> None:
     """Raise ConfigurationError if a node, or a client of one, is too old for the protocol `needed`."""
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.errors import ConfigurationError
-    from quorumcache.ops.survey import number_of, survey
+    from quorumcache.ops.survey import older_than, survey
 
-    statuses = {x.node.name: x.status for x in run_loop(survey(before, timeout_s=5.0)) if x.status}
-    old = ", ".join(name for name, status in statuses.items() if number_of(status, "protocol") < needed)
-    sessions = [status.get("sessions") for status in statuses.values()]
-    count = max((number_of(each, "outdated") for each in sessions if isinstance(each, dict)), default=0)
-    if old or count:
+    if old := older_than(needed, run_loop(survey(before, timeout_s=5.0))):
         raise ConfigurationError(
             f"no node was asked to change anything: this change needs protocol {needed}. Upgrade "
-            f"{old or f'the {count:g} older clients'} first, because older versions would stop working. "
+            f"{old} first, because older versions would stop working. "
             "To skip this check: --no-wait"
         )
 

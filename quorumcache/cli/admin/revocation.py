@@ -198,6 +198,20 @@ def _problems_in(report: Report) -> list[str]:
     return problems
 
 
+def has_old_versions(config: Configuration, needed: int) -> bool:
+    """Return whether a running node or client is too old for the protocol `needed`, and print a warning if so."""
+    from quorumcache.cli.event_loops import run_loop
+    from quorumcache.ops.survey import older_than, survey_latest
+
+    if old := older_than(needed, run_loop(survey_latest(config, timeout_s=CONNECT_S))[1]):
+        say(
+            f"Warning: this draft suits old versions, because of {old}. Unfinished changes of the writer can then "
+            "block exact keys. To avoid that, upgrade first, or shut old versions out with --no-old-versions\n",
+            fg="yellow",
+        )
+    return bool(old)
+
+
 def show_losses(file: Path, config: Configuration, after: Configuration, key: Path | None) -> None:
     """Print how many keys each namespace loses, if `after` revokes writers. Without nodes, print a warning."""
     from quorumcache.cli.event_loops import run_loop
