@@ -116,7 +116,7 @@ sim: $(READY)  ## Run seeds of both simulators; make sim ARGS="--help" for more.
 	$(if $(ARGS),,$(PY) -m sim.product seeds --count 100)
 	$(if $(ARGS),,$(PY) -m sim.product seeds --workload day --count 30)
 	$(if $(ARGS),,$(PY) -m sim.product seeds --workload recipes --count 10)
-	$(if $(ARGS),,for each in agents workers workers-day faulty-day outbox in-use redis-in-use; do $(PY) -m sim.product seeds --workload $$each --count 10 || exit; done)
+	$(if $(ARGS),,for each in agents workers workers-day faulty-day outbox in-use redis-in-use interrupted; do $(PY) -m sim.product seeds --workload $$each --count 10 || exit; done)
 
 likely-seeds: $(READY)  ## Find again the seeds that the tests try first for each mutant.
 	$(PY) -m tests.sim.likely_seeds --jobs 2 $(ARGS)

@@ -46,6 +46,7 @@ from sim.product import (
     loader_mutants,
     nodes,
     outbox_mutants,
+    revocation_mutants,
     verify_mutants,
     wear_mutants,
 )
@@ -63,6 +64,7 @@ PRODUCT_MUTANTS.update(
     | load_mutants.catalogue.mutants
     | loader_mutants.catalogue.mutants
     | outbox_mutants.catalogue.mutants
+    | revocation_mutants.catalogue.mutants
     | verify_mutants.catalogue.mutants
 )
 #: Calls overlap often, and few processes die with a claim that stops the others.

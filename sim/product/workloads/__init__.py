@@ -21,6 +21,7 @@ from sim.product.workloads import (
     former,
     full,
     in_use,
+    interrupted,
     journal,
     leak,
     leaver,
@@ -71,6 +72,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "backends": backends.run,
     "former": former.run,
     "leaver": leaver.run,
+    "interrupted": interrupted.run,
     "roots": roots.run,
     "members": members.run,
     "cheat": cheat.run,
@@ -92,7 +94,16 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
 #: These workloads have no faults, and run only if they are named.
 WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes")
 #: No seed chooses these workloads.
-ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "faulty-day", "agents", "workers", "outbox", "in-use", "redis-in-use")
+ONLY_BY_NAME: Final = (
+    *WITHOUT_FAULTS,
+    "faulty-day",
+    "agents",
+    "workers",
+    "outbox",
+    "in-use",
+    "redis-in-use",
+    "interrupted",
+)
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks", "faulty-day", *WITHOUT_FAULTS)
 #: One seed in so many runs another workload than `whole`. They take turns, and the costly ones get fewer turns.

@@ -43,6 +43,7 @@ CHECKERS = {
     "plain": {"plain-keys"},
     "former": {"former-keys"},
     "leaver": {"held-back-ends"},
+    "interrupted": {"no-blocked-key", "revocation"},
     "roots": {"late-roots", "pages-freed"},
     "members": {"members"},
     "takeover": {"no-forgery"},
