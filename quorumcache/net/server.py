@@ -157,6 +157,7 @@ class NodeServer:
         #: Lets sessions share a transaction, if the node has storage.
         self.group: GroupCommit | None = None
         self._key = key
+        self._protocols: dict[Connection, int] = {}
         self._handler = handler
         self._compress = compress
         self._admission = Admission(sessions_max, frozenset(node.key for node in configuration.nodes))
@@ -200,6 +201,9 @@ class NodeServer:
         """Use the next epoch's configuration. Open sessions continue, because each request names its configuration."""
         self._configuration = configuration
         self._admission.nodes |= {node.key for node in configuration.nodes}
+        for connection, protocol in list(self._protocols.items()):
+            if protocol < configuration.protocol_min and connection.transport is not None:
+                connection.transport.abort()  # The next handshake tells the client to upgrade.
 
     @property
     def host(self) -> str:
@@ -452,11 +456,13 @@ class NodeServer:
             return not late.is_busy and handler.hold(request, reply, late, client)
 
         pinger = asyncio.create_task(cut_when_silent(websocket, lambda: connection.received_bytes), name="pings")
+        self._protocols[connection] = protocol
         try:
             await self._answer(websocket, channel, connection, handler, Answers(*sends, may_hold, protocol, self.group))
             if pinger.done():
                 pinger.result()  # `cancel` would hide its exception.
         finally:
+            del self._protocols[connection]
             pinger.cancel()
             handler.forget(late)
             late.stop()
