@@ -147,7 +147,7 @@ def judge(
     holders = _headers_in(verifier, slot, answers)
     floors_us = {node: answer.floor_us for node, answer in answers.items() if answer.entry is None}
     latest = max(holders.values(), key=lambda header: header.stamp, default=None)
-    if latest is None or not _is_live(latest, now_us):
+    if latest is None or is_gone(latest.raw, now_us, configuration):
         return None
     refusers = [node for node, floor_us in floors_us.items() if floor_us >= latest.time_us]
     if not refusers:
