@@ -86,7 +86,7 @@ class Serializability(Checker):
     def _end_us(self) -> int:
         view = self.view
         slots = {slot for each in view.accesses for slot in (*each.reads, *each.writes)}
-        writers = {writer for slot in slots for writer in view.exact_history.dropped.get(slot, ())}
+        writers = {writer for slot in slots for writer in view.exact_history.revoked.get(slot, ())}
         revoked_us = [began_us for writer, began_us in view.retired.items() if writer in writers]
         return min([TIME_US_MAX, *map(view.exact_losses.first_us, slots), *revoked_us])
 

@@ -19,7 +19,8 @@ class ExactHistory:
         self.crowded: set[bytes] = set()
         #: Slots whose entry a node has given up after a loss of state, beside f liars and a node that refuses it.
         self.forfeited: set[bytes] = set()
-        #: Slot -> the revoked writers whose entry or lock a correct node had to drop there.
+        #: Slot -> the revoked writers whose entry or lock a correct node had there, and those for whom it dropped that.
+        self.revoked: dict[bytes, set[bytes]] = {}
         self.dropped: dict[bytes, set[bytes]] = {}
         self._granted: dict[bytes, bytes] = {}
         self._reported: dict[bytes, bytes] = {}
@@ -70,6 +71,8 @@ class ExactHistory:
                 locked = [each.locked.header for _, each in slots.instances.items() if each.locked is not None]
                 for header in (*locked, *(held.header for held in slots.current.values() if held.ballot)):
                     slot, writer = header_slot(header), header_writer(header)
+                    if successor.is_revoked(writer):
+                        self.revoked.setdefault(slot, set()).add(writer)
                     if writer in successor.revoked_with_tombstones:
                         self._ending[slot] = max(self._ending.get(slot, b""), header_stamp(header))
                     elif successor.is_revoked(writer):

@@ -18,11 +18,13 @@ from tests.support.command_line import run
 
 OLDEST_COMMIT = "1330996"
 LATER_COMMITS = ("84f6b815", "7996843f", "d0320b9b", "848b614f")
+LAST_WITHOUT_TOMBSTONES = "6aec8d87"
 #: Old clients reconnect to a restarted node within this time. The test sleeps that long, because old nodes do not
 #: report their number of clients to `admin wait`.
 RECONNECT_S = 5
 NEW = Path(__file__).parents[2]
 WORN = Path(__file__).with_name("upgrade_worn.py")
+READER = Path(__file__).with_name("upgrade_reader.py")
 WORKER = Path(__file__).with_name("upgrade_worker.py")
 
 
@@ -53,6 +55,84 @@ def _python(code: Path, *arguments: object, stderr: int | None = None) -> Iterat
             yield process
         finally:
             process.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("commit", [LAST_WITHOUT_TOMBSTONES])
+def test_no_version_reads_a_value_that_is_revoked_before_during_or_after_an_upgrade(old: Path, tmp_path: Path) -> None:
+    cluster, keys = tmp_path / "c", tmp_path / "c/keys"
+
+    def command(code: Path, *arguments: object) -> tuple[int, str]:
+        if code == NEW:
+            status, output = run(*arguments, "--cluster", cluster)
+            return status, " ".join(output.split())
+        words = ("-m", "quorumcache.cli", *arguments, "--cluster", cluster)
+        with _python(code, *words, stderr=subprocess.STDOUT) as process:
+            output = " ".join(process.communicate(timeout=120)[0].split())
+            return process.returncode, output
+
+    def succeeds(code: Path, *arguments: object) -> str:
+        status, output = command(code, *arguments)
+        assert status == exit_codes.EXIT_OK, output
+        return output
+
+    def start(code: Path, name: str) -> subprocess.Popen[str]:
+        options = ("--cluster", cluster, "--name", name, "--storage", "sqlite", "--data-dir", tmp_path / name)
+        return stack.enter_context(_python(code, "-m", "quorumcache.cli", "node", *options))
+
+    def ask(process: subprocess.Popen[str], line: str) -> str:
+        print(line, file=process.stdin, flush=True)
+        return process.stdout.readline().strip()
+
+    def revoke(code: Path, writer: str, *options: str) -> str:
+        assert [ask(reader, writer) for reader in readers.values()] == ["value value"] * 2
+        output = succeeds(code, "admin", "revoke-writer", writer, *options)
+        succeeds(code, "admin", "sign", "--yes", "--key", keys / "admin.key")
+        if options:
+            assert "older clients" in command(code, "admin", "apply")[1]
+        succeeds(code, "admin", "apply", *(["--no-wait"] if options else []))
+        assert ask(readers[NEW], writer) == "none none"
+        return output
+
+    writers, addresses = ("before", "during", "after"), ",".join(f"127.0.0.1:{port}" for port in free_ports(4))
+    spaces = "default,c:counter,m:map,s:siblings,exact:exact"
+    options = (
+        "--addresses",
+        addresses,
+        "--shards",
+        16,
+        "--namespaces",
+        spaces,
+        "--writers",
+        f"default,{','.join(writers)}",
+    )
+    with _python(old, "-m", "quorumcache.cli", "init", cluster, *options) as init:
+        assert init.wait(60) == 0
+    with ExitStack() as stack:
+        nodes = {name: start(old, name) for name in ("n0", "n1", "n2", "n3")}
+        succeeds(NEW, "admin", "wait", "--timeout", 90)
+        for writer in writers:
+            succeeds(old, "set", writer, "value", "--namespace", "exact", "--key", keys / f"writer-{writer}.key")
+        versions = {old: "old", NEW: "new"}
+        readers = {code: stack.enter_context(_python(code, READER, cluster, name)) for code, name in versions.items()}
+        revoke(old, "before")
+        assert ask(readers[old], "before") == "none none"
+        for name, node in nodes.items():
+            node.terminate()
+            assert node.wait(30) == 0
+            start(NEW, name)
+            succeeds(NEW, "admin", "wait", "--timeout", 90)
+            time.sleep(RECONNECT_S)
+            if name == "n1":
+                assert "suits old versions, because of n2, n3" in revoke(NEW, "during")
+                assert ask(readers[old], "during") == "none none"
+        assert "protocol 7" in revoke(NEW, "after", "--no-old-versions")
+        assert "value" not in (answer := ask(readers[old], "after")).split()
+        assert "upgrade" in answer
+        assert [ask(readers[NEW], writer) for writer in writers] == ["none none"] * 3
+        succeeds(NEW, "set", "after", "again", "--namespace", "exact", "--key", keys / "writer-default.key")
+        assert ask(readers[NEW], "after") == "again again"
 
 
 @pytest.mark.slow

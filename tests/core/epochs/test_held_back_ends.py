@@ -26,7 +26,7 @@ def after_retirement(
     leave=amend.retire_writer,
     age_s: int = 8,
 ) -> tuple[Move, m.Commit]:
-    """Let only `holders` get w2's deletion of a set, or its `new_ttl_s`. Retire w2 `age_s` later, and return the commit."""
+    """Give only `holders` w2's deletion of a set, or its `new_ttl_s`. Retire w2 `age_s` later. Return the commit."""
     before = configuration(shards=1)
     after = amend.successor_of(before, nodes=with_nodes(before, list(nodes)).nodes, writers=leave(before, "w2").writers)
     move, kept = Move(after, before), []
