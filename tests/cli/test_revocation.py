@@ -3,6 +3,7 @@
 import asyncio
 import math
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -419,7 +420,7 @@ async def test_a_client_of_protocol_5_gets_no_revoked_field(leak: Leak, monkeypa
         await alice.counter("k").add(1)
         await bob.counter("k").add(100)
         await bob.map_("own").set("bob", b"good")
-    await leak.change(amend.revoke_writer, "alice")
+    await leak.change(partial(amend.revoke_writer, for_old_versions=True), "alice")
     monkeypatch.setattr(server, "protocols_in", lambda header: range(1, 6))
     async with leak.client("bob") as bob:
         assert (await bob.map_("own").items(), await bob.counter("k").value()) == ({"bob": b"good"}, 100)
