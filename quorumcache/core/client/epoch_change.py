@@ -82,10 +82,11 @@ def _move_exact(old: Coordinator, new: Coordinator, items: list[Item], may_resum
     before, after, resumed = old.configuration, new.configuration, []
     for item in items:
         rests_on_revoked = item.certified is None and is_revoked_between(before, after, item.replaced)
+        is_unclear = item.has_dropped or rests_on_revoked
         if item.proposal is None:
             for change, token in item.asked:
                 _begin_again(old, new, item.slot, change, token)
-        elif may_resume and not (item.has_dropped or rests_on_revoked):
+        elif may_resume and not is_unclear:
             resumed.append(item)
         else:
             new.finish(item.tokens, Failed(UNKNOWN, _MOVED))

@@ -327,7 +327,9 @@ class ReadBatch(Operation):
                 delivered += 1
                 size += len(salted)
                 outcome: Outcome
-                if header[KIND_AT] or header[EXPIRY_AT] != NO_EXPIRY or (revoked and header[WRITER_AT] in revoked):
+                may_be_gone = header[KIND_AT] or header[EXPIRY_AT] != NO_EXPIRY
+                is_revoked = revoked and header[WRITER_AT] in revoked
+                if may_be_gone or is_revoked:
                     outcome = outcome_of(header, salted, cluster_us, q, context.configuration)
                 else:
                     outcome = Found(header, salted)

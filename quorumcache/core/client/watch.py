@@ -230,7 +230,8 @@ class Watching:
         if node not in self.configuration.group_of(header.slot).members:
             return None
         is_revoked = self.configuration.counts_as_tombstone(raw)
-        if header_is_mark(raw) and self.configuration.is_exact(header.slot) and not is_revoked:
+        is_mark = header_is_mark(raw) and self.configuration.is_exact(header.slot)
+        if is_mark and not is_revoked:
             return None  # The write that replaces a transaction's mark is the change.
         rank = rank_of(raw) if self._has_fields else header.stamp
         if self._ranks.get(header.slot, b"") >= rank:

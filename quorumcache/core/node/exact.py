@@ -227,8 +227,9 @@ def _denied(
     """
     proposer = stamp_parts(request.ballot)[1]
     why, who = "", header.writer
-    is_ended_by_other = proposer != who and node.configuration.counts_as_tombstone(header.raw)
-    if not is_locked or (node.configuration.is_revoked(who) and not is_ended_by_other):
+    is_finished_by_other = proposer != who and node.configuration.counts_as_tombstone(header.raw)
+    is_barred = node.configuration.is_revoked(who) and not is_finished_by_other
+    if not is_locked or is_barred:
         why = writer_denial(node, header)
     if not why and client is not None and client != proposer:
         why, who = "the sender is not the proposer that the ballot names", client

@@ -504,13 +504,12 @@ class FullKeyRead(Operation):
             if view.base is None or view.rank <= best_rank:
                 continue
             time_us, has_ended = stamp_time(view.generation), is_gone(view.base.header, cluster_us)
-            members = sum(
-                other.rank <= view.rank
-                if other.base is not None
-                else other.floor_us < time_us or (has_ended and not other.is_unknown)
-                for other in self._tally.answers.values()
-            )
-            if members >= q:
+            views = self._tally.answers.values()
+            holders = sum(other.rank <= view.rank for other in views if other.base is not None)
+            empty = [other for other in views if other.base is None]
+            behind = sum(other.floor_us < time_us for other in empty)
+            reaped = sum(other.floor_us >= time_us and not other.is_unknown for other in empty) if has_ended else 0
+            if holders + behind + reaped >= q:
                 best, best_rank = view.base, view.rank
         return best
 

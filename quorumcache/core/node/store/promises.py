@@ -248,8 +248,9 @@ class Promises:
             self.promised_ends[promise] = promise.recorded_us + self._end_wait_us
 
     def _is_end_of_key(self, header: Header) -> bool:
-        ends = header.expires_at_us > 0 or header.kind == DELETE
-        return ends and self.type_of(header.slot) is not None and is_base_slot(header.slot)
+        if not header.expires_at_us and header.kind != DELETE:
+            return False
+        return self.type_of(header.slot) is not None and is_base_slot(header.slot)
 
     def _forget_promise(self, promise: Promise) -> None:
         del self.promises[promise]

@@ -235,7 +235,8 @@ class Slots(Promises):
             before, header = self.current.get(slot), held.header
             if self.journal is not None:
                 self.journal.entries.setdefault(slot, before)
-            is_simple = only_sizes_count and not (revoked and header[WRITER_AT] in revoked)
+            is_revoked = revoked and header[WRITER_AT] in revoked
+            is_simple = only_sizes_count and not is_revoked
             if is_simple and type(before) is Held and _differ_only_in_size(before, held):
                 if change := _packed_bytes(held) - _packed_bytes(before):
                     self.memory.charge_exact(slot, change)
