@@ -178,6 +178,7 @@ def begun_again(director: Director) -> Iterator[int]:
         [director.forgetful, *director.keepers, *director.behind], 1 + 2 * director.cluster.config.f
     )
     director.hold(m.Commit, [writer], [late])
+    director.hold(m.ReadFull, [late], director.cluster.nodes)  # It would fetch the time to live that it has granted.
     # Keep about the same expiry time. With an earlier one, nodes would drop the old fields before the read.
     left_us = max(40_000, op.expires_at_us - director.cluster.now_us + director.between(-15_000, 15_000))
     touched = director.start_keyed(writer, "touch", ttl_us=left_us)

@@ -25,6 +25,10 @@ SCRIPTED = {
         "client/exact/test_locks.py",
         "test_a_late_holder_leaves_the_next_holder_of_one_object_alone",
     ),
+    "lone-end-refused": (
+        "core/epochs/test_held_back_ends.py",
+        "test_a_lone_deletion_without_later_fields_spreads_while_a_node_is_down",
+    ),
     "sweep-without-fence": (
         "redis_store/executor/test_sweeper.py",
         "test_a_gateway_that_sleeps_between_pages_and_root_writes_its_pages_again",
