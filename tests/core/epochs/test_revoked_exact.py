@@ -117,6 +117,21 @@ def test_an_open_change_goes_on_unless_it_would_carry_a_revoked_value_on(
         assert value(good.outcomes[token]) == b"6"
 
 
+def test_a_revoked_writers_promise_raises_no_floor_over_its_locks() -> None:
+    world = World(FIRST)
+    dies_before_its_commit(world, bad := Person(world, "w3"), put(b"100"))
+    world.clients.append(bad)
+    without(world, COMMITS)
+    bad.begin_write("plain", b"never committed")
+    world.pump()
+    world.clients.remove(bad)
+    everything(world)
+    revoke(world)
+    assert all(each.node.slots.promises and not each.node.slots.shards[0].floor_us for each in world.nodes.values())
+    good = Person(world, "w1")
+    assert (value(ask(good, plus())), good.get("plain")) == (b"1", None)
+
+
 def test_a_swap_from_before_the_revocation_loses() -> None:
     world = World(FIRST)
     theirs, good = ask(Person(world, "w3"), put(b"revoked")), Person(world, "w1")

@@ -176,9 +176,9 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
        their stamps. A key with fields goes as a whole if one certificate no longer counts: otherwise a removed field
        could come back. A revocation leaves such a key, and may leave exact entries (core/types/revoked.py). Entries
        without room are dropped too.
-    4. Promises for such entries are dropped, and the floor rises to their stamps. The other promises stay if the
-       node keeps their shard, because their certificates count in the next epoch. Their intents go, because no proof of
-       misbehaviour spans two epochs.
+    4. Promises for such entries are dropped, and the floor rises to their stamps, unless their writer leaves
+       tombstones. The other promises stay if the node keeps their shard, because their certificates count in the next
+       epoch. Their intents go, because no proof of misbehaviour spans two epochs.
     5. Entries and promises of a removed namespace are dropped. No floor rises, because the verifier refuses them.
     """
     before, after = old.configuration, new.configuration
@@ -365,7 +365,9 @@ def _renew_promises(old: Slots, after: Configuration, stays: Collection[int]) ->
         shard = old.shard(slot)
         kept = []
         for x in promises if shard.number in stays else ():
-            if is_dropped(after, x.header.raw):
+            # The floor would rise to the present, and refuse the writer's locked headers, which others have to finish.
+            may_stay = x.header.writer in after.revoked_with_tombstones
+            if is_dropped(after, x.header.raw) and not may_stay:
                 old.floors.raise_promises(shard, x.header.time_us)
             else:
                 kept.append(Promise(x.header, x.recorded_us, x.group, b"", x.leaves, x.position, 0, x.is_withdrawn))
