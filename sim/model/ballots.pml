@@ -5,7 +5,7 @@
 
    A ballot is a number, which is also its time. It proposes a new header of the same number, or finishes an earlier
    header. Its requests may reach each node at any time, or never.
-   With REVOCATION, nobody deletes. Instead one writer is revoked, who may have written any of the headers so far.
+   With REVOCATION, nobody deletes or loses state. One writer is revoked, who may have written any headers so far.
    -DNO_<RULE> removes a rule. run.py lists the rules, and the property that each one protects. */
 
 #define BALLOTS 3
@@ -240,9 +240,11 @@ inline check_progress() {
 
 #ifdef REVOCATION
 #define MAY_DELETE false
+#define MAY_LOSE false
 #define FOR_WRITER(headers) STEP(!has_revoked && (headers) < (2 << last), revoke(headers))
 #else
 #define MAY_DELETE true
+#define MAY_LOSE true
 #define FOR_WRITER(headers)
 #endif
 
@@ -264,7 +266,7 @@ active proctype cluster() {
     STEP(CAN_FORGET(1), forget(1))
     STEP(CAN_FORGET(2), forget(2))
     STEP(expired < last, tick())
-    STEP(!lost, lose_state())
+    STEP(MAY_LOSE && !lost, lose_state())
     fi; d_step { check(); check_progress(); skip } }
     od
 }
