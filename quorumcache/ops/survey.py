@@ -19,14 +19,14 @@ __all__ = ["NodeReport", "number_of", "survey", "survey_latest", "table_of"]
 PATIENCE: Final = 3
 
 
-def older_than(needed: int, reports: Iterable[NodeReport]) -> str:
+def older_than(needed: int, reports: Iterable[NodeReport], *, with_clients: bool = True) -> str:
     """Return in words which nodes, or how many clients, do not speak the protocol `needed`. Empty if there are none."""
     statuses = {each.node.name: each.status for each in reports if each.status}
     old = ", ".join(name for name, status in statuses.items() if number_of(status, "protocol") < needed)
     sessions = [status.get("sessions") for status in statuses.values()]
     figure = "earlier" if needed > CHECKPOINT_PROTOCOL else "outdated"
     count = max((number_of(each, figure) for each in sessions if isinstance(each, dict)), default=0)
-    return old or (f"the {count:g} older clients" if count else "")
+    return old or (f"the {count:g} older clients" if count and with_clients else "")
 
 
 async def survey_latest(

@@ -181,8 +181,10 @@ def revoke_writer(
             f"the writer {writer} was rotated, so this name stands for the NEW key. Revoking it would drop all that it "
             f"has written or kept. The old key is called {old.name}. {advice}. If you mean the new key, add --new-key"
         )
-    if old_versions is None:
-        old_versions = after.protocol_min > config.protocol_min and has_old_versions(config, after.protocol_min)
+    if after.protocol_min == config.protocol_min:
+        old_versions = False  # Old versions are shut out already, or this revocation does not concern them.
+    elif old_versions is None:
+        old_versions = has_old_versions(config, after.protocol_min)
     after = amend.revoke_writer(config, writer, for_old_versions=old_versions)
     draft_change(file, config, after, out, apply_with, key)
 

@@ -216,10 +216,13 @@ class _Shown:
 def _check_versions(before: Configuration, needed: int) -> None:
     """Raise ConfigurationError if a node, or a client of one, is too old for the protocol `needed`."""
     from quorumcache.cli.event_loops import run_loop
+    from quorumcache.core.config.model import REVOKED_EXACT_PROTOCOL
     from quorumcache.errors import ConfigurationError
     from quorumcache.ops.survey import older_than, survey
 
-    if old := older_than(needed, run_loop(survey(before, timeout_s=5.0))):
+    # No client may hold up a revocation, because it may be the thief's.
+    with_clients = needed != REVOKED_EXACT_PROTOCOL
+    if old := older_than(needed, run_loop(survey(before, timeout_s=5.0)), with_clients=with_clients):
         raise ConfigurationError(
             f"no node was asked to change anything: this change needs protocol {needed}. Upgrade "
             f"{old} first, because older versions would stop working. "
