@@ -47,14 +47,20 @@ async def test_a_client_finds_no_revoked_value_and_can_write_each_key(tmp_path: 
             assert await alice.get("large") == b"y" * (3 << 20)
 
 
-async def test_nodes_end_the_sessions_of_old_versions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_connected_old_client_is_spared_unless_the_command_shuts_it_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with live(tmp_path, namespaces=SPACES, is_new=True) as cluster:
         monkeypatch.setattr(link, "OWN_PROTOCOLS", "1-6")
         async with Client(cluster.signed, key=cluster.founded.writers["alice"]) as alice:
             await alice.set("own", b"own")
             monkeypatch.undo()
             assert any(node.server.earlier_count for node in cluster.members())
-            await cluster.change(amend.revoke_writer(cluster.configuration, "bob"))
+            cluster.founded.write(place := tmp_path / "c")
+            revoke = ("admin", "revoke-writer", "bob", "--cluster", place)
+            assert "suits old versions" in await run_beside(*revoke, "--out", tmp_path / "draft.toml")
+            output = await run_beside(*revoke, "--no-old-versions", "--apply-with", place / "keys/admin.key")
+            assert "stop working" in " ".join(output.split())
             async with asyncio.timeout(30):  # Only a new handshake can tell an old client to upgrade.
                 while any(node.server.earlier_count for node in cluster.members()):  # noqa: ASYNC110
                     await asyncio.sleep(0.05)

@@ -89,9 +89,7 @@ def test_no_version_reads_a_value_that_is_revoked_before_during_or_after_an_upgr
         assert [ask(reader, writer) for reader in readers.values()] == ["value value"] * 2
         output = succeeds(code, "admin", "revoke-writer", writer, *options)
         succeeds(code, "admin", "sign", "--yes", "--key", keys / "admin.key")
-        if options:
-            assert "older clients" in command(code, "admin", "apply")[1]
-        succeeds(code, "admin", "apply", *(["--no-wait"] if options else []))
+        succeeds(code, "admin", "apply")
         assert ask(readers[NEW], writer) == "none none"
         return output
 
