@@ -178,6 +178,7 @@ def begun_again(director: Director) -> Iterator[int]:
         [director.forgetful, *director.keepers, *director.behind], 1 + 2 * director.cluster.config.f
     )
     director.hold(m.Commit, [writer], [late])
+    director.hold(m.ReadFull, [late], director.cluster.nodes)  # It would fetch the time to live that it has granted.
     # Keep about the same expiry time. With an earlier one, nodes would drop the old fields before the read.
     left_us = max(40_000, op.expires_at_us - director.cluster.now_us + director.between(-15_000, 15_000))
     touched = director.start_keyed(writer, "touch", ttl_us=left_us)
@@ -219,7 +220,7 @@ def revoked_tombstone(director: Director) -> Iterator[int]:
     if written.outcome != OK or len(deletion.grants) < cluster.configuration.q:
         return
     director.order(director.revocation(), director.keepers[0])
-    yield director.between(200_000, 300_000)
+    yield director.op_time_us + 3 * director.skew_us + director.between(200_000, 300_000)  # The deletion gets old.
     yield from director.ended(director.start_keyed(reader, "read"))  # The reader learns the epoch.
     role.slot, role.shown = base, deletion.entry()
     director.hold(m.ReadFull, [reader], director.keepers)

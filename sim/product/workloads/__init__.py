@@ -22,6 +22,7 @@ from sim.product.workloads import (
     full,
     hits,
     in_use,
+    interrupted,
     journal,
     leak,
     leaver,
@@ -74,6 +75,7 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "scopes": scopes.run,
     "former": former.run,
     "leaver": leaver.run,
+    "interrupted": interrupted.run,
     "roots": roots.run,
     "members": members.run,
     "cheat": cheat.run,
@@ -96,7 +98,10 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
 #: These workloads have no faults, and run only if they are named.
 WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes", "hits")
 #: No seed chooses these workloads.
-ONLY_BY_NAME: Final = (*WITHOUT_FAULTS, "faulty-day", "agents", "workers", "outbox", "in-use", "redis-in-use", "scopes")
+ONLY_BY_NAME: Final = (
+    *WITHOUT_FAULTS,
+    *("faulty-day", "agents", "workers", "outbox", "in-use", "redis-in-use", "interrupted", "scopes"),
+)
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks", "faulty-day", *WITHOUT_FAULTS)
 #: One seed in so many runs another workload than `whole`. They take turns, and the costly ones get fewer turns.
