@@ -43,8 +43,8 @@ class Origins:
         for other in (data for _, data in self._objects.values() if self._unknown_in(data) != own):
             if _stems_from(new, self._known_in(other), self._known_in(source), is_copy=origin is None):
                 raise InvalidValue(
-                    "nothing was written, because the value seems to have parts of another key's value, and these "
-                    "differ in fields that this program's type lacks: move whole objects as the transaction's get has "
+                    "nothing was written, because the value seems to have parts of another key's value. The two "
+                    "differ in fields that this program's type lacks. Move whole objects as the transaction's get has "
                     "returned them, or let the release that knows the fields make the change"
                 )
         return source
