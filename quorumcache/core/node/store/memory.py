@@ -451,11 +451,11 @@ class Memory:
         If storage is short, and not memory, `stored_bytes` has the room that plain values and merged data take there.
         """
         common, merged = self.pools[0], pools[0]
-        if merged.overdue or not common.policy:
+        if not common.policy:
             return pools
         policies = common.policy, merged.policy
         sizes = stored_bytes or (common.policy.keys_bytes, merged.policy.keys_bytes)
-        if not common.overdue and self._contest.loser(policies, sizes, may_evict):
+        if self._contest.loser(policies, sizes, may_evict):
             return pools
         return [common, *(pool for pool in pools if pool is not common)]
 

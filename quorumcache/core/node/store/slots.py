@@ -826,7 +826,7 @@ class Slots(Promises):
             is_too_large = 2 * cost > memory.bytes_max and cost > memory.unmerged_bytes_max
             if is_too_large and self.type_of(slot) is None:
                 return False  # It would evict all plain values in vain.
-            if not self._evict_from(self._coldest_first(slot, cost, now_us), now_us, slot):
+            if not self._evict_coldest(slot, cost, now_us):
                 return False
         return True
 
@@ -842,23 +842,22 @@ class Slots(Promises):
             excess = merged_bytes - int(values.stored_bytes_max * self.memory.merged_share)
             if excess <= 0 and values.merged_bytes + size > values.stored_bytes_max:
                 return False
-            if not self._evict_from(self._coldest_first(slot, 0, now_us, excess), now_us, slot):
+            if not self._evict_coldest(slot, 0, now_us, excess):
                 return False
         return True
 
-    def _coldest_first(self, slot: bytes, cost: int, now_us: int, stored_excess: int | None = None) -> list[Pool]:
-        """Return the pools that have to evict for `slot`. Beyond its share, merged data competes by its use."""
+    def _evict_coldest(self, slot: bytes, cost: int, now_us: int, stored_excess: int | None = None) -> bool:
+        """Remove one key to make room for `slot`. Beyond its share, merged data competes by its use."""
         memory, values, sizes = self.memory, self.values, None
         pools = memory.pools_to_evict(slot, cost, merged_excess=stored_excess)
-        if not pools or not pools[0].is_merged or memory.pool_of(slot).exceeds_quota(cost):
-            return pools
-        if stored_excess is not None and values is not None:
-            sizes = values.stored_bytes - values.exact_bytes - values.merged_bytes, values.merged_bytes
-        return memory.by_use(pools, lambda key: key != slot and self._may_evict(key, now_us), sizes)
-
-    def _evict_from(self, pools: list[Pool], now_us: int, keep: bytes) -> bool:
+        if pools and pools[0].is_merged and not memory.pool_of(slot).exceeds_quota(cost):
+            if self._reap_early(pools[0], now_us, slot) or self._reap_early(memory.pools[0], now_us, slot):
+                return True
+            if stored_excess is not None and values is not None:
+                sizes = values.stored_bytes - values.exact_bytes - values.merged_bytes, values.merged_bytes
+            pools = memory.by_use(pools, lambda key: key != slot and self._may_evict(key, now_us), sizes)
         for pool in pools:  # noqa: SIM110 - a generator is slower, and each write of a full node comes here
-            if self._evict_one(pool, now_us, keep):
+            if self._evict_one(pool, now_us, slot):
                 return True
         return False
 

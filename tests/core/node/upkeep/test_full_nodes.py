@@ -14,6 +14,7 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import Entry
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store import evicted, order
+from quorumcache.core.node.store.reap_queue import Plan
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.recovery import Recovery
@@ -153,6 +154,19 @@ def test_sets_in_use_stay_beyond_half_of_a_node(reads: int) -> None:
         for _ in range(reads):
             group.use(slot(f"page{number}"))
     assert group.slots.evicted_count > 60
+    assert set(keys) <= set(group.slots.current)
+
+
+def test_a_void_plan_to_reap_costs_no_set_in_use() -> None:
+    """Such a plan frees nothing, so it must not put merged data first in line."""
+    group = Full()
+    keys = with_sets(group, 0.7)
+    overdue = group.slots.memory.pool_of(keys[0]).overdue
+    for _ in range(40):
+        group.use(*keys)
+        overdue[keys[0]] = Plan(0, keys[0], b"the digest of an earlier entry")
+        group.add_pages(1)
+    assert group.slots.evicted_count > 20
     assert set(keys) <= set(group.slots.current)
 
 
