@@ -118,7 +118,7 @@ class Session:
             client=self._client,
         )
         websocket: Any = Mock([], receive=self._receive, send_bytes=self._send)
-        connection: Any = SimpleNamespace(received_bytes=0)
+        connection = Mock(received_bytes=0)
         await self._server._serve(websocket, channel, connection, 5)
 
     async def _receive(self) -> Any:

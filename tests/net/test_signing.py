@@ -111,7 +111,7 @@ def ask(handler: Handler, *frames: list[m.Request]) -> list[list[m.BallotReply]]
         channel: Any = SimpleNamespace(
             opener=SimpleNamespace(open=lambda data: data), sealer=SimpleNamespace(seal=lambda data: data), client=b""
         )
-        connection: Any = SimpleNamespace(received_bytes=0)
+        connection = Mock(received_bytes=0)
         await server._serve(websocket, channel, connection, 5)
 
     asyncio.run(serve())
