@@ -34,6 +34,8 @@ _FAULTS_COUNT: Final = 3
 _ABSENCES: Final = ("restart", "kill", "hang", "cut")
 _LOSSES: Final = ("empty start", "replacement")
 _LIES: Final = ("silent", "lying-floor", "stale", "refuses-everything", "wrong-answers")
+#: A client finds a returned node within about a second. Until then, that node is still absent for it.
+_REDIAL_S: Final = 1.25
 _VALUE: Final = b"tea"
 
 
@@ -73,6 +75,8 @@ class _Site:
         self._sessions: list[str] = []
         #: The namespace and name of each key that has to last.
         self.lasting: list[tuple[str, str]] = []
+        #: Visitors read under this lock, so that the director can hold them back.
+        self.reading = asyncio.Lock()
 
     @property
     def is_full(self) -> bool:
@@ -90,7 +94,9 @@ class _Site:
         """Add pages and use the sessions, until the task is cancelled. Only the first visitor uses its other keys."""
         for step in itertools.count():
             await asyncio.gather(self.add_pages(_STEP_PAGES), asyncio.sleep(_STEP_S))
-            await self.check([("default", name) for name in self._sessions] + self.lasting[step % len(_KINDS) :][:1])
+            sessions = [("default", name) for name in self._sessions]
+            async with self.reading:
+                await self.check(sessions + self.lasting[step % len(_KINDS) :][:1])
 
     async def arrive(self) -> None:
         """Let a visitor write one key of each type."""
@@ -206,8 +212,10 @@ async def run(stage: Stage, *, has_gateway: bool = False) -> None:
         if is_lying and has_gateway:  # Only all of its peers together can repair a node that is full of exact keys.
             await _check_ready(cluster, site)
         if is_lying:  # The liar has confirmed the writes that the node missed, and now does not help it.
-            machine.behaviour = BEHAVIOURS[draw.choice(_LIES)](machine.key.sign)
-            stage.report.event(f"node {liar} lies: {machine.behaviour.name}", "lies")
+            async with site.reading:  # Visitors meet one fault at a time.
+                machine.behaviour = BEHAVIOURS[draw.choice(_LIES)](machine.key.sign)
+                stage.report.event(f"node {liar} lies: {machine.behaviour.name}", "lies")
+                await asyncio.sleep(_REDIAL_S)
         await _check_ready(cluster, site)
         await site.check(site.lasting)
         if is_lying:
