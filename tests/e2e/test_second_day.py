@@ -50,4 +50,7 @@ def test_a_directory_keeps_its_data_and_its_ports(tmp_path: Path, monkeypatch: p
 def test_a_client_without_a_cluster_names_the_ways_to_give_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("QUORUMCACHE_CLUSTER", raising=False)
     with pytest.raises(Misuse, match=r"source mycluster/env\.sh"):
+        SyncClient().get("key")  # Under pytest, a later test may still give the client a cluster.
+    monkeypatch.setattr("quorumcache.early_clients.allowed_by", None)
+    with pytest.raises(Misuse, match=r"source mycluster/env\.sh"):
         SyncClient()
