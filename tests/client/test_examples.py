@@ -139,8 +139,10 @@ def test_the_first_program_keeps_both_changes(name: str, directory: Path, monkey
 def test_the_examples_of_the_outbox_run(directory: Path, monkeypatch) -> None:
     monkeypatch.chdir(directory)
     page, scope = DOCS / "python/outbox.md", dict[str, Any]()
+    # The example of a job queue needs RQ and a Redis server, and never ends.
+    examples = "\n".join("" if heading == "Short-lived jobs" else code for heading, code in _lines(page))
     for runs in (1, 2):
-        exec(compile(_code_of(page), page, "exec"), scope)
+        exec(compile(examples, page, "exec"), scope)
         with closing(scope["cache"]) as cache:
             assert (cache.counter("visits").value(), cache.siblings("record", merge=max).value()) == (runs, 17)
 
