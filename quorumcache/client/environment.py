@@ -28,6 +28,13 @@ FOLLOWERS: Final[WeakKeyDictionary[Connection, Callable[[], Connection]]] = Weak
 _log: Final = logging.getLogger("quorumcache.client")
 
 
+class _Connector(partial[Connection]):
+    """Tracebacks show local variables by their `repr`, and the arguments of this call may be secrets."""
+
+    def __repr__(self) -> str:
+        return "<connector>"
+
+
 def is_in_environment(place: object) -> bool:
     """Return whether the argument `cluster` or `agent` is left out, or is the text of an environment variable."""
     if type(place) is not str or not place:
@@ -45,7 +52,7 @@ def connect(
     cluster: Any, agent: Any, key: Any, data_keys: Any, limits: tuple[float, int], compress: bool, verifies: bool
 ) -> Connection:
     """Return the connection for these arguments of `Client`. Raises as `Client` does."""
-    outside = partial(connection_for, cluster, agent, key, data_keys, limits, compress, verifies)
+    outside = _Connector(connection_for, cluster, agent, key, data_keys, limits, compress, verifies)
     again = partial(_connect_now, outside)
     del key, data_keys  # Keep them out of the traceback.
     if not is_in_environment(place := cluster if agent is None else agent):
@@ -60,10 +67,10 @@ def connect(
     return connection
 
 
-def _connect_now(outside: partial[Connection]) -> Connection:
-    _, _, key, _, limits, _, verifies = outside.args
+def _connect_now(outside: _Connector) -> Connection:
+    limits, _, verifies = outside.args[4:]
     if (sandbox := current_sandbox()) is not None:
-        return sandbox.connection(key, limits, verifies)
+        return sandbox.connection(outside.args[2], limits, verifies)
     try:
         return outside()
     except QuorumCacheError as error:  # Its calls raise the error. The end of a test must not.
