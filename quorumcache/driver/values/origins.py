@@ -1,10 +1,12 @@
-"""Remembers where the objects of a transaction came from, so that unknown fields stay with their object.
+"""Keeps a transaction from giving one record the unknown fields of another, or from dropping them in a move.
 
-A copy does not know its original. It gets the unknown fields of its key, unless it looks more like another key's value.
+An object that `get` has returned keeps its fields under any key. A copy does not know its original, so it takes the
+fields of the value that it replaces. If it looks more like another value, the transaction is refused.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from quorumcache.driver.values.envelope import present
@@ -27,7 +29,7 @@ class Origins:
 
     def note(self, value: Any, stored: bytes) -> None:
         """Record that `value` was read from the bytes `stored`."""
-        if self._typed is not None and (data := present(stored, 0, 0).data):
+        if self._typed is not None and (data := present(stored).data):
             self._objects[id(value)] = value, data
 
     def source_of(self, value: Any, replaced: bytes | None) -> bytes | None:
@@ -37,17 +39,31 @@ class Origins:
         """
         origin = self._objects.get(id(value))
         source = replaced if origin is None else origin[1]
-        if self._typed is None or not source or len(self._objects) < 2 or not (own := self._unknown_in(source)):
-            return source
-        new = _fields_in(self._typed.dumps(value))
-        for other in (data for _, data in self._objects.values() if self._unknown_in(data) != own):
-            if _stems_from(new, self._known_in(other), self._known_in(source), is_copy=origin is None):
-                raise InvalidValue(
-                    "nothing was written, because the value seems to have parts of another key's value. The two "
-                    "differ in fields that this program's type lacks. Move whole objects as the transaction's get has "
-                    "returned them, or let the release that knows the fields make the change"
-                )
+        if self._typed is not None and source:
+            read = {data for _, data in self._objects.values()} - {source}
+            if others := {data for data in read if self._unknown_in(data) != self._unknown_in(source)}:
+                self._check(_fields_in(self._typed.dumps(value)), source, others, is_copy=origin is None)
         return source
+
+    def check_moves(self, deleted: Iterable[bytes], written: Collection[tuple[bytes, bytes | None]]) -> None:
+        """Raise InvalidValue if a value under a new key seems to be a copy of a deleted one with unknown fields.
+
+        `deleted` has stored bytes. `written` has the stored bytes of each new value, and its result of `source_of`.
+        """
+        gone = {present(stored).data for stored in deleted} - {source for _, source in written}
+        if lost := {data for _, data in self._objects.values() if data in gone and self._unknown_in(data)}:
+            for stored, source in written:
+                if not source:
+                    self._check(_fields_in(present(stored).data or b"null"), None, lost, is_copy=True)
+
+    def _check(self, new: dict[str, Any], source: bytes | None, others: set[bytes], *, is_copy: bool) -> None:
+        own = self._known_in(source) if source else {}
+        if any(_stems_from(new, self._known_in(other), own, is_copy=is_copy) for other in others):
+            raise InvalidValue(
+                "nothing was written, because a value seems to have parts of another key's value. The two differ in "
+                "fields that this program's type lacks. Move whole objects as the transaction's get has returned "
+                "them, or let the release that knows the fields make the change"
+            )
 
     def _unknown_in(self, data: bytes) -> bytes:
         assert self._typed is not None
@@ -58,7 +74,7 @@ class Origins:
     def _known_in(self, data: bytes) -> dict[str, Any]:
         assert self._typed is not None
         if data not in self._known:
-            self._known[data] = _fields_in(self._typed.dumps(self._typed.loads(data)))
+            self._known[data] = _fields_in(self._typed.known_in(data))
         return self._known[data]
 
 

@@ -94,6 +94,10 @@ class TypedSerializer:
                 return kept
         raise would_erase()
 
+    def known_in(self, source: bytes) -> bytes:
+        """Return `source` as the type would write it, or null if the type cannot read it."""
+        return b"null" if (value := _read_or_none(self, source)) is None else self._encode(value)
+
     def unknown_in(self, source: bytes) -> bytes:
         """Return a text of the unknown fields in `source`, for comparisons. It is empty if there are none."""
         if (forms := self._forms_of(source)) is None:

@@ -194,6 +194,42 @@ async def test_a_transfer_between_frozen_records_keeps_the_unknown_fields_of_eac
     assert await newer.get_many(["a", "b"]) == {"a": ada | {"balance": 0}, "b": bob | {"balance": 10}}
 
 
+ADA = {"name": "ada", "balance": 10, "vip": True}
+
+
+@pytest.mark.parametrize("target", [None, {"name": "bob", "balance": 0}, b"no account"])
+@pytest.mark.parametrize("is_target_read", [False, True])
+async def test_a_copy_that_moves_to_another_key_is_refused(client: Client, target: Any, is_target_read: bool) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    await newer.set_many({"a": ADA} | ({"b": target} if isinstance(target, dict) else {}))
+    if isinstance(target, bytes):
+        await client.namespace("exact").set("b", target)
+
+    async def rename(t: Any) -> None:
+        if is_target_read:
+            await t.ttl("b")
+        t.set("b", replace(await t.get("a"), name="ada2"))
+        t.delete("a")
+
+    with pytest.raises(InvalidValue, match="another key"):
+        await older.transact(rename)
+    assert await newer.get("a") == ADA
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+async def test_a_new_record_beside_a_deleted_one_has_no_unknown_fields(client: Client, is_moved: bool) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    await newer.set("a", ADA)
+    async with older.transaction() as t:
+        ada = await t.get("a")
+        if is_moved:
+            t.set("b", ada)
+        t.delete("a")
+        t.set("c", Account("carl", balance := 10 if is_moved else 0))
+    moved = {"b": ADA} if is_moved else {}
+    assert await newer.get_many(["a", "b", "c"]) == moved | {"c": {"name": "carl", "balance": balance}}
+
+
 async def test_a_swap_of_nested_objects_with_unknown_fields_is_refused(client: Client) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Car))
     await newer.set_many({"a": {"owner": NEW}, "b": {"owner": {"n": 2, "blocked": False}}})
