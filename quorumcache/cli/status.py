@@ -303,13 +303,13 @@ def _print_verdict(found: Examination) -> None:
 
 def _print_upgrade(reports: list[NodeReport]) -> None:
     """Name the nodes that report an earlier protocol or version, or else those that have older clients."""
-    from quorumcache.net.statuses import number_of, table_of
+    from quorumcache.net.statuses import number_of, record_of
 
     statuses = {escape(report.node.name): report.status for report in reports if report.status is not None}
     # Nodes of protocol 1 report none.
     protocols = {name: number_of(told, "protocol") or 1 for name, told in statuses.items()}
     behind = ", ".join(f"{name} (protocol {number:g})" for name, number in protocols.items() if number < PROTOCOL)
-    hosts = ", ".join(name for name, told in statuses.items() if number_of(table_of(told, "sessions"), "earlier") > 0)
+    hosts = ", ".join(name for name, told in statuses.items() if number_of(record_of(told, "sessions"), "earlier") > 0)
     if behind or hosts:
         console_of().print(
             f"[yellow]Not yet upgraded to protocol {PROTOCOL}:[/yellow] {behind or f'some clients of {hosts}'}.\n"
@@ -342,7 +342,7 @@ def _state(report: NodeReport, health: Health) -> str:
 
 
 def _figures(report: NodeReport) -> list[str]:
-    from quorumcache.ops.survey import number_of
+    from quorumcache.ops.survey import number_of, record_of
 
     told = report.status
     if told is None:
@@ -354,5 +354,5 @@ def _figures(report: NodeReport) -> list[str]:
         count_text(number_of(told, "entries")),
         bytes_text(number_of(told, "bytes_used")),
         count_text(sum(number_of(requests, name) for name in requests) if isinstance(requests, dict) else 0),
-        count_text(number_of(sessions, "open")) if isinstance(sessions, dict) else "-",
+        count_text(number_of(record_of(told, "sessions"), "open")) if isinstance(sessions, dict) else "-",
     ]

@@ -24,6 +24,7 @@ from quorumcache.ops.durability import LOSS_REMEDY
 from quorumcache.ops.examination import Examination
 from quorumcache.ops.health import OVERLOAD_REMEDY
 from quorumcache.ops.survey import NodeReport, number_of, table_of
+from quorumcache.telemetry.node_status import StatusField
 
 _templates: Final = jinja2.Environment(
     loader=jinja2.PackageLoader("quorumcache", "dashboard"),
@@ -74,7 +75,8 @@ class _Node:
         self.problems = [x for x in about if x.node == report.node.name]
         self.has_failed = found.health.gravest(report.node.name) is not None
         self.digest = printable(str(status.get("configuration"))[:8])
-        self.storage = ", ".join(str(status[x])[:16] for x in ("storage", "durability") if x in status)
+        storage: tuple[StatusField, ...] = ("storage", "durability")
+        self.storage = ", ".join(str(status[x])[:16] for x in storage if x in status)
         self.is_current = status.get("configuration") == found.configuration.digest.hex()
         self.offset_ms = round((report.clock_offset_us - usual_offset_us) / 1000)
         differing = table_of(status, "differing")

@@ -36,6 +36,7 @@ from quorumcache.net.open_files import OpenFiles
 from quorumcache.net.pings import Pings, cut_when_silent
 from quorumcache.net.stopping import drained
 from quorumcache.telemetry.node_metrics import node_metrics
+from quorumcache.telemetry.node_status import NodeStatus, StatusRecord
 from quorumcache.telemetry.prometheus import CONTENT_TYPE
 from quorumcache.telemetry.timings import Timings
 from quorumcache.version import PROTOCOL
@@ -85,7 +86,7 @@ class Handler(Responder, Protocol):
     def clock_us(self) -> int:
         """Return the node's clock, in microseconds since 1970."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Return the content of `/v1/status`."""
 
 
@@ -178,7 +179,7 @@ class NodeServer:
         self._large: set[Connection] = set()
 
     @property
-    def sessions(self) -> dict[str, int]:
+    def sessions(self) -> StatusRecord:
         """The counts of sessions for the node's status."""
         return {
             "open": self.sessions_count,
@@ -279,8 +280,8 @@ class NodeServer:
     async def _status(self, _request: web.Request) -> web.Response:
         return web.json_response(self._whole_status())
 
-    def _whole_status(self) -> dict[str, Any]:
-        own = {"sessions": self.sessions, "protocol": PROTOCOL, "delay_s": round(self._backlog.delay_s, 3)}
+    def _whole_status(self) -> NodeStatus:
+        own: NodeStatus = {"sessions": self.sessions, "protocol": PROTOCOL, "delay_s": round(self._backlog.delay_s, 3)}
         return self._handler.status() | own
 
     async def _session(self, request: web.Request) -> web.StreamResponse:

@@ -11,7 +11,7 @@ import json
 import re
 import time
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import aiohttp
 
@@ -19,8 +19,11 @@ from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.net.link import words_of
 from quorumcache.net.peers import Http, open_http
 from quorumcache.net.tls import WrongNodeKey, pinned
+from quorumcache.telemetry.node_status import NodeStatus, StatusField, StatusRecord
 
 STATUS_BYTES_MAX: Final = 1 << 20
+#: The type of a dict's keys. For a status or a record, it limits a name to their fields.
+K = TypeVar("K", bound=str)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +32,7 @@ class NodeReport:
 
     node: NodeInfo
     #: None if there was a problem.
-    status: dict[str, Any] | None
+    status: NodeStatus | None
     problem: str = ""
     round_trip_us: int = 0
     #: The node's clock minus this machine's, with an error of at most half the round trip.
@@ -48,14 +51,20 @@ async def survey(configuration: Configuration, *, timeout_s: float) -> list[Node
         )
 
 
-def number_of(status: dict[str, Any], name: str) -> float:
+def number_of(status: dict[K, Any], name: K) -> float:
     """Return a number from a node's status, or 0 if the node sent anything else."""
     value = status.get(name)
     return value if isinstance(value, int | float) and abs(value) < 1e18 else 0
 
 
-def table_of(status: dict[str, Any], name: str) -> dict[str, Any]:
-    """Return a dict from a node's status, or an empty one if the node sent anything else."""
+def table_of(status: NodeStatus, name: StatusField) -> dict[str, Any]:
+    """Return a dict by names, such as those of peers, or an empty one if the node sent anything else."""
+    value = status.get(name)
+    return value if isinstance(value, dict) else {}
+
+
+def record_of(status: dict[K, Any], name: K) -> StatusRecord:
+    """Return a dict with fixed keys, such as "sessions", or an empty one if the node sent anything else."""
     value = status.get(name)
     return value if isinstance(value, dict) else {}
 
@@ -82,7 +91,7 @@ async def ask_node(http: Http, configuration: Configuration, node: NodeInfo, tim
         return NodeReport(node, None, words, other=other)
     round_trip_us = (time.monotonic_ns() - sent_ns) // 1000
     try:
-        status = json.loads(body) if code == 200 else None
+        status: NodeStatus | None = json.loads(body) if code == 200 else None
     except (ValueError, RecursionError):
         status = None
     if not isinstance(status, dict):

@@ -8,13 +8,14 @@ import contextlib
 import logging
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from quorumcache.core import testimony as t
 from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.core.config.rules import NODES_MAX
 from quorumcache.net.peers import open_http
 from quorumcache.net.testimonies import post_testimony
+from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.wire.keys import SigningKey, verify
 
 _log: Final = logging.getLogger("quorumcache.node")
@@ -63,7 +64,7 @@ class Accusations:
         now_us = self._clock_us()
         return [*self._of_nodes.current(now_us), *self._of_clients.current(now_us)]
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Return the fields about accusations for the node's status."""
         return {
             "accused": self._accused,

@@ -6,14 +6,13 @@ from the statuses. The protocol does not depend on it.
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec import structs
 
 from quorumcache.core.node.key_record import KeyRecord
 from quorumcache.core.node.lifecycle import Lifecycle
 from quorumcache.storage import Storage
 from quorumcache.storage.interface import EmptyStart
+from quorumcache.telemetry.node_status import NodeStatus
 
 
 class EmptyStarts:
@@ -48,7 +47,7 @@ class EmptyStarts:
         elif not any(shard.recovering or shard.number in silent for shard in served):
             self._keep(structs.replace(last, recovered_us=now_us))
 
-    def status(self, now_us: int) -> dict[str, Any]:
+    def status(self, now_us: int) -> NodeStatus:
         """Return the field `empty_start` of the node's status."""
         self.update(now_us)  # The status must not say that the node is ready while its recovery is still open here.
         return {"empty_start": None if self._last is None else structs.asdict(self._last)}

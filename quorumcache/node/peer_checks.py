@@ -15,7 +15,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import NodeInfo
@@ -23,6 +23,7 @@ from quorumcache.core.cross_check import PASSED, UNANSWERED, Steps, check_grants
 from quorumcache.core.node.node import Node
 from quorumcache.core.testimony import OFFENCES
 from quorumcache.net.peers import Peers
+from quorumcache.telemetry.node_status import StatusRecord
 
 #: Each peer is checked at least once in this many rounds. With more peers than that, a round checks several.
 CHECK_ROUNDS_MAX: Final = 10
@@ -55,7 +56,7 @@ class PeerChecks:
         self._turns = itertools.cycle(self._peers)
         self._new_id = itertools.count(1 << 61).__next__  # Pings use the low ids.
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> dict[str, StatusRecord]:
         """Return how well each peer answers, by its name."""
         nodes = self._node.configuration.nodes
         return {

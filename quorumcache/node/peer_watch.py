@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import NodeInfo
@@ -16,6 +16,7 @@ from quorumcache.core.node.membership import Membership
 from quorumcache.net.peers import Peers
 from quorumcache.net.reachability import PeerLog, quorum_margin
 from quorumcache.node.peer_checks import PeerChecks
+from quorumcache.telemetry.node_status import NodeStatus, StatusRecord
 from quorumcache.wire.keys import SigningKey
 
 PING_S: Final = 1.0
@@ -57,20 +58,21 @@ class PeerWatch:
         self._enter_epoch()
         self._log = PeerLog(self._configuration.nodes[self._index].name)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Return the fields of the node's status that describe its peers."""
         away = {index for index, peer in self._peers.items() if not peer.is_reachable}
+        peers: dict[str, StatusRecord] = {
+            peer.info.name: {
+                "reachable": peer.is_reachable,
+                "unanswered": peer.unanswered_count,
+                "clock_offset_s": peer.clock_offset_us / 1e6,
+            }
+            for peer in self._peers.values()
+        }
         return {
             "quorum_margin": quorum_margin(self._configuration, away, self._index),
             "peer_checks": {} if self._checks is None else self._checks.status(),
-            "peers": {
-                peer.info.name: {
-                    "reachable": peer.is_reachable,
-                    "unanswered": peer.unanswered_count,
-                    "clock_offset_s": peer.clock_offset_us / 1e6,
-                }
-                for peer in self._peers.values()
-            },
+            "peers": peers,
         }
 
     async def run(self) -> None:

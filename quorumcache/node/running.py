@@ -9,7 +9,7 @@ import os
 import time
 from collections.abc import Iterator, Sequence
 from itertools import chain
-from typing import Any, Final
+from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
@@ -40,6 +40,7 @@ from quorumcache.node.status import describe_move, status_of
 from quorumcache.node.stored_state import StateInStorage
 from quorumcache.storage import MemoryStorage, NotStored, SqliteStorage, Storage
 from quorumcache.storage.progress import outdate_databases
+from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.wire.keys import SigningKey, verify
 
 #: A stopping node waits at most this long for watching clients to take its last answers.
@@ -268,7 +269,7 @@ class RunningNode:
         self.failed.set()
         _log.error("%s cannot go on: %s", self.info.name, fault)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Return the node's status for operators, ready for JSON."""
         status = status_of(
             self.lifecycle, self.storage, self._peer_watch, self.started_us, self.clock_us(), self.clock_ahead_us()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import slot_parts
@@ -11,6 +11,7 @@ from quorumcache.core.node.lifecycle import Lifecycle
 from quorumcache.core.node.membership import Moved
 from quorumcache.node.peer_watch import PeerWatch
 from quorumcache.storage import Storage
+from quorumcache.telemetry.node_status import NodeStatus, StatusRecord
 from quorumcache.version import VERSION
 
 #: The status reports an eviction of merged data for this long.
@@ -19,7 +20,7 @@ EVICTING_US: Final = 600_000_000
 
 def status_of(
     lifecycle: Lifecycle, storage: Storage, watch: PeerWatch, started_us: int, now_us: int, clock_ahead_us: int
-) -> dict[str, Any]:
+) -> NodeStatus:
     """Return the status of a node that started at `started_us`, ready for JSON."""
     membership, repair = lifecycle.membership, lifecycle.anti_entropy
     node, configuration = membership.node, membership.node.configuration
@@ -28,14 +29,22 @@ def status_of(
     served = [s for s in slots.shards if info.index in configuration.shard_groups[s.number].members]
     silent, blocked = slots.instances.silent, slots.instances.doubtful
     unsure = {*silent, *map(configuration.shard_of, blocked)}
-    lag = node.forwarding.lag(now_us)
     nodes = configuration.nodes
     in_use = {x.key: x.name for x in configuration.writers if x.status != "revoked"} | {x.key: x.name for x in nodes}
     # A start sets the floor 2 `max_skew` ahead. Only a clock that was set back leaves it further ahead.
     ahead_us = max(slots.floors.max_us, slots.floors.register_barrier_us) - now_us
     is_catching_up = lifecycle.resumed or slots.is_evicting
     merged_evicted_us = max(pool.evicted_us for pool in slots.memory.pools if pool.is_merged)
-    status = {
+    pools: dict[str, StatusRecord] = {
+        pool.namespace: {"bytes_used": pool.bytes_used, "bytes_max": pool.bytes_max}
+        for pool in slots.memory.pools
+        if pool.bytes_max
+    }
+    lags: dict[str, StatusRecord] = {
+        nodes[peer].name: {"entries": count, "oldest_s": round(age_us / 1e6, 3)}
+        for peer, (count, age_us) in sorted(node.forwarding.lag(now_us).items())
+    }
+    status: NodeStatus = {
         "name": info.name,
         "index": info.index,
         "key": info.key.hex(),
@@ -60,11 +69,7 @@ def status_of(
         "values_in_memory": len(slots.current) if slots.values is None else slots.values.hot_count,
         "stored_bytes": 0 if slots.values is None else slots.values.stored_bytes,
         "stored_bytes_max": 0 if slots.values is None else slots.values.stored_bytes_max,
-        "pools": {
-            pool.namespace: {"bytes_used": pool.bytes_used, "bytes_max": pool.bytes_max}
-            for pool in slots.memory.pools
-            if pool.bytes_max
-        },
+        "pools": pools,
         "promises_open": len(slots.promises),
         "promises_bytes": slots.memory.promises_bytes,
         "promises_dropped": slots.dropped_promises_count,
@@ -87,10 +92,7 @@ def status_of(
         "repair_rounds": 0 if repair is None else repair.rounds_count,
         "differing": {} if repair is None else {nodes[p].name: n for p, n in sorted(repair.differing.items())},
         "forwarded": node.forwarding.forwarded_count,
-        "forward_lag": {
-            nodes[peer].name: {"entries": count, "oldest_s": round(age_us / 1e6, 3)}
-            for peer, (count, age_us) in sorted(lag.items())
-        },
+        "forward_lag": lags,
         "floor_max_us": slots.floors.max_us,
         "floor_ahead_s": ahead_us / 1e6 if ahead_us > 3 * configuration.max_skew_us else 0,
         "evidence": len(node.evidence),
@@ -100,10 +102,11 @@ def status_of(
         "denied_count": sum(node.denied_counts.values()),
         "refused": {m.REFUSALS[code]: n for code, n in node.refused_counts.items()},
     }
-    return status | {"not_ready": list(_reasons_not_to_serve(status))}
+    status["not_ready"] = list(_reasons_not_to_serve(status))
+    return status
 
 
-def _reasons_not_to_serve(status: dict[str, Any]) -> Iterator[str]:
+def _reasons_not_to_serve(status: NodeStatus) -> Iterator[str]:
     if status["has_left"]:
         yield "it has left the cluster"
     elif status["sealed_for"]:
@@ -118,8 +121,9 @@ def _reasons_not_to_serve(status: dict[str, Any]) -> Iterator[str]:
         yield "its disk takes no writes"
     if stalled_s := status.get("storage_stalled_s"):
         yield f"its disk has not answered for {stalled_s:.0f} s"
+    peers: dict[str, StatusRecord] = status["peers"]
     # A measured offset may be wrong by half of `max_skew`.
-    offsets_s = [abs(peer["clock_offset_s"]) for peer in status["peers"].values()]
+    offsets_s = [abs(peer["clock_offset_s"]) for peer in peers.values()]
     wrong_s = [each for each in offsets_s if each > 1.5 * status["max_skew_s"]]
     if status["clock_ahead_s"]:
         yield f"its time stands still for up to {status['clock_ahead_s']:.0f} s, because its machine's clock went back"
@@ -128,7 +132,7 @@ def _reasons_not_to_serve(status: dict[str, Any]) -> Iterator[str]:
     if status["floor_ahead_s"]:
         yield f"it refuses writes for {status['floor_ahead_s']:.0f} s more, because its clock was ahead"
     if status["quorum_margin"] < 0:
-        away = [name for name, peer in status["peers"].items() if not peer["reachable"]]
+        away = [name for name, peer in peers.items() if not peer["reachable"]]
         yield f"it has no quorum without {', '.join(away)}"
 
 

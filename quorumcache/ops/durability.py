@@ -8,10 +8,11 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from quorumcache.core.config import Configuration
-from quorumcache.ops.survey import NodeReport, number_of, table_of
+from quorumcache.ops.survey import NodeReport, number_of, record_of
+from quorumcache.telemetry.node_status import NodeStatus
 
 #: The worst event that the data survives if it hits all nodes at once.
 Event = Literal["nothing", "restart", "crash", "power cut"]
@@ -83,7 +84,7 @@ def survival_of(configuration: Configuration, reports: Sequence[NodeReport]) -> 
     return Survival(EVENTS[level], tuple(weak), configuration.f)
 
 
-def _level_of(status: dict[str, Any]) -> int:
+def _level_of(status: NodeStatus) -> int:
     if status.get("storage") != "sqlite":
         return EVENTS.index("nothing")
     if status.get("durability") == "power":
@@ -96,7 +97,7 @@ def loss_of(configuration: Configuration, reports: Sequence[NodeReport], now_us:
     began: dict[int, float] = {}
     ended: dict[int, float] = {}
     for report in reports:
-        start = table_of(report.status or {}, "empty_start")
+        start = record_of(report.status or {}, "empty_start")
         if 0 < number_of(start, "started_us") < _TIME_US_MAX:
             began[report.node.index] = start["started_us"]
             # The clocks differ, so a recovery may seem to end after a start that really followed it.

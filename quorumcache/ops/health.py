@@ -10,13 +10,14 @@ import contextlib
 import statistics
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed
 from quorumcache.core.testimony import Board, Case, Testimony, cases_in, has_correct_node, open_testimony
 from quorumcache.ops.durability import Loss, Survival, loss_of, survival_of
-from quorumcache.ops.survey import NodeReport, number_of, table_of
+from quorumcache.ops.survey import NodeReport, number_of, record_of, table_of
+from quorumcache.telemetry.node_status import NodeStatus, RecordField, StatusField
 from quorumcache.wire.keys import verify
 
 #: In mode primary, a node lags if forwarded writes have waited at least this long for it.
@@ -255,7 +256,7 @@ def judge(
     notes = [
         Problem(x.node.name, "incomplete", "it lacks older entries, because too few nodes answered in its recovery")
         for x in reports
-        if table_of(x.status or {}, "empty_start").get("gave_up") is True and not (loss and x.node.name in loss.nodes)
+        if record_of(x.status or {}, "empty_start").get("gave_up") is True and not (loss and x.node.name in loss.nodes)
     ]
     notes += [note for report in reports for note in _own_notes(report)]
     notes += [Problem(name, "slow", f"it needs {1000 * min(x):.0f} ms to answer a read") for name, x in slow.items()]
@@ -333,7 +334,7 @@ def behind_at(report: NodeReport) -> Iterator[Problem]:
         yield Problem(report.node.name, "behind", f"it is full, and {doing}")
 
 
-def catching_up(status: dict[str, Any]) -> str:
+def catching_up(status: NodeStatus) -> str:
     """Return how far a node has caught up, or "" if it is not behind. The count of shards falls only near the end."""
     count, repaired = number_of(status, "shards_behind"), number_of(status, "repaired")
     return f"catches up on {count:g} shards ({repaired:,.0f} entries repaired)" if count else ""
@@ -399,7 +400,7 @@ def _losses(configuration: Configuration, reports: Sequence[NodeReport]) -> Iter
 
 
 def _by_peers(
-    configuration: Configuration, reports: Sequence[NodeReport], table: str, figure: str, least: float
+    configuration: Configuration, reports: Sequence[NodeReport], table: StatusField, figure: RecordField, least: float
 ) -> dict[str, list[float]]:
     """Return the running nodes for which peers report a `figure` of `least` or more in `table`, with those figures.
 
@@ -409,16 +410,13 @@ def _by_peers(
     for report in reports:
         peers = table_of(report.status or {}, table)
         for name in claims.keys() & peers.keys():
-            if (value := abs(number_of(table_of(peers, name), figure))) >= least:
+            if (value := abs(number_of(record_of(peers, name), figure))) >= least:
                 claims[name][report.node.index] = value
     return {name: list(by.values()) for name, by in claims.items() if by and has_correct_node(configuration, by)}
 
 
 def unconfirmed_writes(report: NodeReport) -> dict[str, float]:
     """Return how many writes of mode primary the reporting node holds for each late peer, by the peer's name."""
-    lags = (report.status or {}).get("forward_lag")
-    return {
-        name: number_of(lag, "entries")
-        for name, lag in (lags.items() if isinstance(lags, dict) else ())
-        if isinstance(lag, dict) and number_of(lag, "oldest_s") >= FORWARD_LAG_S_MIN
-    }
+    lags = table_of(report.status or {}, "forward_lag")
+    late = [name for name in lags if number_of(record_of(lags, name), "oldest_s") >= FORWARD_LAG_S_MIN]
+    return {name: number_of(record_of(lags, name), "entries") for name in late}

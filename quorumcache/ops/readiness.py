@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import statistics
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from quorumcache.core.config import Configuration
 from quorumcache.ops.health import Problem, behind_at, catching_up, judge, stranded_at
-from quorumcache.ops.survey import NodeReport, number_of, survey
+from quorumcache.ops.survey import NodeReport, number_of, record_of, survey
+from quorumcache.telemetry.node_status import NodeStatus
 
 POLL_S: Final = 0.25
 #: The shortest time between two reports of progress. Otherwise each recovered shard would cause a report.
@@ -49,13 +50,12 @@ def shards_given_up(reports: Sequence[NodeReport]) -> dict[str, int]:
     return {x.node.name: count for x in reports if (count := int(number_of(x.status or {}, "shards_given_up")))}
 
 
-def _clients_of(status: dict[str, Any]) -> int | None:
+def _clients_of(status: NodeStatus) -> int | None:
     """Return the number of client sessions, or None if the node does not report it.
 
     Nodes of protocol version 1 do not.
     """
-    sessions = status.get("sessions")
-    count = sessions.get("clients") if isinstance(sessions, dict) else None
+    count = record_of(status, "sessions").get("clients")
     return count if isinstance(count, int) else None
 
 

@@ -11,9 +11,10 @@ from quorumcache.core.testimony import has_correct_node
 from quorumcache.core.types.checkpoints import CHECKPOINT_PROTOCOL
 from quorumcache.net.epoch_change import chain_from
 from quorumcache.net.peers import open_http
-from quorumcache.net.statuses import NodeReport, ask_node, number_of, survey, table_of
+from quorumcache.net.statuses import NodeReport, ask_node, number_of, record_of, survey, table_of
+from quorumcache.telemetry.node_status import RecordField
 
-__all__ = ["NodeReport", "number_of", "survey", "survey_latest", "table_of"]
+__all__ = ["NodeReport", "number_of", "record_of", "survey", "survey_latest", "table_of"]
 
 #: A node that is asked again gets this many times the first timeout.
 PATIENCE: Final = 3
@@ -23,9 +24,9 @@ def older_than(needed: int, reports: Iterable[NodeReport], *, with_clients: bool
     """Return in words which nodes, or how many clients, do not speak the protocol `needed`. Empty if there are none."""
     statuses = {each.node.name: each.status for each in reports if each.status}
     old = ", ".join(name for name, status in statuses.items() if number_of(status, "protocol") < needed)
-    sessions = [status.get("sessions") for status in statuses.values()]
-    figure = "earlier" if needed > CHECKPOINT_PROTOCOL else "outdated"
-    count = max((number_of(each, figure) for each in sessions if isinstance(each, dict)), default=0)
+    sessions = [record_of(status, "sessions") for status in statuses.values()]
+    figure: RecordField = "earlier" if needed > CHECKPOINT_PROTOCOL else "outdated"
+    count = max((number_of(each, figure) for each in sessions), default=0)
     return old or (f"the {count:g} older clients" if count and with_clients else "")
 
 
@@ -51,7 +52,7 @@ async def _ask_again(configuration: Configuration, reports: list[NodeReport], ti
     """Return `reports` with a second try for the late nodes. One late answer may only mean that a machine is busy."""
 
     def is_lost(name: str) -> bool:
-        views = {x.node.index: table_of(table_of(x.status or {}, "peers"), name) for x in reports}
+        views = {x.node.index: record_of(table_of(x.status or {}, "peers"), name) for x in reports}
         return has_correct_node(configuration, [node for node, view in views.items() if view.get("reachable") is False])
 
     late = [x.node for x in reports if x.is_late and not is_lost(x.node.name)]

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import msgspec
 
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
+from quorumcache.telemetry.node_status import NodeStatus
 
 #: The failures that stored state survives. "process": any end of the process. "power": a loss of power too.
 DURABILITIES: Final = ("process", "power")
@@ -104,7 +105,7 @@ class Storage(Protocol):
     def last_empty_start(self) -> EmptyStart | None:
         """Return what `keep_empty_start` stored last, in this run or an earlier one."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Return what operators see in the node's status, as JSON."""
 
     def close(self) -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
-from typing import Any
 
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.storage.interface import Earlier, EmptyStart, Identity
+from quorumcache.telemetry.node_status import NodeStatus
 
 
 class MemoryStorage:
@@ -48,7 +48,7 @@ class MemoryStorage:
         """Report that nothing is stored."""
         return None
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Return the name of this storage."""
         return {"storage": "memory"}
 

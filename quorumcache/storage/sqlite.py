@@ -21,7 +21,7 @@ from codecs import BOM_UTF8
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -45,6 +45,7 @@ from quorumcache.storage.shard_rows import load_shard
 from quorumcache.storage.stalls import CHECKPOINT_S_MAX, Stalls
 from quorumcache.storage.syncing import Syncer
 from quorumcache.storage.wal import committed_frames, is_damaged
+from quorumcache.telemetry.node_status import NodeStatus, StatusField
 
 #: Each time the log has grown by LOG_BYTES_STEP, a thread moves it into the database file. If the thread cannot keep up
 #: and the log reaches LOG_BYTES_MAX, the node waits for it once.
@@ -55,6 +56,8 @@ _PAGE_BYTES: Final = 2048
 _PROBE_BYTES: Final = 256 << 10
 #: The disk's room is measured again after this many bytes were written, or earlier if little is left.
 _UNMEASURED_BYTES_MAX: Final = 4 << 20
+#: The fields of the status that have the size of a file, and what that file adds to the name of the database.
+_FILE_SUFFIXES: Final[dict[StatusField, str]] = {"storage_bytes": "", "storage_log_bytes": "-wal"}
 #: The status reports a distrusted database for this long after the start, and for as long as its file is kept.
 DISTRUST_S: Final = 3600.0
 _OTHER_CONFIGURATION: Final = "other-configuration"
@@ -520,14 +523,15 @@ class SqliteStorage:
         """Return what `keep_order` wrote last, or empty bytes."""
         return read_order(self._path)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """See `Storage.status`."""
         database = self._directory.database if self._directory is not None else self._path
-        sizes, stalled_s = {}, self.stalls.stalled_s
+        sizes: NodeStatus = {}
+        stalled_s = self.stalls.stalled_s
         is_distrusted = time.monotonic() < self._distrusted_until_s
         # The rest of the status is needed most when the disk is gone.
         with self.stalls.timed(), contextlib.suppress(OSError):
-            for name, suffix in (("storage_bytes", ""), ("storage_log_bytes", "-wal")):
+            for name, suffix in _FILE_SUFFIXES.items():
                 path = Path(f"{database}{suffix}")
                 sizes[name] = path.stat().st_size if path.is_file() else 0
             sizes["disk_bytes"], _, sizes["disk_free_bytes"] = shutil.disk_usage(self._path)

@@ -6,13 +6,14 @@ Labels come only from the protocol and the signed configuration, so no client ca
 from __future__ import annotations
 
 import math
-from typing import Any, Final
+from typing import Final
 
+from quorumcache.telemetry.node_status import NodeStatus, RecordField, StatusField, StatusRecord
 from quorumcache.telemetry.prometheus import Metrics
 from quorumcache.telemetry.timings import Timings
 
 #: Field of the status -> name and meaning. A node without a disk lacks some of these fields.
-_NODE_NUMBERS: Final = {
+_NODE_NUMBERS: Final[dict[StatusField, tuple[str, str]]] = {
     "f": ("tolerated_faults", "f: how many nodes of a group may fail."),
     "quorum_margin": ("quorum_margin", "Reachable nodes beyond a quorum, in the node's weakest group."),
     "epoch": ("epoch", "The number of the node's configuration."),
@@ -49,7 +50,7 @@ _NODE_NUMBERS: Final = {
 }
 #: Metrics with a label, as (field of the status, inner key, label, name, meaning). For example, the first row turns
 #: `status["peers"]["n1"]["reachable"]` into `node_peer_reachable{peer="n1"}`.
-_NODE_TABLES: Final = (
+_NODE_TABLES: Final[tuple[tuple[StatusField, RecordField, str, str, str], ...]] = (
     ("peers", "reachable", "peer", "peer_reachable", "1 if the peer answers."),
     ("peers", "clock_offset_s", "peer", "peer_clock_offset_seconds", "The peer's clock minus the node's."),
     ("forward_lag", "entries", "peer", "forward_lag_entries", "Forwarded entries that the peer has not confirmed."),
@@ -59,10 +60,11 @@ _NODE_TABLES: Final = (
 )
 
 
-def node_metrics(status: dict[str, Any], timings: Timings) -> Metrics:
+def node_metrics(status: NodeStatus, timings: Timings) -> Metrics:
     """Return the metrics of the node with this `status`, whose requests took `timings`."""
     metrics = Metrics()
-    number, by_label, sessions = metrics.number, metrics.by_label, status["sessions"]
+    number, by_label = metrics.number, metrics.by_label
+    sessions: StatusRecord = status["sessions"]
     labels = {"name": status["name"], "version": status["version"], "configuration": status["configuration"][:16]}
     number("node_info", "Always 1.", 1, **labels)
     number("node_ready", "1 if /readyz answers with 200.", not status["not_ready"])
@@ -75,7 +77,8 @@ def node_metrics(status: dict[str, Any], timings: Timings) -> Metrics:
     for field, key, label, name, meaning in _NODE_TABLES:
         by_label(f"node_{name}", meaning, label, {each: row[key] for each, row in status[field].items()})
 
-    if start := status.get("empty_start"):
+    start: StatusRecord | None = status.get("empty_start")
+    if start:
         # The clocks differ, so a recovery may seem to end after a start that really followed it (ops/durability.py).
         since_s, recovered_s = start["started_us"] / 1e6, start["recovered_us"] / 1e6 or math.inf
         until_s = max(since_s, recovered_s - status["max_skew_s"])

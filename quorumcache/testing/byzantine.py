@@ -17,6 +17,7 @@ from quorumcache.files.founding import read_cluster_file
 from quorumcache.files.key_files import read_key_file
 from quorumcache.net.server import NodeServer
 from quorumcache.node import RunningNode
+from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.testing.behaviours import *  # noqa: F403 - users import the behaviours from this module
 from quorumcache.testing.behaviours import BEHAVIOURS, LIES, Behaviour, Stale
 from quorumcache.wire.keys import SigningKey
@@ -97,7 +98,7 @@ class LyingNode(RunningNode):
         """Sign each vote at once instead of delaying it, because a behaviour can only change a complete reply."""
         return []
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> NodeStatus:
         """Return the status of a node, with the lies that it told."""
         told = dict(self._past)
         told[self._behaviour.name] = told.get(self._behaviour.name, 0) + self._behaviour.told

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType, TracebackType
-from typing import Any, Final, Self, TypeVar, Unpack
+from typing import Any, Final, Self, TypeVar, Unpack, cast
 
 from quorumcache.client import Client
 from quorumcache.client.options import ClientOptions
@@ -38,6 +38,7 @@ from quorumcache.files.founding import NAMESPACES
 from quorumcache.net.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.storage import storage_of
+from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.testing.behaviours import BEHAVIOURS
 from quorumcache.testing.byzantine import CHANGE_S, LIES, NAMES, LyingNode
 from quorumcache.testing.calls import Workload
@@ -323,8 +324,8 @@ class LocalCluster:
         node = node_of(node, len(self._keys))
         return self._told[node] + (await self._nodes[node].lies_told() if node in self._nodes else 0)
 
-    async def status(self, node: int) -> dict[str, Any]:
-        """Return the node's status, as `/v1/status` shows it."""
+    async def status(self, node: int) -> NodeStatus:
+        """Return the node's status as a dict, as `/v1/status` shows it."""
         return await self._running(node).status()
 
     def pid(self, node: int) -> int:
@@ -450,7 +451,7 @@ class _Faults:
             for node in down:
                 group.create_task(cluster.restart(node))
 
-    async def status_if_running(self, node: int) -> dict[str, Any] | None:
+    async def status_if_running(self, node: int) -> NodeStatus | None:
         running = self._cluster._nodes.get(node)
         if not isinstance(running, _Process):
             return None
@@ -468,7 +469,7 @@ class _Inside:
     def __init__(self, node: RunningNode) -> None:
         self.node = node
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self) -> NodeStatus:
         return self.node.status()
 
     async def lies_told(self) -> int:
@@ -523,8 +524,8 @@ class _Process:
                     self._told = (await self.status())["lying"]["told"]
         return self._told
 
-    async def status(self) -> dict[str, Any]:
-        return await self._ask({"command": "status"})
+    async def status(self) -> NodeStatus:
+        return cast("NodeStatus", await self._ask({"command": "status"}))
 
     async def behave(self, behaviour: str) -> None:
         await self._ask({"command": "behave", "behaviour": behaviour})

@@ -21,6 +21,7 @@ from quorumcache.net.loop_errors import ignore_closed_connections
 from quorumcache.node import RunningNode
 from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 from quorumcache.storage import Storage, storage_of
+from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.wire.keys import SigningKey
 
 
@@ -100,7 +101,7 @@ async def _next_line() -> bytes:
     return await asyncio.to_thread(sys.stdin.buffer.readline)
 
 
-def _obey(node: RunningNode, command: dict[str, Any]) -> dict[str, Any]:
+def _obey(node: RunningNode, command: dict[str, Any]) -> NodeStatus | dict[str, Any]:
     if command["command"] == "status":
         status = node.status()
         status["sessions"] = node.server.sessions
@@ -115,7 +116,7 @@ def _obey(node: RunningNode, command: dict[str, Any]) -> dict[str, Any]:
     return {"error": f"this node does not know the command {command['command']!r}"}
 
 
-def _say(answer: dict[str, Any]) -> None:
+def _say(answer: NodeStatus | dict[str, Any]) -> None:
     sys.stdout.write(json.dumps(answer) + "\n")
     sys.stdout.flush()
 

@@ -13,6 +13,7 @@ from quorumcache.client import Client
 from quorumcache.core.client.outcome import UNKNOWN, Failed, Found, Missed, Outcome, Written
 from quorumcache.core.model import SALT_BYTES, header_stamp, header_writer
 from quorumcache.errors import Misuse, OutcomeUnknown, QuorumCacheError
+from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.testing.calls import Call
 from quorumcache.testing.history import History, Verdict
 from quorumcache.testing.timeline import FAULTS_TABLE, OPS_TABLE, OPS_TYPES, Event, Span, Spans, Timeline
@@ -36,7 +37,7 @@ class Nodes(Protocol):
     async def end_faults(self, spans: Sequence[Span]) -> None:
         """End these faults."""
 
-    async def status_if_running(self, node: int) -> dict[str, Any] | None:
+    async def status_if_running(self, node: int) -> NodeStatus | None:
         """Return the node's status, or None if its process has ended."""
 
 

@@ -14,6 +14,7 @@ from quorumcache.core.node.pieces import PIECE_COUNT, SplitRequest
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.net import answers, fair_turns, server
 from quorumcache.net.held_answers import HeldAnswers
+from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.version import PROTOCOL
 from quorumcache.wire.codec import Unreadable
 from sim.mutants.base import Patches
@@ -88,7 +89,7 @@ class FiniteNode(NodeProgram):
     def clock_us(self) -> int:
         return self._clock_us()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         return {}
 
     def _signature(self, message: bytes) -> bytes:

@@ -16,6 +16,7 @@ from quorumcache.cli.admin.plan import check_not_edited
 from quorumcache.cli.exit_codes import EXIT_UNAVAILABLE, Unfinished
 from quorumcache.cli.options import ClusterOption, cluster_path
 from quorumcache.cli.output import clear_line, console_of, escape, say
+from quorumcache.telemetry.node_status import NodeStatus
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -230,7 +231,7 @@ def _check_versions(before: Configuration, needed: int) -> None:
         )
 
 
-def _is_behind(status: Mapping[str, object]) -> bool:
+def _is_behind(status: NodeStatus) -> bool:
     """Return whether a node is still recovering entries, or cannot vote yet in exact namespaces."""
     return bool(status.get("shards_recovering") or status.get("shards_silent"))
 

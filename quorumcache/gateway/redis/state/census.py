@@ -149,6 +149,7 @@ async def measure_memory(configuration: Configuration) -> Memory:
     statuses = [report.status for report in reports if report.status is not None]
     if len(statuses) < configuration.q:
         raise Unavailable(f"only {len(statuses)} nodes report their status")
-    used, limit = (statistics.median_low(number_of(x, name) for x in statuses) for name in ("bytes_used", "bytes_max"))
+    used = statistics.median_low(number_of(x, "bytes_used") for x in statuses)
+    limit = statistics.median_low(number_of(x, "bytes_max") for x in statuses)
     groups_count = len(configuration.nodes) / configuration.n
     return Memory(round(used * groups_count), round(limit * groups_count))
