@@ -1,9 +1,11 @@
-"""The public names of the last release still exist, and take the same arguments. docs/reference/api.md names them."""
+"""The guides use only public names, and those of the last release still work. docs/reference/api.md has the rule."""
 
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 import griffe
@@ -16,11 +18,24 @@ ROOT = Path(__file__).parents[1]
 PACKAGES = ("quorumcache", "sim")
 PUBLIC_MODULES = (*PACKAGES, "quorumcache.client", "quorumcache.testing")
 DOCUMENTED = [x for _, things in PYTHON_PAGES.values() for x in things if callable(x)] + list(BLOCKING.values())
-FURTHER_NAMES = (
-    *(f"quorumcache.core.config.{name}" for name in ("Limits", "NamespaceInfo", "RightInfo", "SignedConfiguration")),
-    *(f"quorumcache.core.client.outcome.{name}" for name in ("Failed", "Found", "Missed", "Written")),
-    "quorumcache.wire.keys.SigningKey",
+#: The table of docs/reference/api.md.
+FURTHER_NAMES = tuple(
+    f"{module}.{name}"
+    for module, names in re.findall(
+        r"(?m)^\| `(quorumcache[\w.]+)` \|(.*)", (ROOT / "docs/reference/api.md").read_text()
+    )
+    for name in re.findall(r"`(\w+)`", names)
 )
+EXPORTED = {f"{module}.{name}" for module in PUBLIC_MODULES for name in import_module(module).__all__}
+GUIDES = [
+    *sorted(ROOT.glob("README*.md")),
+    *sorted(page for page in ROOT.glob("docs/*/*.md") if page.parent.name not in ("reference", "internals")),
+]
+#: Dotted words in guides that name no Python object: loggers, a file, a host, a command and a style of matplotlib.
+NOT_OBJECTS = {
+    *(f"quorumcache.{name}" for name in ("outbox", "peers", "slow", "json", "svc")),
+    *("sim.product", "sim.study.paper"),
+}
 #: The classes whose constructors users call.
 CONSTRUCTED = {
     *{name for module in PUBLIC_MODULES for name in import_module(module).__all__} - {x.__name__ for x in HANDED_OUT},
@@ -52,8 +67,13 @@ def alone(modules: griffe.ModulesCollection, path: str) -> griffe.Module:
 def breaks(old: griffe.ModulesCollection, new: griffe.ModulesCollection, paths) -> Iterator[str]:
     for path in paths:
         for found in griffe.find_breaking_changes(alone(old, path), alone(new, path)):
-            if found.kind.name not in UNCHECKED and is_for_users(found.obj):
+            if found.kind.name not in UNCHECKED and is_for_users(found.obj) and not is_of_fixture(found):
                 yield f"{found.obj.path}: {found.kind.value} {getattr(found.old_value, 'name', '')}"
+
+
+def is_of_fixture(found: griffe.Breakage) -> bool:
+    """Return whether only the arguments of a fixture have changed. pytest gives these, and users do not."""
+    return found.kind.name.startswith("PARAMETER") and found.obj.name.startswith("quorumcache_")
 
 
 def is_for_users(member: griffe.Object) -> bool:
@@ -65,16 +85,77 @@ def is_for_users(member: griffe.Object) -> bool:
     return member.name in shown.get(member.parent.name, [member.name])
 
 
-def test_no_public_name_of_the_last_release_is_broken(tmp_path: Path) -> None:
-    command = ["git", "archive", "-o", tmp_path / "release.zip", LAST_RELEASE, *PACKAGES]
+def names_in(text: str) -> set[str]:
+    """Return the dotted names of this project that a page imports or mentions."""
+    names = set()
+    statement = re.compile(r"from ((?:quorumcache|sim)[\w.]*) import (\([^)]*\)|[\w, ]+)")
+    for module, listed in statement.findall(text):
+        names.update(f"{module}.{each.split()[0]}" for each in listed.strip("()").split(",") if each.strip())
+    return names | set(re.findall(r"(?<![\w./-])(?:quorumcache|sim)(?:\.\w+)+", statement.sub("", text)))
+
+
+def is_public(path: str) -> bool:
+    """Return whether `path` is a public name, a member of one, or a module that has one."""
+    public = {*EXPORTED, *FURTHER_NAMES}
+    modules = {name.rpartition(".")[0] for name in public}
+    return path in modules or any(f"{path}.".startswith(f"{name}.") for name in public)
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("release")
+    command = ["git", "archive", "-o", folder / "release.zip", LAST_RELEASE, *PACKAGES]
     if not shutil.which("git") or subprocess.call(command, cwd=ROOT):
         pytest.skip("needs a git clone with the last release")
-    shutil.unpack_archive(tmp_path / "release.zip", tmp_path)
-    old = load(tmp_path)
+    shutil.unpack_archive(folder / "release.zip", folder)
+    return folder
+
+
+def test_no_public_name_of_the_last_release_is_broken(release: Path) -> None:
+    old, new = load(release), load(ROOT)
     exported = [f"{module}.{name}" for module in PUBLIC_MODULES for name in old[module].exports]
-    assert [path for path in (*exported, *FURTHER_NAMES) if not alone(old, path).members] == []
+    assert [path for path in exported if not alone(old, path).members] == []
+    assert [path for path in FURTHER_NAMES if not alone(new, path).members] == []
     documented = [f"{thing.__module__}.{thing.__name__}" for thing in DOCUMENTED]
-    assert sorted(set(breaks(old, load(ROOT), [*exported, *documented, *FURTHER_NAMES]))) == []
+    assert sorted(set(breaks(old, new, [*exported, *documented, *FURTHER_NAMES]))) == []
+
+
+def test_each_module_of_the_last_release_can_be_found(release: Path) -> None:
+    files = (file.relative_to(release).with_suffix("") for file in release.glob("quorumcache/**/*.py"))
+    modules = sorted(".".join(file.parts).removesuffix(".__init__") for file in files)
+    assert modules
+    assert [name for name in modules if find_spec(name) is None] == [], "add these to quorumcache/moved.py"
+
+
+def test_each_name_that_a_guide_imports_or_configures_is_public() -> None:
+    internal = [
+        f"{page.relative_to(ROOT)}: {name}"
+        for page in GUIDES
+        for name in sorted(names_in(page.read_text(encoding="utf-8")) - NOT_OBJECTS)
+        # A variant patches the protocol's own code.
+        if not is_public(name) and not (page.name == "variants.md" and name.startswith("quorumcache.core"))
+    ]
+    assert internal == [], "use a public name, or add this one to the table in docs/reference/api.md"
+
+
+def test_each_fixture_of_the_plugin_is_public() -> None:
+    plugin = "quorumcache.testing.pytest_plugin"
+    fixtures = [name for name in vars(import_module(plugin)) if name.startswith("quorumcache_")]
+    assert fixtures
+    assert [name for name in fixtures if not is_public(f"{plugin}.{name}")] == []
+
+
+def test_an_internal_name_in_a_guide_is_found() -> None:
+    text = 'from quorumcache.net.link import (\n Link as L,\n)\n"quorumcache.frameworks.backend.Backend"\nsim.run'
+    internal = {name for name in names_in(text) if not is_public(name)}
+    assert internal == {"quorumcache.net.link.Link", "quorumcache.frameworks.backend.Backend"}
+
+
+def test_the_reference_and_the_architecture_state_the_same_rule() -> None:
+    pages = ("docs/reference/api.md", "docs/internals/architecture.md")
+    first, second = (re.findall(r"A (?:name is public|released module) [^.]*", (ROOT / x).read_text()) for x in pages)
+    assert len(first) == 2
+    assert first == second
 
 
 def test_a_lost_name_method_or_keyword_is_found(tmp_path: Path) -> None:
