@@ -72,6 +72,16 @@ def test_the_reference_has_each_public_class_and_function() -> None:
     assert public - described - set(reference.BLOCKING.values()) == {quorumcache.__version__, client.ABSENT}
 
 
+def test_the_reference_of_the_client_begins_with_get_and_set() -> None:
+    assert re.findall(r"# `Client\.(\w+)`", text_of("docs/reference/python-client.md"))[:2] == ["get", "set"]
+
+
+def test_a_method_of_the_client_without_a_task_fails_the_reference(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client.Client, "stray", lambda self: None, raising=False)
+    with pytest.raises(ValueError, match="`stray`"):
+        reference.client_tasks()
+
+
 def test_each_term_has_one_sentence_and_a_usual_word() -> None:
     text = text_of("docs/concepts/terms.md") + text_of("docs/internals/glossary.md").split("## Words of the code")[0]
     rows = [[cell.strip() for cell in row.split("|")] for row in re.findall(r"(?m)^\| (?!term )(.*)\|$", text)]

@@ -188,14 +188,19 @@ def _describe(thing: Any) -> Iterator[str]:
     yield markdown(thing.__doc__)
     if fields := getattr(thing, "_fields" if issubclass(thing, tuple) else "__struct_fields__", None):
         yield f"Attributes: {_names(fields)}."
-    yield from _describe_members(thing, _members(thing))
+    if thing is client.Client:
+        for task, names in client_tasks().items():
+            yield f"### {task}"
+            yield from _describe_members(thing, names, "####")
+    else:
+        yield from _describe_members(thing, sorted(_members(thing)))
     if blocking := BLOCKING.get(thing):
         lacking = sorted(_members(thing).keys() - _members(blocking).keys())
         yield f"## {blocking.__name__}"
         yield markdown(blocking.__doc__) if blocking.__doc__ != thing.__doc__ else ""
         same = f"It has the methods and properties of [`{name}`](#{name.lower()}), without `await`"
         yield f"{same}, except {_names(lacking)}." if lacking else f"{same}."
-        yield from _describe_members(blocking, _members(blocking).keys() - _members(thing).keys())
+        yield from _describe_members(blocking, sorted(_members(blocking).keys() - _members(thing).keys()))
 
 
 def _members(kind: type) -> dict[str, Any]:
@@ -208,10 +213,26 @@ def _members(kind: type) -> dict[str, Any]:
     }
 
 
-def _describe_members(kind: type, names: Iterable[str]) -> Iterator[str]:
-    for name in sorted(names):
+def client_tasks() -> dict[str, list[str]]:
+    """Return the public members of `Client` by task. A comment `# --- task ---` in its source begins each task.
+
+    The order is that of the source, except that the tasks ahead of `get` come last.
+    """
+    _, *parts = re.split(r"(?m)^    # --- (.+) ---$", inspect.getsource(client.Client))
+    tasks = [
+        (title[0].upper() + title[1:], list(dict.fromkeys(re.findall(r"(?m)^    (?:async )?def ([a-z]\w*)", source))))
+        for title, source in zip(parts[::2], parts[1::2], strict=True)
+    ]
+    if lacking := _members(client.Client).keys() - {name for _, names in tasks for name in names}:
+        raise ValueError(f"define {_names(sorted(lacking))} in Client below the comment `# --- task ---` of its task")
+    first = next(index for index, (_, names) in enumerate(tasks) if "get" in names)
+    return dict(tasks[first:] + tasks[:first])
+
+
+def _describe_members(kind: type, names: Iterable[str], level: str = "###") -> Iterator[str]:
+    for name in names:
         member = getattr(kind, name)
-        yield f"### `{kind.__name__}.{name}`"
+        yield f"{level} `{kind.__name__}.{name}`"
         if isinstance(member, property | cached_property):
             yield f"Property. {markdown(inspect.getdoc(member))}".strip()
         else:

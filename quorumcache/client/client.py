@@ -187,6 +187,8 @@ class Client(Generic[V]):
         self._known_functions: defaultdict[str, Known] = defaultdict(Known)
         self._couriers = Couriers(connection)
 
+    # --- connect, and choose a namespace ---
+
     @classmethod
     async def connect(
         cls,
@@ -326,6 +328,8 @@ class Client(Generic[V]):
         """
         return self.namespace(namespace)
 
+    # --- inspect the client ---
+
     @property
     def _engine(self) -> BaseEngine:
         return self._operations.engine
@@ -385,21 +389,7 @@ class Client(Generic[V]):
         """Cluster time: the median of the nodes' clocks, in microseconds since 1970. Never runs backwards."""
         return self._operations.cluster_us()
 
-    def check(self, key: Key, value: V, *, ttl: Duration | None = None) -> None:
-        """Raise InvalidKey or InvalidValue if `set` would refuse these arguments. Nothing is sent."""
-        self._operations.slot(key)
-        self._operations.encode_whole(value)
-        self._operations.lifetime_us(ttl)
-
-    def check_key(self, key: Key) -> None:
-        """Raise InvalidKey if `key` is not a valid key."""
-        self._operations.slot(key)
-
-    def check_ttl(self, ttl: Duration | None) -> None:
-        """Raise InvalidValue unless values of this namespace may live so long."""
-        self._operations.lifetime_us(ttl)
-
-    # --- reading ---
+    # --- read and write keys ---
 
     @overload
     async def get(
@@ -456,6 +446,28 @@ class Client(Generic[V]):
         operations.check_miss(outcome, strict)
         return default
 
+    async def set(self, key: Key, value: V, *, ttl: Duration | None = None) -> None:
+        """Set the key's value. After this returns, no client reads an older value, except in mode primary.
+
+            await client.set("user:7", b"Ada", ttl="10m")
+
+        `ttl`: how long the value lives: seconds, a `timedelta`, or text such as "10m" or "1h30m". None: the client's
+        default, or for ever if it has none. `math.inf`: for ever.
+
+        Raises InvalidKey and InvalidValue; PermissionDenied; Unavailable if nothing was written; OutcomeUnknown if the
+        value may have been written or not.
+        """
+        operations = self._operations
+        data = operations.encode_whole(value)
+        check_written(await scoped.write_one(operations, key, PUT, data, operations.expiry(ttl)))
+
+    async def delete(self, key: Key) -> None:
+        """Delete the key. It need not exist. Raises as `set` does.
+
+        Counters, sets, maps and siblings are in other namespaces, and stay: use `client.counter(key).delete()`.
+        """
+        check_written(await scoped.write_one(self._operations, key, DELETE, b"", 0))
+
     async def get_many(self, keys: Iterable[Key], *, strict: bool | None = None) -> dict[Key, V]:
         """Return the values of many keys in one round trip, as a dict without the keys that have none.
 
@@ -491,48 +503,6 @@ class Client(Generic[V]):
         outcome = await operations.read(slot) if SCOPE.get() is None else (await scoped.read(operations, [slot]))[0]
         return operations.remaining_s(slot, outcome, strict)
 
-    @as_barrier
-    async def read(self, key: Key) -> Outcome:
-        """Read the key, and return the outcome: Found (its header has the stamp), Missed or Failed. For audits."""
-        slot = self._operations.slot(key)
-        return await self._operations.whole(slot, await self._operations.read(slot))
-
-    def data_of(self, key: Key, found: Found) -> bytes:
-        """Return the value's bytes from the result of `read`. Raises CannotOpen."""
-        return self._operations.present(self._operations.slot(key), found).value() or b""
-
-    # --- writing ---
-
-    @as_barrier
-    async def write(self, key: Key, value: V, *, ttl: Duration | None = None) -> Outcome:
-        """Set the key's value, and return the outcome: Written (with its stamp) or Failed. For audits."""
-        operations = self._operations
-        return await operations.write_value(
-            operations.slot(key), PUT, operations.encode_whole(value), operations.expiry(ttl)
-        )
-
-    async def set(self, key: Key, value: V, *, ttl: Duration | None = None) -> None:
-        """Set the key's value. After this returns, no client reads an older value, except in mode primary.
-
-            await client.set("user:7", b"Ada", ttl="10m")
-
-        `ttl`: how long the value lives: seconds, a `timedelta`, or text such as "10m" or "1h30m". None: the client's
-        default, or for ever if it has none. `math.inf`: for ever.
-
-        Raises InvalidKey and InvalidValue; PermissionDenied; Unavailable if nothing was written; OutcomeUnknown if the
-        value may have been written or not.
-        """
-        operations = self._operations
-        data = operations.encode_whole(value)
-        check_written(await scoped.write_one(operations, key, PUT, data, operations.expiry(ttl)))
-
-    async def delete(self, key: Key) -> None:
-        """Delete the key. It need not exist. Raises as `set` does.
-
-        Counters, sets, maps and siblings are in other namespaces, and stay: use `client.counter(key).delete()`.
-        """
-        check_written(await scoped.write_one(self._operations, key, DELETE, b"", 0))
-
     async def set_many(self, items: Mapping[K, V], *, ttl: Duration | None = None) -> None:
         """Set many keys at once, which costs much less than one after the other. Each key succeeds or fails separately.
 
@@ -565,7 +535,7 @@ class Client(Generic[V]):
             return await compare_and_set.touch(self._operations, key, ttl)
         return await touch(self._operations, key, ttl)
 
-    # --- listing and watching ---
+    # --- list, clear and watch keys ---
 
     async def scan(
         self, prefix: Key = "", limit: int = LIMIT, cursor: str | None = None, *, pattern: Key | None = None
@@ -676,7 +646,7 @@ class Client(Generic[V]):
             expired=expired,
         )
 
-    # --- keeping results ---
+    # --- cache results ---
 
     async def get_or_set(
         self,
@@ -790,24 +760,7 @@ class Client(Generic[V]):
         self._operations.connection.on_restart(near.clear)
         return near
 
-    def outbox(
-        self,
-        directory: str | os.PathLike[str],
-        *,
-        durability: Literal["process", "power"] = "power",
-        max_age: Duration | None = None,
-        bytes_max: int = OUTBOX_BYTES_MAX,
-    ) -> Outbox:
-        """Return an outbox, which takes changes of counters, sets, maps and siblings without the cluster.
-
-        - `directory`: on a local disk. All processes of this host can share it.
-        - `durability`: with "process", a change does not wait for the disk. It survives a kill, but no power cut.
-        - `max_age`: a change of a set or map that has waited longer becomes a dead letter.
-        - `bytes_max`: the room for waiting changes and dead letters, at least 1 MiB.
-
-        Raises Misuse if the directory is damaged, or belongs to another cluster.
-        """
-        return Outbox(self._operations, self._couriers, directory, durability, max_age, bytes_max)._begin()
+    # --- share round trips in a request ---
 
     def scope(self, *, defer_writes: bool = False) -> AbstractAsyncContextManager[None]:
         """Return a block for the calls of one request. Its first read takes a round trip, and most later ones none.
@@ -834,7 +787,7 @@ class Client(Generic[V]):
         forget_reads()
         raise_failures()
 
-    # --- compare-and-set and locks ---
+    # --- change keys atomically, and take locks ---
 
     @as_barrier
     async def add(self, key: Key, value: V, *, ttl: Duration | None = None) -> int | None:
@@ -923,7 +876,7 @@ class Client(Generic[V]):
         """
         return Lock(of_type(self._operations, EXACT), key, ttl, wait, renew=renew)
 
-    # --- keys with fields ---
+    # --- use counters, sets, maps and siblings ---
 
     def counter(self, key: Key, *, ttl: Duration | None = None) -> CounterHandle:
         """Return the counter with this key. `ttl`: how long the counter lives after its creation.
@@ -952,6 +905,59 @@ class Client(Generic[V]):
         their order, grouping or repetition: `quorumcache.testing.check_merge` tries that.
         """
         return SiblingsHandle(self._operations, key, ttl, merge)
+
+    def outbox(
+        self,
+        directory: str | os.PathLike[str],
+        *,
+        durability: Literal["process", "power"] = "power",
+        max_age: Duration | None = None,
+        bytes_max: int = OUTBOX_BYTES_MAX,
+    ) -> Outbox:
+        """Return an outbox, which takes changes of counters, sets, maps and siblings without the cluster.
+
+        - `directory`: on a local disk. All processes of this host can share it.
+        - `durability`: with "process", a change does not wait for the disk. It survives a kill, but no power cut.
+        - `max_age`: a change of a set or map that has waited longer becomes a dead letter.
+        - `bytes_max`: the room for waiting changes and dead letters, at least 1 MiB.
+
+        Raises Misuse if the directory is damaged, or belongs to another cluster.
+        """
+        return Outbox(self._operations, self._couriers, directory, durability, max_age, bytes_max)._begin()
+
+    # --- check arguments, and audit outcomes ---
+
+    def check(self, key: Key, value: V, *, ttl: Duration | None = None) -> None:
+        """Raise InvalidKey or InvalidValue if `set` would refuse these arguments. Nothing is sent."""
+        self._operations.slot(key)
+        self._operations.encode_whole(value)
+        self._operations.lifetime_us(ttl)
+
+    def check_key(self, key: Key) -> None:
+        """Raise InvalidKey if `key` is not a valid key."""
+        self._operations.slot(key)
+
+    def check_ttl(self, ttl: Duration | None) -> None:
+        """Raise InvalidValue unless values of this namespace may live so long."""
+        self._operations.lifetime_us(ttl)
+
+    @as_barrier
+    async def read(self, key: Key) -> Outcome:
+        """Read the key, and return the outcome: Found (its header has the stamp), Missed or Failed. For audits."""
+        slot = self._operations.slot(key)
+        return await self._operations.whole(slot, await self._operations.read(slot))
+
+    def data_of(self, key: Key, found: Found) -> bytes:
+        """Return the value's bytes from the result of `read`. Raises CannotOpen."""
+        return self._operations.present(self._operations.slot(key), found).value() or b""
+
+    @as_barrier
+    async def write(self, key: Key, value: V, *, ttl: Duration | None = None) -> Outcome:
+        """Set the key's value, and return the outcome: Written (with its stamp) or Failed. For audits."""
+        operations = self._operations
+        return await operations.write_value(
+            operations.slot(key), PUT, operations.encode_whole(value), operations.expiry(ttl)
+        )
 
 
 @as_barrier
