@@ -57,7 +57,7 @@ def figure_of(cluster: LiveCluster) -> Figure:
     for writer, y in zip(LAB_WRITERS, _WRITERS_Y, strict=True):
         _draw_writer(ax, y, writer, cluster.writes.get(writer), rows)
     for name, node in nodes.items():
-        _draw_node(ax, rows[name], name, node)
+        _draw_node(ax, rows[name], name, node, vote.answers[name])
         _draw_answer(ax, rows[name], node, vote.answers[name], vote.is_wrong)
     _draw_reader(ax, vote, cluster.verifies, cluster.calls[-1].latency_ms)
     headline = vote.reason + " The read is wrong." * vote.is_wrong
@@ -87,7 +87,7 @@ def _draw_writer(ax: Axes, y: float, name: str, write: Write | None, rows: dict[
         _arrow(ax, (_WRITERS_X[1], y), (_NODES_X[0], rows[node] + (y - _READER_Y) / 6), colour, 0.9)
 
 
-def _draw_node(ax: Axes, y: float, name: str, node: NodeView) -> None:
+def _draw_node(ax: Axes, y: float, name: str, node: NodeView, answer: Answer) -> None:
     is_away, is_liar = node.is_stopped or node.is_cut, node.lie != "honest"
     colour = _GREY if is_away else _ORANGE if is_liar else _INK
     state = "stopped" if node.is_stopped else "cut off" if node.is_cut else deed_of(node.lie) if is_liar else "honest"
@@ -95,7 +95,8 @@ def _draw_node(ax: Axes, y: float, name: str, node: NodeView) -> None:
     _box(ax, _NODES_X, y, 50, colour, **looks)
     _write(ax, _NODES_X[0] + 8, y - 11, name, colour, 14, ha="left", weight="bold")
     _write(ax, _NODES_X[0] + 34, y - 11, state, colour, 12, ha="left")
-    _write(ax, _NODES_X[0] + 8, y + 11, f"holds {_short(node.holds)}", _GREY if is_away else _INK, ha="left")
+    verb = "hides" if is_liar and answer.flaw == "forged" else "holds"
+    _write(ax, _NODES_X[0] + 8, y + 11, f"{verb} {_short(node.holds)}", _GREY if is_away else _INK, ha="left")
 
 
 def _draw_answer(ax: Axes, y: float, node: NodeView, answer: Answer, is_wrong: bool) -> None:
