@@ -93,14 +93,31 @@ def test_both_readmes_have_the_same_tables() -> None:
 
 
 def test_the_readme_has_the_figures_of_the_page_on_performance() -> None:
-    def rows(page: str, width: int) -> list[list[str]]:
-        cells = [[cell.strip() for cell in line.split("|")[3:-1]] for line in text_of(page).splitlines()]
-        return [row for row in cells if len(row) == width and row[0][:1].isdigit()]
+    """The README shows two digits at most, and turns the rates of one caller into milliseconds."""
 
-    shown = rows("README.md", 4)
-    without_replicas = [row[:2] + row[3:] for row in rows("docs/reference/performance.md", 5)]
-    assert shown
-    assert shown == without_replicas[: len(shown)]
+    def rows(page: str, heading: str) -> list[list[float | None]]:
+        section = text_of(page).partition(f"## {heading}\n")[2].partition("\n#")[0]
+        found = re.findall(r"(?m)\|((?: (?:[\d,.]+|\N{EN DASH}) \|)+)$", section)
+        cells = [row.replace(",", "").replace("|", "").split() for row in found]
+        return [[float(cell) if cell[0].isdigit() else None for cell in row] for row in cells]
+
+    def rounded(row: list[float | None]) -> list[float | None]:
+        return [figure and round(float(f"{figure:.2g}"), 1) for figure in row]
+
+    page = "docs/reference/performance.md"
+    rates = [[memory, disk, redis, etcd] for memory, redis, _, disk, etcd in rows(page, "Beside Redis")]
+    read, *reads = rates[:5]
+    write, *writes = rates[5:10]
+    expected = [[rate and 1000 / rate for rate in row] for row in (read, write)]
+    listing, *_, login = rows(page, "Web pages")
+    for _, unscoped, scoped, redis in (listing, login):
+        expected += [[None, unscoped, redis, None], [None, scoped, None, None]]
+    assert rows("README.md", "Speed") == [rounded(row) for row in (*expected, *reads, *writes)]
+
+
+def test_no_two_links_of_the_index_have_the_same_name() -> None:
+    names = re.findall(r"\[([^\]]+)\]\(", text_of("docs/index.md").lower())
+    assert not {name for name in names if names.count(name) > 1}
 
 
 def test_pages_that_messages_and_alerts_name_exist() -> None:

@@ -129,11 +129,14 @@ def test_the_examples_of_other_pages_run_with_the_manuals_client(name: str, dire
 
 
 @pytest.mark.parametrize("name", ["README.md", "README.zh-CN.md"])
-def test_the_first_program_keeps_both_changes(name: str, directory: Path, monkeypatch, capsys) -> None:
+def test_the_readme_prints_its_comments(name: str, directory: Path, monkeypatch, capsys) -> None:
     monkeypatch.setenv("QUORUMCACHE_CLUSTER", str(directory / "mycluster"))
+    code = _code_of(DOCS.parent / name)
     for _ in range(100 if name == "README.md" else 2):  # A key has room for 64 values of one writer.
-        exec(_code_of(DOCS.parent / name), {})
-        assert capsys.readouterr().out == "['milk', 'tea']\n"
+        scope: dict[str, Any] = {"__name__": "__main__"}
+        exec(code, scope)
+        scope["cache"].close()
+        assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
 
 
 def test_the_examples_of_the_outbox_run(directory: Path, monkeypatch) -> None:
