@@ -1,19 +1,21 @@
-"""Mutants of the rules for a revoked writer's exact entries, which count as tombstones (§17, revocation)."""
+"""Mutants of the rules for a revocation that leaves tombstones (§17), and for naming the writer to revoke (§4)."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from quorumcache.core import messages as m
-from quorumcache.core.client import full_read, read
-from quorumcache.core.client.exact import draft
+from quorumcache.core.client import epoch_change, full_read, read
+from quorumcache.core.client.exact import draft, write
 from quorumcache.core.client.outcome import is_gone
+from quorumcache.core.client.transaction import runner
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_writer
 from quorumcache.core.node import commit, exact
 from quorumcache.core.node.store.held import Instance
 from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.upkeep import epoch_state
+from quorumcache.core.types.revoked import is_dropped
 from sim.mutants.base import Catalogue, Patches
 
 catalogue = Catalogue()
@@ -52,3 +54,32 @@ def _revoked_lock_never_finished(patches: Patches) -> None:
         return mutant
 
     patches.wrap(exact, "_denied", make)
+
+
+@add("17, epoch rule 17: no swap across a revocation", scenario="revoked_amid_transaction")
+def _swap_across_revocation(patches: Patches) -> None:
+    patches.set(runner, "is_revoked_between", lambda before, after, raw: False)
+    patches.set(epoch_change, "_begin_again", lambda old, new, slot, change, token: new.exact(slot, change, token))
+
+
+@add("9, what a node keeps 4: the promises of a writer that leaves tombstones stay", scenario="revoked_with_promise")
+def _revoked_promise_dropped(patches: Patches) -> None:
+    def make(renew: Any) -> Any:
+        def mutant(old: Any, after: Configuration, stays: Any) -> None:
+            renew(old, after, stays)
+            for slot, promises in list(old.open.items()):
+                dropped = [x for x in promises if is_dropped(after, x.header.raw)]
+                for promise in dropped:
+                    old.floors.raise_promises(old.shard(slot), promise.header.time_us)
+                old.put_back_promises(slot, [x for x in promises if x not in dropped])
+
+        return mutant
+
+    patches.wrap(epoch_state, "_renew_promises", make)
+
+
+@add("4, blocked keys: an error names a writer only if more than f nodes blame it", scenario="liars_blame_a_writer")
+def _one_node_names_a_writer(patches: Patches) -> None:
+    patches.wrap(
+        write, "blame_text", lambda text: lambda named, config, own: text([*named] * (config.f + 1), config, own)
+    )

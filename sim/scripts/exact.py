@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import header_stamp, header_time, header_writer, stamp_of
+from quorumcache.core.model import header_slot, header_stamp, header_time, header_writer, stamp_of, stamp_time
 from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
 from quorumcache.core.proofs.lineage import successor_of
 from sim.adversary.exact import ExactProposal
+from sim.adversary.scripted_answers import Role
 from sim.scripts.catalogue import script
 from sim.scripts.director import Director
 from sim.world.nodes import NodeProcess
@@ -229,3 +230,36 @@ def false_lock_reported(director: Director) -> Iterator[int]:
         instances = director.forgetful.node.slots.instances
         if instances.get(director.exact_slot).locked == forged:
             director.cluster.fail("no forged ballots", f"node {director.forgetful.number} has recovered a forged lock")
+
+
+class _Blaming(Role):
+    """Refuses each vote, and shows a later ballot of the writer `blamed`."""
+
+    def __init__(self, slot: bytes, blamed: bytes) -> None:
+        super().__init__(slot)
+        self._blamed = blamed
+
+    def concerns(self, node: NodeProcess, request: m.Request) -> bool:
+        if isinstance(request, m.VoteAll):
+            return self.slot in map(header_slot, request.headers)
+        return isinstance(request, m.Vote) and header_slot(request.header) == self.slot
+
+    def answer(self, node: NodeProcess, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
+        if isinstance(request, m.VoteAll):
+            return m.BallotsReply(request.id, honest.clock_us, bytes([m.BUSY]) * len(request.headers))
+        assert isinstance(request, m.Vote)
+        ballot = stamp_of(stamp_time(request.ballot) + 1, self._blamed, 0)
+        return m.BallotReply(request.id, honest.clock_us, m.BUSY, ballot=ballot)
+
+
+@script("exact")
+def liars_blame_a_writer(director: Director) -> Iterator[int]:
+    """A write fails because it misses a node, and f liars blame a writer that has never used the key."""
+    yield from write_first_entry(director)
+    blamed = director.attacker.key.public
+    for liar in director.liars:
+        liar.role = _Blaming(director.exact_slot, blamed)
+    director.cut([director.forgetful], [director.writer])
+    yield from director.ended(op := director.start_exact(director.writer, "set"))
+    if director.is_alone and "name the writer" in op.detail:
+        director.cluster.fail("no false accusation", f"only liars blame the writer that this error names: {op.detail}")

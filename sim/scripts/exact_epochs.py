@@ -8,14 +8,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import stamp_of
+from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.outcome import Committed, Outcome
+from quorumcache.core.client.transaction.marks import version_of
+from quorumcache.core.model import PUT, SALT_BYTES, slot_of, stamp_of
 from sim.adversary.exact import ExactProposal
 from sim.adversary.scripted_answers import Role
 from sim.scripts.catalogue import script
 from sim.scripts.director import LANE, Director
 from sim.scripts.epochs import replace_node, roles_of, until_joined
 from sim.scripts.exact import proposed, write_first_entry
+from sim.world.exact_client import EXACT
 from sim.world.nodes import NodeProcess
+from sim.world.record import MISS
 
 
 def _begin(director: Director) -> tuple[NodeProcess, NodeProcess, NodeProcess, NodeProcess]:
@@ -180,3 +185,59 @@ def revoked_at_one_node(director: Director) -> Iterator[int]:
 def revoked_before_commit(director: Director) -> Iterator[int]:
     """A writer is revoked when its header is decided. Others finish that header, so its late commit changes nothing."""
     yield from _revoke_amid_write(director, is_committed=False)
+
+
+@script("exact", epochs=True, repair=False, shards=1)
+def revoked_with_promise(director: Director) -> Iterator[int]:
+    """A writer is revoked when it has an exact lock, and a later promise for a plain key of the same shard.
+
+    The nodes that missed the lock have the promise. With a floor above it, they would refuse the locked header.
+    """
+    here, there, *_ = _begin(director)
+    attacker, now_us = director.attacker, director.cluster.now_us
+    proposal = ExactProposal.after_nothing(attacker, director.exact_slot, now_us)
+    ballot, voters = stamp_of(now_us + 1, attacker.key.public, 7), [node.index for node in (there, *director.keepers)]
+    proposal.vote(ballot, voters)
+    yield director.between(4_000, 10_000)
+    proposal.lock(ballot, voters)
+    yield from director.promised(director.behind, now_us + 1_000)
+    director.order(director.revocation(), here)
+    yield director.between(100_000, 300_000)
+    yield from director.ended(director.start_exact(director.reader, "read"))  # This read ends in the new epoch.
+    director.cut(director.liars, [director.reader])
+    phase = "final" if director.is_alone else "faults"
+    yield from director.ended(director.reader.start_exact("set", director.exact_slot, phase=phase, lane=LANE, ttl_us=0))
+
+
+@script("exact", epochs=True, repair=False, op_time_ms=2000, shards=1)
+def revoked_amid_transaction(director: Director) -> Iterator[int]:
+    """A commit reads a writer's value. It waits for its second key until another client has seen the revocation."""
+    client, slot, second = director.writer, director.exact_slot, slot_of(EXACT.encode(), b"copy")
+    here, there, *_ = _begin(director)
+    proposal, ballot = proposed(director, b"")
+    yield director.between(4_000, 10_000)
+    proposal.lock(ballot, list(proposal.group.members))
+    yield director.between(4_000, 10_000)
+    proposal.commit(list(proposal.group.members))
+    yield 2 * director.skew_us
+    if (held := here.node.slots.current.get(slot)) is None:
+        return
+    outcomes: list[Outcome] = []
+    versions = {slot: version_of(held.header), second: b""}
+    changes = dict.fromkeys(versions, Change(PUT, proposal.salted[SALT_BYTES:]))
+    # The liars spoil the fast read of the second key, and its full read is held back.
+    for liar in director.liars:
+        liar.role = Role(second)
+        liar.role.shown = held.entry()
+    director.cut(director.behind, [client])
+    director.hold(m.ReadFull, [client], [there, *director.keepers])
+    client.core.transactions.commit(versions, changes, client.token(outcomes.append))
+    yield director.between(20_000, 40_000)
+    director.order(director.revocation(), here)
+    yield director.between(100_000, 300_000)
+    yield from director.ended(read := director.start_exact(director.reader, "read"))
+    director.mend()
+    director.release([client], [there, *director.keepers])
+    yield director.op_time_us
+    if director.is_alone and read.outcome == MISS and any(isinstance(each, Committed) for each in outcomes):
+        director.cluster.fail("revocation", "a transaction has copied a value that was already revoked")
