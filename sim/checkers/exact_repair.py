@@ -62,7 +62,7 @@ class LiveEntriesStay(Checker):
         nodes = [process for process in self.view.nodes if not (process.is_byzantine or process.down)]
         for slot in self._slots:
             if any(map(self._loses_exact_entries, self._writers.get(slot, ()))):
-                self.leave_out("keys of a revoked writer")
+                self.leave_out("exact keys of a writer that is revoked for old versions")
                 continue
             for process in nodes:
                 self._look(process, slot)

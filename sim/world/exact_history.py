@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.model import header_slot, header_stamp, header_writer
+from quorumcache.core.model import header_slot, header_stamp, header_writer, stamp_parts
 from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.slots import needs_reaping
 from sim.world.nodes import NodeProcess
@@ -47,6 +47,10 @@ class ExactHistory:
             if op.kind == "write":
                 self._acknowledged[op.slot] = max(self._acknowledged.get(op.slot, b""), op.stamp)
                 self._finished.setdefault(op.slot, set()).add(op.stamp)
+
+    def writers_of(self, slot: bytes) -> set[bytes]:
+        """Return the writers of the slot's granted headers."""
+        return {stamp_parts(stamp)[1] for stamp in self._begun.get(slot, ())}
 
     def is_orderly(self, slot: bytes) -> bool:
         """Return whether each granted write of the slot was acknowledged, and no revocation dropped one."""

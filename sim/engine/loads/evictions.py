@@ -68,7 +68,7 @@ class EvictionLoad(Load):
         slot = draw.choice(slots)
         found = yield read(draw.choice(cluster.clients), slot)
         is_replaced = isinstance(written[slot], Decided) and isinstance(outcomes[slot], Decided)
-        is_lossless = not (cluster.exact_losses.affects(slot) or cluster.revoked)
+        is_lossless = not cluster.exact_losses.affects(slot)
         if is_replaced and is_lossless and isinstance(found, Found) and found.salted[SALT_BYTES:] == _COLD:
             cluster.fail("evictions", f"a read of {slot[-12:]!r} finds a value that was deleted or replaced")
         yield _together(draw.choice(cluster.clients), {slot: Change(PUT, b"again")})

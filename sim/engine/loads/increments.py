@@ -39,8 +39,10 @@ class IncrementLoad(Load):
         cluster = self.cluster
         if isinstance(outcome, Failed) and outcome.kind != UNKNOWN:
             self._possible -= 1
-        if not isinstance(outcome, Decided) or cluster.exact_losses.affects(_NUMBER_SLOT) or cluster.revoked:
+        if not isinstance(outcome, Decided) or cluster.exact_losses.affects(_NUMBER_SLOT):
             return
+        if not cluster.exact_history.writers_of(_NUMBER_SLOT).isdisjoint(cluster.revoked):
+            return  # The revocation may have deleted the number.
         total = int(outcome.salted[SALT_BYTES:])
         if total in self._totals or not before < total <= self._possible:
             cluster.fail("increments", f"the total is {total}, after {before}, and after {self._possible} increments")

@@ -7,10 +7,13 @@ from typing import Any
 
 import pytest
 
-from quorumcache.core.model import stamp_of
+from quorumcache.core.client.outcome import Decided
+from quorumcache.core.model import SALT_BYTES, stamp_of
+from sim import scenarios
 from sim.checkers.base import BEYOND_F
 from sim.checkers.liveness import Liveness
 from sim.checkers.rolling_restart import Lasting, LastingKeys
+from sim.engine.loads.increments import IncrementLoad
 from sim.engine.plan import plan_of
 from sim.runner import Engine
 from sim.settings import SimConfig
@@ -126,3 +129,28 @@ def test_lost_state_excuses_no_key_that_is_written_after_the_recovery() -> None:
 def test_the_view_has_the_flags_that_released_checkers_can_read() -> None:
     views = idle_engine("repair"), idle_engine("repair", "evict", "wipe")
     assert [(view.compares, view.keeps_state) for view in views] == [(True, True), (False, False)]
+
+
+@pytest.mark.parametrize("script", ["revoked_lock", "revoked_at_one_node", "revoked_before_commit"])
+def test_only_a_revocation_for_old_versions_excuses_an_exact_key(script: str) -> None:
+    config = scenarios.load(script)
+    engine = Engine(config, 0, plan_of(config, 0))
+    engine.run()
+    is_for_old_versions = script == "revoked_lock"
+    assert engine.revoked
+    assert bool(engine.exact_history.dropped) == is_for_old_versions
+    assert any("revoked" in each.excuse for each in engine.checkers if each.about == "exact") == is_for_old_versions
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_revocation_excuses_a_total_only_if_its_writer_wrote_the_number(has_written: bool) -> None:
+    failures: list[str] = []
+    load: Any = SimpleNamespace(_totals={1}, _possible=2)
+    load.cluster = SimpleNamespace(
+        revoked={EVE: 1},
+        exact_losses=SimpleNamespace(affects=lambda slot: False),
+        exact_history=SimpleNamespace(writers_of=lambda slot: {ALICE, EVE} if has_written else {ALICE}),
+        fail=lambda checker, text: failures.append(text),
+    )
+    IncrementLoad._ended(load, 1, Decided(b"", bytes(SALT_BYTES) + b"1"))
+    assert bool(failures) != has_written
