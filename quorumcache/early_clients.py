@@ -13,7 +13,7 @@ TEST_VARIABLE: Final = "QUORUMCACHE_TEST"
 #: Commands show this text in their errors.
 NO_CLUSTER: Final = "quorumcache-test-without-a-cluster-fixture"
 HIDE_OPTION: Final = "quorumcache_hide_shell"
-#: Where clients without a cluster will get one. pytest and the simulator set it.
+#: The tool that will give clients a cluster later: pytest or the simulator.
 allowed_by: str | None = None
 
 

@@ -237,7 +237,7 @@ async def _up(
     writable = asyncio.create_task(_write_once(signed, writer, "gateway" in servers), name="first write")
     tasks = [told, troubled, writable]
     try:
-        say(f"Starting {len(nodes)} nodes ...", dim=True, err=True)
+        say(f"Starting {len(nodes)} node{'s' * (len(nodes) > 1)} ...", dim=True, err=True)
         for node in nodes:
             place = ["--data-dir", str(directory / "data" / node.name)] if "sqlite" in kept else []
             if liar and node is nodes[-1]:
@@ -380,10 +380,13 @@ def _explain(
 
     # Do not break or colour these lines, because people copy them.
     console = console_of()
-    console.print(
-        f"[bold green]{len(configuration.nodes)} nodes are up[/bold green], and {configuration.f} of them may lie or "
-        "fail. Ctrl-C stops them.\n"
-    )
+    if (count := len(configuration.nodes)) == 1:
+        console.print("[bold green]1 node is up[/bold green], and clients have to trust it. Ctrl-C stops it.\n")
+    else:
+        console.print(
+            f"[bold green]{count} nodes are up[/bold green], and {configuration.f} of them may lie or fail. "
+            "Ctrl-C stops them.\n"
+        )
     nodes = " ".join(node.address for node in configuration.nodes)
     for row, line in enumerate(textwrap.wrap(nodes, 66, break_long_words=False, break_on_hyphens=False)):
         console.print(f"  {'' if row else 'Nodes':<11}{line}", markup=False)
