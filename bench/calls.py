@@ -156,8 +156,8 @@ async def http_call(port: int, stack: AsyncExitStack, _number: int) -> Call:
         try:
             async with places:
                 status, body = await exchange()
-        except (asyncio.IncompleteReadError, ConnectionResetError) as fault:
-            raise OutcomeUnknown("the gateway has closed the connection") from fault
+        except (asyncio.IncompleteReadError, ConnectionResetError) as error:
+            raise OutcomeUnknown("the gateway has closed the connection") from error
         if status != b"204":
             raise _ERRORS.get(status, QuorumCacheError)(body.decode().strip())
 
@@ -194,7 +194,7 @@ async def probe_call(path: str, signed: SignedConfiguration, stack: AsyncExitSta
         try:
             async with session.get(f"{scheme}://{random.choice(signed.configuration.nodes).address}{path}") as reply:
                 await reply.read()
-        except aiohttp.ClientError as fault:
-            raise ConnectionError(str(fault)) from fault
+        except aiohttp.ClientError as error:
+            raise ConnectionError(str(error)) from error
 
     return probe

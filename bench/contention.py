@@ -36,7 +36,7 @@ from quorumcache.core.client.outcome import Decided
 from quorumcache.core.config import Configuration, NamespaceInfo
 from quorumcache.core.model import slot_of
 from quorumcache.core.node.held_requests import HeldRequests
-from quorumcache.core.node.jobs import TICK_US
+from quorumcache.core.node.lifecycle.jobs import TICK_US
 from quorumcache.core.node.node import Node
 from quorumcache.core.proofs.certificate import Verifier
 

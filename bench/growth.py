@@ -16,8 +16,8 @@ from typing import Any, Final
 from bench.cluster import make_cluster
 from quorumcache.core import merkle, model
 from quorumcache.core import messages as m
+from quorumcache.core.node.handlers.reports import SUM_BYTES
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.reports import SUM_BYTES
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store import order
 from quorumcache.core.proofs.certificate import Verifier

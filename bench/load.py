@@ -124,10 +124,10 @@ async def offer(calls: Sequence[Call], phases: Sequence[Phase]) -> list[Tally]:
             tally.offered -= 1
             tally.late -= is_late
             tally.skipped += 1
-        except (QuorumCacheError, OSError) as fault:
-            tally.refused += isinstance(fault, Unavailable)
-            tally.unknown += isinstance(fault, OutcomeUnknown)
-            tally.errors[f"{type(fault).__name__}: {fault}"[:200]] += 1
+        except (QuorumCacheError, OSError) as error:
+            tally.refused += isinstance(error, Unavailable)
+            tally.unknown += isinstance(error, OutcomeUnknown)
+            tally.errors[f"{type(error).__name__}: {error}"[:200]] += 1
         else:
             now_s = time.monotonic()
             tally.successes_s.append(now_s - due_s)

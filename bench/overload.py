@@ -152,9 +152,9 @@ async def _etcd_call(etcd: Etcd, stack: AsyncExitStack, _number: int) -> Call:
     async def call() -> None:
         try:
             await put(any_key())
-        except grpc.aio.AioRpcError as fault:
-            is_refused = fault.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
-            raise (Unavailable if is_refused else OutcomeUnknown)(fault.details()) from None
+        except grpc.aio.AioRpcError as error:
+            is_refused = error.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
+            raise (Unavailable if is_refused else OutcomeUnknown)(error.details()) from None
 
     return call
 
@@ -254,8 +254,8 @@ def main() -> int:
     for name in names:
         try:
             figures[name] = run(name, options)
-        except ChildProcessError as fault:
-            print(f"{name}: no figures: {fault}", flush=True)
+        except ChildProcessError as error:
+            print(f"{name}: no figures: {error}", flush=True)
         write_json(options.json, figures)
     if options.plot and figures:
         plot(figures, options.clients, options.plot)

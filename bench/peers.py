@@ -100,9 +100,9 @@ async def until_it_answers(what: str, ask: Callable[[], Awaitable[object]], wron
         try:
             await ask()
             return
-        except wrong as fault:
+        except wrong as error:
             if time.monotonic() > end_s:
-                raise SystemExit(f"{what} did not answer within {START_S:.0f} s: {fault}") from fault
+                raise SystemExit(f"{what} did not answer within {START_S:.0f} s: {error}") from error
             await asyncio.sleep(0.1)
 
 

@@ -15,7 +15,7 @@ import msgspec
 
 from quorumcache.agent.frames import WorkerFrames
 from quorumcache.agent.requests import Requests
-from quorumcache.core.client.exact.draft import Change, Swap
+from quorumcache.core.client.exact.draft import Replacement, Swap
 from quorumcache.core.client.watch import Subject
 from quorumcache.core.config import (
     Configuration,
@@ -191,8 +191,8 @@ def key_files(data: bytes) -> None:
     try:
         key_from(Path("fuzzed"), data)
         return
-    except KeyFileError as fault:
-        told = str(fault)
+    except KeyFileError as error:
+        told = str(error)
     if data.startswith(b"quorumcache key file 1\n"):
         # An error must not repeat text that may be a secret.
         secret = data.decode("ascii", "replace").rpartition("secret: ")[2][:32]
@@ -213,7 +213,7 @@ def agent(data: bytes) -> None:
 
 
 def _frames_of_worker(header: bytes) -> list[bytes]:
-    plain, exact, change = slot_of(b"test", b"k"), slot_of(b"exact", b"k"), Change(PUT, b"v")
+    plain, exact, change = slot_of(b"test", b"k"), slot_of(b"exact", b"k"), Replacement(PUT, b"v")
     messages = [
         w.Hello("1"),
         r.ReadEntry(plain),

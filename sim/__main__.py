@@ -231,8 +231,8 @@ def _run(options: argparse.Namespace) -> int:
             print(f"  {study.save_history(options.history, options.form)} operations are in {options.history}")
         if options.page is not None:
             study.save_page(options.page)
-    except OSError as fault:
-        raise BadSetting(f"a file cannot be written: {fault}") from None
+    except OSError as error:
+        raise BadSetting(f"a file cannot be written: {error}") from None
     if found.violations and not options.no_shrink and not config.over:
         with shown("smaller runs tried", SHRINK_TRIES_MAX) as tell:
             small = shrink(config, options.seed, found, on_try=lambda tries: tell(tries, ""))

@@ -15,7 +15,7 @@ import traceback
 from contextlib import nullcontext
 from typing import Any
 
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from sim.checkers import ALL, Checker
 from sim.checkers.linearizability import Linearizability
 from sim.engine import final_phase, majority

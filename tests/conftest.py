@@ -34,7 +34,7 @@ from tests.support.virtual_time import CLOCK, VirtualLoop
 from tests.support.watchdog import Watchdog
 
 pytest_plugins = [f"tests.support.{name}" for name in ("left_out", "liars", "quick", "seeded", "shares")]
-pytest.register_assert_rewrite("tests.doors.house")
+pytest.register_assert_rewrite("tests.interfaces.cluster")
 
 _WATCHDOG = pytest.StashKey[Watchdog]()
 _LIMIT_S = pytest.StashKey[float]()

@@ -220,7 +220,7 @@ def test_the_documented_http_statuses_match_the_code() -> None:
     rows = re.findall(r"^\| (\d{3}) \| ([^|]+) \|", text_of("docs/gateways/http.md"), re.MULTILINE)
     told = {(int(status), name) for status, names in rows for name in re.findall(r"`(\w+)`", names)}
     code = text_of("quorumcache/gateway/http.py") + text_of("quorumcache/gateway/requests.py")
-    given = {(int(status), name) for status, name in re.findall(r'(?:error|Refused)\(\s*(\d{3}), "(\w+)"', code)}
+    given = {(int(status), name) for status, name in re.findall(r'(?:error|RefusedRequest)\(\s*(\d{3}), "(\w+)"', code)}
     assert (408, "too_slow") in given
     assert {(status, name) for _, status, name in http._STATUSES} | given <= told
 

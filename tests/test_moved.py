@@ -5,11 +5,17 @@ from importlib import import_module
 import pytest
 
 from quorumcache.moved import MOVED
+from sim.product import moved as product
 
 
 @pytest.mark.parametrize("name", MOVED)
 def test_an_earlier_name_is_the_same_module(name: str) -> None:
     assert import_module(f"quorumcache.{name}") is import_module(f"quorumcache.{MOVED[name]}")
+
+
+@pytest.mark.parametrize("name", product.MOVED)
+def test_an_earlier_name_in_the_simulator_is_the_same_module(name: str) -> None:
+    assert import_module(f"sim.product.{name}") is import_module(f"sim.product.{product.MOVED[name]}")
 
 
 def test_a_module_of_a_moved_package_is_not_loaded_twice() -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import grimp
 import networkx
 
-from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.store.records import Shard
 
 SOURCE = Path(__file__).parents[1] / "quorumcache"
 PACKAGES = ("quorumcache", "sim")

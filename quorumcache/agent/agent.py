@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from quorumcache.agent.session import Session
+from quorumcache.agent.session import WorkerSession
 from quorumcache.agent.shared import Shared
 from quorumcache.client import Client
 from quorumcache.client.metrics import client_metrics
@@ -37,7 +37,7 @@ class Agent:
     def __init__(self, client: Client, describe: Callable[[Description], None]) -> None:
         self.client = client
         self._describe = describe
-        self._sessions: dict[Session, None] = {}
+        self._sessions: dict[WorkerSession, None] = {}
         self._events = Counter({"refused": 0, "dropped": 0})
         self.open_files = OpenFiles("agent")
 
@@ -60,9 +60,9 @@ class Agent:
             self._describe(self._shared.description)
             self._close_sessions()
 
-    def session(self) -> Session:
+    def session(self) -> WorkerSession:
         """Return the protocol for a new connection."""
-        return Session(self._shared, self._sessions, self.open_files)
+        return WorkerSession(self._shared, self._sessions, self.open_files)
 
     async def run(self) -> None:
         """Keep the workers informed, and the client connected, until this is cancelled."""
@@ -88,8 +88,8 @@ class Agent:
                 described = shared.description
                 try:
                     self._describe(described)
-                except OSError as fault:
-                    _log.warning("new workers learn of this epoch only at their first call: %s", fault)
+                except OSError as error:
+                    _log.warning("new workers learn of this epoch only at their first call: %s", error)
 
     async def until_unused(self) -> None:
         """Return when no worker has been connected for `_UNUSED_S`."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-#: A frame of this size is large. `Answers.take` returns about `TAKE_BYTES` at a time.
+#: A frame of this size is large. `AnswerQueue.take` returns about `TAKE_BYTES` at a time.
 LARGE_BYTES: Final = 8 << 10
 TAKE_BYTES: Final = 1 << 20
 #: Equal answers to two requests differ only in so many bytes at the start of their frames.
@@ -14,7 +14,7 @@ _OWN_BYTES: Final = 32
 _OBJECT_BYTES: Final = 128
 
 
-class Answers:
+class AnswerQueue:
     """A queue of frames. `size_bytes` is their memory."""
 
     def __init__(self) -> None:

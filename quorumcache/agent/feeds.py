@@ -14,7 +14,7 @@ from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.worker.messages import AskFeeds
 
 
-class Relay(Watching):
+class FeedRelay(Watching):
     """Gives each answer to `pass_on`, which returns whether the worker has stopped reading. That ends the wait."""
 
     def __init__(

@@ -10,7 +10,7 @@ from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder
 from msgspec.structs import astuple
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.pending_write import StampRange
 from quorumcache.driver.runtime import requests as r
 from quorumcache.driver.worker import messages as w
@@ -33,7 +33,7 @@ class _ReadVersions(Struct, forbid_unknown_fields=True):
 
 class _CommitWrites(Struct, forbid_unknown_fields=True):
     expected: Annotated[dict[bytes, bytes], _BOUNDED]
-    writes: Annotated[dict[bytes, Change], _BOUNDED]
+    writes: Annotated[dict[bytes, Replacement], _BOUNDED]
     lifetimes_us: Annotated[dict[bytes, int], _BOUNDED] | None
     gives_way: bool
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.exact.combined import Joining, number_of
-from quorumcache.core.client.exact.draft import Change, Changer, Creating
+from quorumcache.core.client.exact.draft import Changer, Creating, Replacement
 from quorumcache.core.client.expiry import Expiry, Lifetime
 from quorumcache.core.client.fields.generations import OnlyIn, only_if_present
 from quorumcache.core.client.outcome import Confirmed
@@ -186,7 +186,7 @@ def _changer_of(message: w.Exact | w.ExactSwap) -> Changer:
     return change
 
 
-def _check_change(change: Change) -> None:
+def _check_change(change: Replacement) -> None:
     require(len(change.salt) in (0, SALT_BYTES) and not change.is_mark, "change")
     _check_content(change.kind, len(change.value), change.expires_at_us)
 

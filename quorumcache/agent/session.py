@@ -9,11 +9,11 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final, cast
 
-from quorumcache.agent.answers import Answers
-from quorumcache.agent.feeds import Relay
+from quorumcache.agent.answers import AnswerQueue
+from quorumcache.agent.feeds import FeedRelay
 from quorumcache.agent.frames import WorkerFrames
 from quorumcache.agent.requests import check_range, require
-from quorumcache.agent.rota import Job
+from quorumcache.agent.round_robin import WorkerJob
 from quorumcache.agent.shared import Shared
 from quorumcache.agent.turns import WorkerTurns
 from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Conflict, Failed, Heard, Outcome, Unchanged, Written
@@ -49,21 +49,21 @@ _TOO_MUCH: Final = Failed(UNAVAILABLE, "nothing was sent, because too many bytes
 _log: Final = logging.getLogger("quorumcache.agent")
 
 
-class Session(asyncio.Protocol):
+class WorkerSession(asyncio.Protocol):
     """A member of `sessions` for as long as it is connected."""
 
     _transport: asyncio.Transport
 
-    def __init__(self, shared: Shared, sessions: dict[Session, None], open_files: OpenFiles) -> None:
+    def __init__(self, shared: Shared, sessions: dict[WorkerSession, None], open_files: OpenFiles) -> None:
         self._open_files = open_files
         self.shared, self._engine, self._sessions = shared, shared.engine, sessions
         self._loop = asyncio.get_running_loop()
         self._frames = WorkerFrames()
-        self.jobs: dict[int, Job] = {}
-        self.backlog: OrderedDict[Job, None] = OrderedDict()
+        self.jobs: dict[int, WorkerJob] = {}
+        self.backlog: OrderedDict[WorkerJob, None] = OrderedDict()
         self._turns = WorkerTurns(shared.engine, shared.working)
         self._watches: dict[int, r.AwaitChanges] = {}
-        self._answers = Answers()
+        self._answers = AnswerQueue()
         self._open_bytes = self._beats_count = self._beat_us = self._share = 0
         self._is_greeted = self._is_over = self.is_blocked = False
         #: The news that the worker has.
@@ -91,8 +91,8 @@ class Session(asyncio.Protocol):
                     self._take_request(message, number, sent_us)
                 else:
                     self._take_notice(message, number)
-        except Exception as fault:  # noqa: BLE001 - it is logged, and ends only the worker that has caused it
-            self.drop(fault)
+        except Exception as error:  # noqa: BLE001 - it is logged, and ends only the worker that has caused it
+            self.drop(error)
         self._hold(len(data))
         # Until then, requests join the backlog. In the socket, they would grow too old behind many large answers.
         if self.is_blocked and self._answers.size_bytes > UNREAD_BYTES_MAX:
@@ -121,8 +121,8 @@ class Session(asyncio.Protocol):
                 self._end_watch(watch)
             self._turns.leave_all()
 
-    def drop(self, fault: Exception) -> None:
-        _log.warning("a worker loses its connection: %s", printable(repr(fault)[:300]))
+    def drop(self, error: Exception) -> None:
+        _log.warning("a worker loses its connection: %s", printable(repr(error)[:300]))
         self.shared.events["dropped"] += 1
         self.close()
 
@@ -162,8 +162,8 @@ class Session(asyncio.Protocol):
         shared.held_bytes += more_bytes
         if shared.held_bytes <= HELD_BYTES_MAX:
             return
-        holders = sorted(self._sessions, key=Session.held_bytes)
-        shared.held_bytes = sum(map(Session.held_bytes, holders))
+        holders = sorted(self._sessions, key=WorkerSession.held_bytes)
+        shared.held_bytes = sum(map(WorkerSession.held_bytes, holders))
         while shared.held_bytes > HELD_BYTES_MAX * 15 // 16:  # The gap makes the next count wait.
             largest = holders.pop()
             shared.held_bytes -= largest.held_bytes()
@@ -204,7 +204,7 @@ class Session(asyncio.Protocol):
     def _take_request(self, message: Any, number: int, sent_us: int) -> None:
         require(number and number not in self.jobs and len(self.jobs) < w.OPEN_MAX, "number")
         objects_bytes = _OBJECT_BYTES * (1 + w.items_count(message))
-        job = self.jobs[number] = Job(self, number, self._frames.last_bytes + objects_bytes)
+        job = self.jobs[number] = WorkerJob(self, number, self._frames.last_bytes + objects_bytes)
         self.shared.held_bytes += objects_bytes
         self._open_bytes += job.size_bytes
         try:
@@ -219,7 +219,7 @@ class Session(asyncio.Protocol):
             return _TOO_OLD  # The agent has slept. The worker has given up, and the write could undo later ones.
         return _TOO_MUCH if self._open_bytes > OPEN_BYTES_MAX else self.shared.problem
 
-    def _begin(self, job: Job, message: Any) -> Outcome | None:
+    def _begin(self, job: WorkerJob, message: Any) -> Outcome | None:
         """Begin a request, or return its outcome."""
         shared = self.shared
         if isinstance(message, (w.WaitForTurn, w.Listen, w.AskFeeds)):
@@ -238,7 +238,7 @@ class Session(asyncio.Protocol):
         namespace, key, field = slot_parts(slot)
         return slot_of(namespace, key) if field and self.shared.requests.type_of(slot) == "siblings" else b""
 
-    def _begin_wait(self, job: Job, message: w.WaitForTurn | w.Listen | w.AskFeeds) -> Outcome | None:
+    def _begin_wait(self, job: WorkerJob, message: w.WaitForTurn | w.Listen | w.AskFeeds) -> Outcome | None:
         engine = self._engine
         if isinstance(message, w.WaitForTurn):
             self.shared.requests.type_of(message.slot, (EXACT,))
@@ -250,7 +250,7 @@ class Session(asyncio.Protocol):
         elif isinstance(message, w.Listen):
             job.request = self._watch_of(message)
         else:
-            job.request = r.AskChanges(Relay(engine.configuration, message, partial(self._feed, -1)), now_us())
+            job.request = r.AskChanges(FeedRelay(engine.configuration, message, partial(self._feed, -1)), now_us())
             self.shared.rota.add(job)
             return None
         engine.submit(job.request, job)
@@ -260,9 +260,9 @@ class Session(asyncio.Protocol):
     def _watch_of(self, listen: w.Listen) -> r.AwaitChanges:
         if listen.watch not in self._watches:
             require(len(self._watches) < 2 * w.OPEN_MAX, "number of watches")
-            relay = Relay(self._engine.configuration, listen.start, partial(self._feed, listen.watch))
+            relay = FeedRelay(self._engine.configuration, listen.start, partial(self._feed, listen.watch))
             self._watches[listen.watch] = r.AwaitChanges(relay)
-        cast(Relay, self._watches[listen.watch].watching).is_blocked = False
+        cast(FeedRelay, self._watches[listen.watch].watching).is_blocked = False
         return self._watches[listen.watch]
 
     def _feed(self, watch: int, replies: dict[int, ChangesReply], answered_us: int) -> bool:
@@ -304,7 +304,7 @@ class Session(asyncio.Protocol):
 
     # --- answers ---
 
-    def end_job(self, job: Job, outcome: Outcome) -> None:
+    def end_job(self, job: WorkerJob, outcome: Outcome) -> None:
         if job.has_ended:
             return
         job.has_ended, request = True, job.request
@@ -356,7 +356,7 @@ class Session(asyncio.Protocol):
         self._hold(written_bytes)
 
 
-def _range_of(job: Job) -> StampRange | None:
+def _range_of(job: WorkerJob) -> StampRange | None:
     return job.request.stamp_range if type(job.request) is r.WriteSlot else None
 
 

@@ -7,7 +7,7 @@ from collections import Counter
 from typing import Final
 
 from quorumcache.agent.requests import Requests
-from quorumcache.agent.rota import Rota
+from quorumcache.agent.round_robin import RoundRobin
 from quorumcache.core.client.outcome import Failed
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.core.config.files import to_toml
@@ -27,7 +27,7 @@ class Shared:
     def __init__(self, engine: Engine, keyring: Keyring | None, problem: Failed | None, events: Counter[str]) -> None:
         self.engine, self.problem, self.events = engine, problem, events
         self._keyring = keyring
-        self.rota = Rota(engine)
+        self.rota = RoundRobin(engine)
         #: All connections together hold at most so many bytes. It only grows, until they are counted again.
         self.held_bytes = 0
         #: The tickets for work, by slot.
@@ -35,8 +35,8 @@ class Shared:
         if engine.cluster_file is not None:
             try:
                 engine.signed.update((each.configuration.digest, each) for each in history_beside(engine.cluster_file))
-            except ConfigurationError as fault:
-                _log.warning("values of earlier epochs get no proof: %s", fault)
+            except ConfigurationError as error:
+                _log.warning("values of earlier epochs get no proof: %s", error)
         self._describe_epoch()
         self.describe_state()
 
@@ -66,8 +66,8 @@ class Shared:
             try:
                 if (encryption := encryption_for(configuration, info.name, keyring)) is not None:
                     encryptions[info.name.encode()], secrets[info.name] = encryption, keyring(info.name)._secrets()
-            except Misuse as fault:
-                _log.warning("workers cannot use the namespace %s: %s", info.name, fault)
+            except Misuse as error:
+                _log.warning("workers cannot use the namespace %s: %s", info.name, error)
         knowledge, texts = engine.knowledge, {digest: to_toml(each) for digest, each in engine.signed.items()}
         earlier = [to_toml(SignedConfiguration(each)) for each in knowledge.earlier_configurations]
         self.requests = Requests(configuration, encryptions)

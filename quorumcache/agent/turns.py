@@ -52,7 +52,7 @@ class WorkerTurns:
             self._engine.submit(r.RenewTurn(self._waits[name].ticket))
 
     def leave(self, name: bytes, header: bytes = b"") -> None:
-        """Do `LeaveLine`."""
+        """Do `LeaveQueue`."""
         if (wait := self._waits.pop(name, None)) is None:
             return
         ticket, slot = wait.ticket, wait.ticket.slot
@@ -62,7 +62,7 @@ class WorkerTurns:
         if ticket.wish == FOR_WORK and (left := self._working.pop(slot) - 1):
             self._working[slot] = left
         self._engine.submit(r.EndWait(wait))
-        self._engine.submit(r.LeaveLine(ticket, Decided(header, b"") if header else None))
+        self._engine.submit(r.LeaveQueue(ticket, Decided(header, b"") if header else None))
 
     def leave_all(self) -> None:
         """Give up the places of a worker that has gone."""

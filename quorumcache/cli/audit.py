@@ -135,8 +135,8 @@ def _write_all(out: Path, history: list[SignedConfiguration], findings: Findings
             continue
         try:
             data = make_evidence(proof, signed)
-        except InvalidProof as fault:
-            raise Misuse(f"an evidence file cannot be made with this cluster file: {fault}") from None
+        except InvalidProof as error:
+            raise Misuse(f"an evidence file cannot be made with this cluster file: {error}") from None
         path = out / check_evidence(data).file_name
         _write(path, data)
         say(f"written: {path}")

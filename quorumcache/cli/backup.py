@@ -185,7 +185,7 @@ def _check_rights(names: list[str], configuration: Configuration, reader: bytes)
 def _homes_of(names: list[str], configuration: Configuration, reader: bytes) -> list[str]:
     """Return the further namespaces to which keys of `names` may have moved. Raises Misuse if `reader` is barred."""
     from quorumcache.core.config.rights import READ, WRITE
-    from quorumcache.redis_store.homes import moves_to
+    from quorumcache.redis_store.location import moves_to
 
     may, homes = configuration.rights_table.may, set()
     for name in names:

@@ -77,10 +77,10 @@ class ServedCertificate:
         try:
             self._renew()
             self._problem = ""
-        except Misuse as fault:
-            if self._problem != str(fault):
-                _log.error("the old certificate stays in use: %s", fault, extra={"event": "certificate_broken"})
-            self._problem = str(fault)
+        except Misuse as error:
+            if self._problem != str(error):
+                _log.error("the old certificate stays in use: %s", error, extra={"event": "certificate_broken"})
+            self._problem = str(error)
         use(self.context)
         if self.is_expiring and time.monotonic() >= self._warn_at_s:
             self._warn_at_s = time.monotonic() + _WARN_EVERY_S
@@ -119,8 +119,8 @@ class ServedCertificate:
             raise Misuse(f"--tls-cert {self._certificate} cannot be used: it is incomplete, or not PEM") from None
         try:
             show_certificate(context, chain, self._private)
-        except OSError as fault:  # This includes ssl.SSLError.
-            raise _unusable(self._certificate, self._key, fault) from None
+        except OSError as error:  # This includes ssl.SSLError.
+            raise _unusable(self._certificate, self._key, error) from None
         return _Loaded(context, chain, own.not_valid_before_utc.timestamp(), own.not_valid_after_utc.timestamp())
 
 
@@ -130,8 +130,8 @@ def load_certificate(context: ssl.SSLContext, certificate: Path | None, key: Pat
     private = _read_key(key)
     try:
         show_certificate(context, _read_chain(certificate), private)
-    except OSError as fault:  # This includes ssl.SSLError.
-        raise _unusable(certificate, key, fault) from None
+    except OSError as error:  # This includes ssl.SSLError.
+        raise _unusable(certificate, key, error) from None
 
 
 def _both(certificate: Path | None, key: Path | None) -> tuple[Path, Path]:
@@ -140,16 +140,16 @@ def _both(certificate: Path | None, key: Path | None) -> tuple[Path, Path]:
     return certificate, key
 
 
-def _unusable(certificate: Path, key: Path, fault: Exception) -> Misuse:
-    return Misuse(f"--tls-cert {certificate} and --tls-key {key} cannot be used: {fault}")
+def _unusable(certificate: Path, key: Path, error: Exception) -> Misuse:
+    return Misuse(f"--tls-cert {certificate} and --tls-key {key} cannot be used: {error}")
 
 
 def _read_chain(certificate: Path) -> bytes:
     try:
         with certificate.open("rb") as chain:
             return chain.read(_PEM_BYTES_MAX)
-    except OSError as fault:
-        raise Misuse(f"--tls-cert {certificate} cannot be used: {fault.strerror}") from None
+    except OSError as error:
+        raise Misuse(f"--tls-cert {certificate} cannot be used: {error.strerror}") from None
 
 
 def _read_key(key: Path) -> PrivateKeyTypes:

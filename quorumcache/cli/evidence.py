@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from quorumcache.cli.output import console_of, escape, say
-from quorumcache.cli.trust import Trust, trust_of
+from quorumcache.cli.trust import ProofTrust, trust_of
 from quorumcache.errors import InvalidProof, Misuse
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def convictions_in(directory: Path) -> list[Conviction]:
     return [_read(file, {}) for file in sorted(directory.glob("*.evidence"))]
 
 
-def _read(file: Path, trust: Trust) -> Conviction:
+def _read(file: Path, trust: ProofTrust) -> Conviction:
     from quorumcache.files.evidence import EVIDENCE_BYTES_MAX, check_evidence
     from quorumcache.files.proof import FORMAT_BYTES_MAX, PROOF_FORMAT
 
@@ -69,10 +69,10 @@ def _read(file: Path, trust: Trust) -> Conviction:
         raise Misuse(f"{file}: cannot be read: {problem.strerror}") from None
     try:
         return check_evidence(data, **trust)
-    except InvalidProof as fault:
+    except InvalidProof as error:
         if PROOF_FORMAT.encode() in data[:FORMAT_BYTES_MAX]:
             raise InvalidProof(f"{file}: proves a value, and convicts nobody: quorumcache verify checks it") from None
-        raise InvalidProof(f"{file}: {fault}") from None
+        raise InvalidProof(f"{file}: {error}") from None
 
 
 def _explain(conviction: Conviction) -> None:

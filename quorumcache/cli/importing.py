@@ -24,21 +24,21 @@ from quorumcache.ops.transfer.comparison import (
     survey,
 )
 from quorumcache.ops.transfer.copier import REFUSED, Copier
-from quorumcache.ops.transfer.follower import Follower
+from quorumcache.ops.transfer.follower import ServerFollower
 from quorumcache.ops.transfer.functions import libraries_of
-from quorumcache.ops.transfer.pair import Pair, Selection, check_source
+from quorumcache.ops.transfer.pair import DatabaseSelection, Pair, check_source
 from quorumcache.ops.transfer.rdb_file import loaded
 from quorumcache.ops.transfer.redis_cluster import RedisCluster
-from quorumcache.ops.transfer.report import Report
+from quorumcache.ops.transfer.report import TransferReport
 from quorumcache.ops.transfer.server import Server
-from quorumcache.ops.transfer.source import Source
+from quorumcache.ops.transfer.source import SourceServer
 
 _MIRROR_ADVICE: Final = "To make the cluster equal to the source, repeat with --overwrite --delete-extra"
 
 
 @contextlib.asynccontextmanager
 async def opened(
-    origin: Address | Path, program: str | None, selection: Selection, report: Report
+    origin: Address | Path, program: str | None, selection: DatabaseSelection, report: TransferReport
 ) -> AsyncIterator[Server]:
     """Yield a connection to the source. `program` is the server that loads a file."""
     async with contextlib.AsyncExitStack() as stack:
@@ -46,7 +46,7 @@ async def opened(
             address = await stack.enter_async_context(loaded(origin, program, report.show))
         else:
             address = origin
-        source: Server = await stack.enter_context(Source(address, str(origin))).open()
+        source: Server = await stack.enter_context(SourceServer(address, str(origin))).open()
         if source.facts.get("cluster_enabled") == "1":
             source = await stack.enter_context(RedisCluster(source)).open()
         if not source.has_info:
@@ -61,7 +61,7 @@ async def opened(
         yield source
 
 
-async def dry_run(source: Server, selection: Selection, report: Report) -> None:
+async def dry_run(source: Server, selection: DatabaseSelection, report: TransferReport) -> None:
     """Say how much would be copied. Raise an error if any key cannot move."""
     libraries = await libraries_of(source) if selection.has_functions else {}
     kinds, size_bytes = await survey(source, selection, report)
@@ -90,7 +90,7 @@ async def copy(pair: Pair, *, follow: bool, overwrite: bool, delete_extra: bool)
         )
     async with contextlib.AsyncExitStack() as stack:
         stack.enter_context(_explained(report, follow=follow))
-        follower = await stack.enter_async_context(Follower(pair, overwrite=overwrite)) if follow else None
+        follower = await stack.enter_async_context(ServerFollower(pair, overwrite=overwrite)) if follow else None
         copier = follower.copier if follower else Copier(pair, overwrite=overwrite)
         await copier.copy_all()
         if delete_extra:
@@ -110,7 +110,7 @@ async def copy(pair: Pair, *, follow: bool, overwrite: bool, delete_extra: bool)
     _conclude(report, "the import is incomplete", advice)
 
 
-def _conclude(report: Report, verdict: str, advice: str) -> None:
+def _conclude(report: TransferReport, verdict: str, advice: str) -> None:
     counts = report.counts
     report.say(
         ". ".join(f"{topic}: {counts[topic]:,}" for topic in (EQUAL, *SHORTFALLS, EXTRA) if topic in counts)
@@ -122,7 +122,7 @@ def _conclude(report: Report, verdict: str, advice: str) -> None:
 
 
 @contextlib.contextmanager
-def _explained(report: Report, *, follow: bool) -> Iterator[None]:
+def _explained(report: TransferReport, *, follow: bool) -> Iterator[None]:
     """Say how to continue an import that ends early."""
     try:
         yield

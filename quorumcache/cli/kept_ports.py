@@ -26,8 +26,8 @@ def claim_directory(directory: Path) -> BinaryIO:
             f"another `quorumcache up` already runs the cluster in {directory}. Use that cluster with the file env.sh "
             "there, stop it with Ctrl-C, or name another --directory"
         ) from None
-    except OSError as fault:
-        raise Misuse(f"{directory} cannot be locked: {fault.strerror}. Name another --directory") from None
+    except OSError as error:
+        raise Misuse(f"{directory} cannot be locked: {error.strerror}. Name another --directory") from None
     return file
 
 
@@ -52,8 +52,8 @@ def _read(file: Path) -> dict[str, int]:
         ports = msgspec.json.decode(text, type=dict[str, Annotated[int, msgspec.Meta(ge=1, le=65535)]])
     except FileNotFoundError:
         return {}
-    except (OSError, ValueError, msgspec.DecodeError) as fault:
-        say(f"{file} cannot be read ({fault}), so the servers get new ports.", fg="yellow", err=True)
+    except (OSError, ValueError, msgspec.DecodeError) as error:
+        say(f"{file} cannot be read ({error}), so the servers get new ports.", fg="yellow", err=True)
         return {}
     return {name: port for name, port in ports.items() if name.isascii()}
 

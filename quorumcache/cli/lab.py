@@ -42,9 +42,9 @@ def lab(
             _copy(notebook, directory / notebook.name)
         manual, ignored = notebooks[0].parents[1] / "docs", shutil.ignore_patterns("_*")
         shutil.copytree(manual, directory / _MANUAL, ignore=ignored, copy_function=shutil.copyfile, dirs_exist_ok=True)
-    except OSError as fault:
+    except OSError as error:
         raise Misuse(
-            f"the notebooks cannot be copied to {directory}: {fault.strerror or fault}. Name another directory"
+            f"the notebooks cannot be copied to {directory}: {error.strerror or error}. Name another directory"
         ) from None
     say(f"{directory} has the {len(notebooks)} notebooks.")
     if start:

@@ -192,7 +192,7 @@ async def _join_and_serve(
     import logging
 
     from quorumcache.cli.service_manager import report_started
-    from quorumcache.core.node.applicant import is_member
+    from quorumcache.core.node.lifecycle.applicant import is_member
     from quorumcache.node.data_place import DataPlace
     from quorumcache.node.joining import wait_for_missed, wait_to_join, wait_unless_ended
 

@@ -18,7 +18,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from quorumcache.cli.event_loops import run_loop
 from quorumcache.cli.options import read_key
 from quorumcache.cli.output import console_of, escape, say
-from quorumcache.cli.trace import VALUE_BYTES, Operation, Request, read_trace
+from quorumcache.cli.trace import VALUE_BYTES, TraceOperation, TraceRequest, read_trace
 from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
 
 if TYPE_CHECKING:
@@ -66,9 +66,9 @@ def replay(
         requests = read_trace(file, limit, columns, say)
         main = _replay(console, requests, cluster, read_key(key), namespace, tasks, value_bytes_max, memory_percent)
         run_loop(main)
-    except QuorumCacheError as fault:
-        say(f"quorumcache replay: {fault}", err=True)
-        raise typer.Exit(2 if isinstance(fault, Misuse) else 1) from None
+    except QuorumCacheError as error:
+        say(f"quorumcache replay: {error}", err=True)
+        raise typer.Exit(2 if isinstance(error, Misuse) else 1) from None
     except KeyboardInterrupt:
         raise typer.Exit(130) from None
 
@@ -76,7 +76,7 @@ def replay(
 class _Run:
     """A replay in progress: the next request, and the results so far."""
 
-    def __init__(self, requests: list[Request], value_bytes_max: int) -> None:
+    def __init__(self, requests: list[TraceRequest], value_bytes_max: int) -> None:
         self.next = 0
         self.hits = 0
         self.ended = 0
@@ -101,21 +101,21 @@ class _Run:
             try:
                 async with self._turns.setdefault(request.key, asyncio.Lock()):
                     await self._one(client, request)
-            except (Misuse, PermissionDenied) as fault:
+            except (Misuse, PermissionDenied) as error:
                 # Stop, because all other requests would fail for the same reason.
-                self.fatal = fault
+                self.fatal = error
                 self.next = len(requests)
-            except QuorumCacheError as fault:
+            except QuorumCacheError as error:
                 self.failed += 1
-                self.problem = str(fault)
+                self.problem = str(error)
             self.ended += 1
 
-    async def _one(self, client: Client, request: Request) -> None:
+    async def _one(self, client: Client, request: TraceRequest) -> None:
         start_s = time.perf_counter()
-        if request.operation is Operation.DELETE:
+        if request.operation is TraceOperation.DELETE:
             await client.delete(request.key)
             return
-        if request.operation is Operation.GET:
+        if request.operation is TraceOperation.GET:
             found = await client.get(request.key)
             got_s = time.perf_counter()
             self.get_s.append(got_s - start_s)
@@ -134,7 +134,7 @@ class _Run:
 
 async def _replay(
     console: Console,
-    requests: list[Request],
+    requests: list[TraceRequest],
     cluster: Path | None,
     key: SigningKey | None,
     namespace: str | None,
@@ -170,7 +170,7 @@ async def _replay(
     _summarize(console, run, took_s)
 
 
-async def _data_bytes(requests: list[Request], namespace: str | None, tasks: int, value_bytes_max: int) -> int:
+async def _data_bytes(requests: list[TraceRequest], namespace: str | None, tasks: int, value_bytes_max: int) -> int:
     """Return how many bytes a node needs for all keys of the trace.
 
     This writes each key once to a local cluster. It uses as many tasks as the replay, because entries that are written
@@ -179,7 +179,7 @@ async def _data_bytes(requests: list[Request], namespace: str | None, tasks: int
     from quorumcache.testing import LocalCluster
 
     sizes = {request.key: request.size_bytes for request in requests}
-    once = _Run([Request(key, size) for key, size in sizes.items()], value_bytes_max)
+    once = _Run([TraceRequest(key, size) for key, size in sizes.items()], value_bytes_max)
     async with (
         LocalCluster(
             processes=True, namespace=namespace or "default", namespaces=(), bytes_max=MEMORY_BYTES_MAX

@@ -115,7 +115,7 @@ def _words(name: str) -> str:
     return " ".join(re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()))
 
 
-class Operation(Enum):
+class TraceOperation(Enum):
     """The kinds of requests in a trace."""
 
     GET = "get"
@@ -123,21 +123,22 @@ class Operation(Enum):
     DELETE = "delete"
 
 
-class Request(NamedTuple):
+class TraceRequest(NamedTuple):
     """One line of a trace."""
 
     key: str
     size_bytes: int = VALUE_BYTES
-    operation: Operation = Operation.GET
+    operation: TraceOperation = TraceOperation.GET
 
 
 #: The commands of memcached, which Twitter's traces name, and of Redis.
 _OPERATIONS: Final = {
-    **dict.fromkeys(("get", "gets", "read", "mget"), Operation.GET),
+    **dict.fromkeys(("get", "gets", "read", "mget"), TraceOperation.GET),
     **dict.fromkeys(
-        ("set", "add", "replace", "cas", "append", "prepend", "incr", "decr", "write", "put", "setex"), Operation.SET
+        ("set", "add", "replace", "cas", "append", "prepend", "incr", "decr", "write", "put", "setex"),
+        TraceOperation.SET,
     ),
-    **dict.fromkeys(("delete", "del", "unlink", "remove"), Operation.DELETE),
+    **dict.fromkeys(("delete", "del", "unlink", "remove"), TraceOperation.DELETE),
 }
 
 #: In the order in which they are tried.
@@ -173,13 +174,13 @@ class _Layout(NamedTuple):
 
 def read_trace(
     path: Path, limit: int = 0, columns: str = "", tell: Callable[[str], None] | None = None
-) -> list[Request]:
+) -> list[TraceRequest]:
     """Return the requests of a trace file, the first `limit` of them unless that is 0.
 
     `columns` names the columns, with commas between them; without it they are recognised. `tell` gets a sentence about
     the columns. Raises Misuse, with the line if there is one, for a file that cannot be read or is not clear.
     """
-    requests: list[Request] = []
+    requests: list[TraceRequest] = []
     keys: dict[str, str] = {}
     try:
         with path.open("rb") as file, _text_in(file, path) as text:
@@ -197,8 +198,8 @@ def read_trace(
                 requests.append(request._replace(key=keys.setdefault(request.key, request.key)))
                 if len(requests) == limit:
                     break
-    except (OSError, EOFError, lzma.LZMAError, zlib.error) as fault:
-        raise Misuse(f"the trace {path} cannot be read: {fault}") from None
+    except (OSError, EOFError, lzma.LZMAError, zlib.error) as error:
+        raise Misuse(f"the trace {path} cannot be read: {error}") from None
     if not requests:
         raise Misuse(f"the trace {path} has a header line and no requests")
     return requests
@@ -335,8 +336,8 @@ def _recognised(path: Path, sample: Sequence[tuple[int, str]]) -> _Layout:
         if (at := _header_in(rows)) is not None:
             try:
                 return _Layout(separator, _meanings(rows[at], rows[at + 1 :]), tuple(rows[at]), at + 1)
-            except Unclear as fault:
-                raise Misuse(f"{path}, line {sample[at][0]}: {fault}. {_COLUMNS_HINT}") from None
+            except Unclear as error:
+                raise Misuse(f"{path}, line {sample[at][0]}: {error}. {_COLUMNS_HINT}") from None
     for separator in _SEPARATORS:
         rows = [_parts(line, separator) for _, line in sample]
         # A majority of the lines decides the layout, so that a later error can name the line that differs.
@@ -367,7 +368,7 @@ def _is_of_twitter(row: Sequence[str]) -> bool:
     return len(row) >= 7 and row[-2].lower() in _OPERATIONS
 
 
-def _request(path: Path, number: int, line: str, layout: _Layout) -> Request:
+def _request(path: Path, number: int, line: str, layout: _Layout) -> TraceRequest:
     if not layout.separator:
         parts = [line.strip()]
     else:
@@ -381,15 +382,15 @@ def _request(path: Path, number: int, line: str, layout: _Layout) -> Request:
             f"{path}, line {number}: {len(parts)} column{'s' * (len(parts) != 1)}, but the trace has "
             f"{len(layout.columns)}. Correct the line. {_COLUMNS_HINT}"
         )
-    key, size, operation = "", VALUE_BYTES, Operation.GET
+    key, size, operation = "", VALUE_BYTES, TraceOperation.GET
     for name, part in zip(layout.columns, parts, strict=True):
         if name == "key":
             key = part
         elif name == "size":
             try:
                 size = size_of(part)
-            except Unclear as fault:
-                raise Misuse(f"{path}, line {number}: {fault}. {_COLUMNS_HINT}") from None
+            except Unclear as error:
+                raise Misuse(f"{path}, line {number}: {error}. {_COLUMNS_HINT}") from None
         elif name == "operation":
             try:
                 operation = _OPERATIONS[part.lower()]
@@ -397,4 +398,4 @@ def _request(path: Path, number: int, line: str, layout: _Layout) -> Request:
                 raise Misuse(f"{path}, line {number}: {part[:40]!r} is not an operation that can be replayed") from None
     if not 0 < len(key.encode("utf-8", "surrogatepass")) <= TRACE_KEY_BYTES_MAX:
         raise Misuse(f"{path}, line {number}: a key has 1 to {TRACE_KEY_BYTES_MAX} bytes")
-    return Request(key, size, operation)
+    return TraceRequest(key, size, operation)

@@ -32,7 +32,7 @@ from quorumcache.errors import DiskFailed, Misuse, QuorumCacheError
 
 if TYPE_CHECKING:
     from quorumcache.ops.transfer.address import Address
-    from quorumcache.ops.transfer.report import Report
+    from quorumcache.ops.transfer.report import TransferReport
     from quorumcache.ops.transfer.server import Server
 
 _SOURCE_PASSWORD_VARIABLE: Final = "REDISCLI_AUTH"
@@ -100,7 +100,7 @@ def import_(
 
     with _needs_hiredis():
         from quorumcache.cli import importing
-        from quorumcache.ops.transfer.pair import Pair, Selection
+        from quorumcache.ops.transfer.pair import DatabaseSelection, Pair
     from quorumcache.redis_store.database import DATABASES
 
     if dry_run + compare + (follow or overwrite or delete_extra) > 1:
@@ -113,10 +113,10 @@ def import_(
         if chosen and origin.database not in chosen:
             raise Misuse(f"the address names database {origin.database}, and --select does not")
         chosen = chosen or {origin.database: origin.database}
-    selection = Selection(_numbers(database) or range(DATABASES), chosen, not no_functions)
+    selection = DatabaseSelection(_numbers(database) or range(DATABASES), chosen, not no_functions)
     target = None if dry_run else _gateway(cluster, key, data_keys, database, prefix, timeout, may_write=not compare)
 
-    async def run(report: Report) -> None:
+    async def run(report: TransferReport) -> None:
         async with importing.opened(origin, redis_server, selection, report) as server:
             if target is None:
                 await importing.dry_run(server, selection, report)
@@ -169,7 +169,7 @@ def export(
         raise Misuse(f"--select: the cluster has no database {lacking[0][:80]}")
     origin = _gateway(cluster, key, data_keys, database, prefix, timeout, may_write=False, verify=verify)
 
-    async def run(output: IO[bytes], report: Report) -> bool:
+    async def run(output: IO[bytes], report: TransferReport) -> bool:
         async with origin as gateway:
             # A slow reader of the output must not stop the gateway, which runs in the same event loop.
             exporter = Exporter(gateway, lambda data: asyncio.to_thread(write_whole, output, data), report)
@@ -211,8 +211,8 @@ def _origin(
         return address
     try:
         context = ssl.create_default_context(cafile=authority) if authority else address.tls
-    except OSError as fault:  # This includes ssl.SSLError.
-        raise Misuse(f"--tls-ca {authority} cannot be used: {fault.strerror}") from None
+    except OSError as error:  # This includes ssl.SSLError.
+        raise Misuse(f"--tls-ca {authority} cannot be used: {error.strerror}") from None
     if certificate or key:
         load_certificate(context, certificate, key)
     return replace(address, tls=context)
@@ -282,16 +282,16 @@ def _needs_hiredis() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _reporting(*, names_all: bool, is_error: bool) -> Iterator[Report]:
+def _reporting(*, names_all: bool, is_error: bool) -> Iterator[TransferReport]:
     """Yield a report that prints its lines to standard output, or to standard error if `is_error`."""
-    from quorumcache.ops.transfer.report import Report
+    from quorumcache.ops.transfer.report import TransferReport
 
     def tell(line: str) -> None:
         clear_line()
         say(line, err=is_error)
 
     with progress_line() as show:
-        yield Report(tell, show, names_all=names_all)
+        yield TransferReport(tell, show, names_all=names_all)
 
 
 @contextlib.contextmanager

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TypedDict
 
 
-class Trust(TypedDict, total=False):
+class ProofTrust(TypedDict, total=False):
     """The keyword arguments of `check_proof` and `check_evidence`."""
 
     trusted_admins: Collection[bytes]
@@ -15,7 +15,7 @@ class Trust(TypedDict, total=False):
     trusted: Collection[bytes]
 
 
-def trust_of(cluster: Path | None) -> Trust:
+def trust_of(cluster: Path | None) -> ProofTrust:
     """Trust the administrators and the earlier epochs of a cluster file. Without a file, accept any configuration."""
     from quorumcache.files.founding import cluster_file_of, read_cluster_file
     from quorumcache.files.signing import history_beside

@@ -56,12 +56,12 @@ def verify(
     try:
         proven = check_proof(data, **trust)
         is_orphan = cluster is not None and _check_against_present(proven, cluster)
-    except InvalidProof as fault:
+    except InvalidProof as error:
         if EVIDENCE_FORMAT.encode() in data[:FORMAT_BYTES_MAX]:
             raise InvalidProof(
                 f"{file}: is evidence and proves no value. Check it with quorumcache evidence verify"
             ) from None
-        raise InvalidProof(f"{file}: {fault}") from None
+        raise InvalidProof(f"{file}: {error}") from None
     if is_orphan:
         say(
             "Warning: this proof rests on the keys of former nodes, with which anybody can back-date a write. Rely on "

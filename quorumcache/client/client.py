@@ -16,15 +16,16 @@ from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast
 
 from quorumcache.client.collections.counter import CounterHandle, read_counters
 from quorumcache.client.collections.handle import of_type
-from quorumcache.client.collections.listing import Pages, delete_listed, scan
+from quorumcache.client.collections.listing import FieldPages, delete_listed, scan
 from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import Merge, SiblingsHandle
 from quorumcache.client.collections.watches import watch_of
 from quorumcache.client.environment import connect
+from quorumcache.client.large_values.values import LargeValues
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator, ResultSource
 from quorumcache.client.loaders.function_keys import KeyMaker, Known
-from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, Policy, get_or_set, policy_of
+from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, LoaderPolicy, get_or_set, policy_of
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S
 from quorumcache.client.near_cache import NEAR_BYTES_MAX, NEAR_ENTRIES_MAX, NearCache
 from quorumcache.client.options import ClusterSource, ConnectionOptions, KeySource, NamespaceOptions, V
@@ -62,7 +63,6 @@ from quorumcache.errors import (
 from quorumcache.files.evidence import make_evidence
 from quorumcache.files.proof import make_proof
 from quorumcache.files.signing import history_beside
-from quorumcache.redis_store.large_values import LargeValues
 from quorumcache.wire.keys import SigningKey
 
 K = TypeVar("K", bound=Key)
@@ -570,7 +570,7 @@ class Client(Generic[V]):
         Raises Unavailable if the cluster's configuration changes meanwhile: begin again.
         """
         selection = Selection(prefix, pattern)
-        pages = Pages(self._operations, selection.prefix)
+        pages = FieldPages(self._operations, selection.prefix)
         while (keys := await pages.next()) is not None:
             for key in selection.among(keys):
                 yield key
@@ -749,7 +749,7 @@ class Client(Generic[V]):
         decorator = self._decorator(policy, key, serializer)
         return decorator if function is None else decorator(function)
 
-    def _decorator(self, policy: Policy, key: KeyMaker | None, serializer: ResultSource) -> Decorator:
+    def _decorator(self, policy: LoaderPolicy, key: KeyMaker | None, serializer: ResultSource) -> Decorator:
         return Decorator(self._operations, policy, key, self._known_functions[self.namespace_name], serializer)
 
     def near(

@@ -33,7 +33,7 @@ NEAR_ENTRIES_MAX: Final = 10_000
 NEAR_BYTES_MAX: Final = 64 << 20
 
 
-class Backend(Protocol):
+class NearCacheBackend(Protocol):
     """The part of `Client` that a near cache uses."""
 
     _operations: Operations
@@ -68,7 +68,7 @@ class NearCache:
 
     def __init__(
         self,
-        client: Backend,
+        client: NearCacheBackend,
         *,
         staleness: Duration = 0,
         entries_max: int = NEAR_ENTRIES_MAX,

@@ -8,7 +8,7 @@ from quorumcache.driver.cursor import as_given, prefix_bytes
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
 from quorumcache.driver.values.arguments import Key, key_bytes
 from quorumcache.errors import InvalidKey, Misuse
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.globs import Glob
 
 
@@ -21,8 +21,8 @@ class Selection:
         self._given = prefix if pattern is None else pattern
         try:
             self._glob = None if pattern is None else Glob(key_bytes(pattern))
-        except Fault as fault:
-            raise InvalidKey(str(fault).removeprefix("ERR ")) from None
+        except ErrorReply as error:
+            raise InvalidKey(str(error).removeprefix("ERR ")) from None
         #: Nodes list the keys that begin with this.
         self.prefix = prefix_bytes(prefix) if self._glob is None else self._glob.prefix
         self._has_found = False

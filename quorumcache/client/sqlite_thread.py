@@ -83,13 +83,13 @@ def _serve(jobs: queue.SimpleQueue[Callable[[], None] | None]) -> None:
         del job  # It would keep its `SqliteThread` alive.
 
 
-def _settle(future: asyncio.Future[Any], result: object, fault: Exception | None) -> None:
+def _settle(future: asyncio.Future[Any], result: object, error: Exception | None) -> None:
     if future.done():
         return
-    if fault is None:
+    if error is None:
         future.set_result(result)
     else:
-        future.set_exception(fault)
+        future.set_exception(error)
 
 
 _all: Final[weakref.WeakSet[SqliteThread]] = weakref.WeakSet()

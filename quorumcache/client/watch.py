@@ -34,8 +34,8 @@ from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
 from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.base import BaseEngine
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.clock import now_us
-from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, values_of
 from quorumcache.driver.runtime.requests import (
     AskChanges,

@@ -47,17 +47,17 @@ def forgery_in(configuration: Configuration, verifier: Verifier, entry: Entry, s
     """Return why no correct node holds `entry` in `slot`, or an empty string if one might."""
     try:
         return "" if verifier.check_entry(entry).slot == slot else "it belongs to another key"
-    except Malformed as fault:
+    except Malformed as error:
         certificate = entry.certificate
         first_epoch = min(each.epoch for each in verifier.chain.values())
         signed_under = verifier.chain.get(certificate.configuration)
         if signed_under is None:
-            return "" if first_epoch > configuration.oldest_epoch else str(fault)
+            return "" if first_epoch > configuration.oldest_epoch else str(error)
         # The intent of a compare-and-set may be older than every epoch that the verifier knows.
         intent = (certificate.writer, slot, certificate.root, certificate.signature, signed_under)
         if first_epoch > 1 and certificate.ballot and not verifier.has_signed_intent(*intent):
             return ""
-        return str(fault)
+        return str(error)
 
 
 def cross_check(

@@ -1,7 +1,7 @@
 """Asks nodes which epochs follow a known one, and which came before it (§9).
 
 Clients, nodes that were away, and nodes that wait to join use this module. It only finds the steps:
-core/client/epoch_change.py and core/node/membership.py apply them.
+core/client/epoch_change.py and core/node/lifecycle/membership.py apply them.
 """
 
 from __future__ import annotations

@@ -110,8 +110,8 @@ def open_testimony(configuration: Configuration, signed: bytes, verify: Verify) 
     signature, body = signed[:64], signed[64:]
     try:
         testimony = msgspec.msgpack.decode(body, type=Testimony)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as fault:
-        raise Malformed(f"this is not a testimony: {fault}") from None
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise Malformed(f"this is not a testimony: {error}") from None
     if not configuration.is_client(testimony.witness) or configuration.is_revoked(testimony.witness):
         raise Malformed("the key of the testimony is unknown or revoked")
     if testimony.process and configuration.node_by_key(testimony.witness) is not None:

@@ -104,7 +104,7 @@ class Sample:
         return max((count for (kind, _), count in self.last_minute.items() if kind == what), default=0)
 
 
-class History:
+class SampleHistory:
     """The samples of the last hour, the oldest first."""
 
     def __init__(self) -> None:

@@ -40,7 +40,7 @@ _templates.filters["number"] = lambda value: f"{value:,.1f}".removesuffix(".0") 
 
 
 @dataclass(frozen=True, slots=True)
-class Draft:
+class ConfigurationDraft:
     """A change of the configuration that is not applied yet. If `fault` is set, the file could not be read."""
 
     file: Path
@@ -49,17 +49,17 @@ class Draft:
     fault: str = ""
 
 
-def draft_in(file: Path, configuration: Configuration) -> Draft | None:
+def draft_in(file: Path, configuration: Configuration) -> ConfigurationDraft | None:
     """Return the draft in `file`, or None if there is no draft that would follow `configuration`."""
     if not file.exists():
         return None
     try:
         draft = read_draft(file)
-    except ConfigurationError as fault:
-        return Draft(file, fault=str(fault))
+    except ConfigurationError as error:
+        return ConfigurationDraft(file, fault=str(error))
     if draft.configuration.previous != configuration.digest:
         return None
-    return Draft(file, changes(draft.configuration, configuration), len(draft.signatures))
+    return ConfigurationDraft(file, changes(draft.configuration, configuration), len(draft.signatures))
 
 
 class _Node:
@@ -83,7 +83,9 @@ class _Node:
         self.shards_differing = max((number_of(differing, peer) for peer in differing), default=0)
 
 
-def render(found: Examination, samples: Sequence[Sample], draft: Draft | None, events: Sequence[Happening] = ()) -> str:
+def render(
+    found: Examination, samples: Sequence[Sample], draft: ConfigurationDraft | None, events: Sequence[Happening] = ()
+) -> str:
     """Return the page about `found`, whose figures are the last of `samples`."""
     answering = {x.node.name: x.clock_offset_us for x in found.reports if x.status is not None}
     usual_offset_us = statistics.median_low(answering.values() or [0])

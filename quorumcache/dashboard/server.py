@@ -13,7 +13,7 @@ from aiohttp import web
 
 from quorumcache.core.config import Configuration
 from quorumcache.dashboard.events import Events
-from quorumcache.dashboard.figures import History
+from quorumcache.dashboard.figures import SampleHistory
 from quorumcache.dashboard.page import draft_in, render
 from quorumcache.gateway.http import refusal_of_web_page
 from quorumcache.net.http_server import Listener
@@ -50,7 +50,7 @@ class Dashboard:
         self._draft_file = draft_file
         self.open_files = OpenFiles("dashboard")
         self._listener = Listener("127.0.0.1", port, open_files=self.open_files)
-        self._history = History()
+        self._history = SampleHistory()
         self._events = Events()
         self._found: Examination | None = None
 

@@ -37,8 +37,8 @@ def prefix_bytes(prefix: Key) -> bytes:
     if isinstance(prefix, str):
         try:
             data = prefix.encode()
-        except UnicodeEncodeError as fault:
-            raise InvalidKey(f"a prefix that UTF-8 cannot encode: {fault}") from None
+        except UnicodeEncodeError as error:
+            raise InvalidKey(f"a prefix that UTF-8 cannot encode: {error}") from None
     elif isinstance(prefix, bytes):
         data = bytes(prefix)
     else:

@@ -23,7 +23,7 @@ from quorumcache.driver.cursor import as_given, make_cursor, origin_of, prefix_b
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
 from quorumcache.driver.namespace.scope import as_barrier
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.outcomes import check_all_written, error_of
 from quorumcache.driver.runtime.requests import (
     ListKeys,

@@ -186,8 +186,8 @@ def _data_keys_from(path: Path, content: bytes) -> DataKeys:
             raise _unusable(path, "it has two lines 'names: '")
     try:
         return DataKeys(keys, names=names)
-    except ValueError as fault:
-        raise _unusable(path, str(fault)) from None
+    except ValueError as error:
+        raise _unusable(path, str(error)) from None
 
 
 def _unusable(path: Path, problem: str) -> KeyFileError:

@@ -39,8 +39,8 @@ def lock(descriptor: int) -> None:
 
         try:
             msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-        except PermissionError as fault:
-            raise BlockingIOError(*fault.args) from None
+        except PermissionError as error:
+            raise BlockingIOError(*error.args) from None
     else:
         import fcntl
 
@@ -85,8 +85,8 @@ def _full_sync(descriptor: int) -> bool:
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
             return True
-        except OSError as fault:
-            if fault.errno not in _NO_FULL_SYNC:
+        except OSError as error:
+            if error.errno not in _NO_FULL_SYNC:
                 raise
     return False
 

@@ -95,8 +95,8 @@ def check_evidence(
         raise InvalidProof(f"no evidence file has more than {EVIDENCE_BYTES_MAX} bytes")
     try:
         file = decode_whole(data, _File)
-    except Unreadable as fault:
-        raise InvalidProof(f"the evidence cannot be read: {fault}") from None
+    except Unreadable as error:
+        raise InvalidProof(f"the evidence cannot be read: {error}") from None
     if file.format != EVIDENCE_FORMAT:
         raise InvalidProof(f"the file is not in the format {EVIDENCE_FORMAT!r}, but in {file.format!r}")
     signed = configuration_in(file.configuration)
@@ -105,8 +105,8 @@ def check_evidence(
     try:
         verdict = proves(file.proof, Verifier(verify, [configuration]))
         namespace, key, field = slot_parts(verdict.slot)
-    except Malformed as fault:
-        raise InvalidProof(f"the evidence convicts nobody: {fault}") from None
+    except Malformed as error:
+        raise InvalidProof(f"the evidence convicts nobody: {error}") from None
     return Conviction(
         configuration,
         verdict.role,
@@ -147,8 +147,8 @@ class AnswerCodec:
         """
         try:
             memory = decode_whole(data, _Memory)
-        except Unreadable as fault:
-            raise InvalidProof(f"the nodes' signed answers cannot be read: {fault}") from None
+        except Unreadable as error:
+            raise InvalidProof(f"the nodes' signed answers cannot be read: {error}") from None
         if memory.format != MEMORY_FORMAT:
             raise InvalidProof(f"the file is not in the format {MEMORY_FORMAT!r}, but in {memory.format!r}")
         if memory.configuration != self._configuration.digest:

@@ -115,8 +115,8 @@ def check_proof(
     """
     try:
         proof = decode_whole(data, _Proof)
-    except Unreadable as fault:
-        raise InvalidProof(f"the proof cannot be read: {fault}") from None
+    except Unreadable as error:
+        raise InvalidProof(f"the proof cannot be read: {error}") from None
     if proof.format != PROOF_FORMAT:
         raise InvalidProof(f"the file is not in the format {PROOF_FORMAT!r}, but in {proof.format!r}")
     signed = configuration_in(proof.configuration)
@@ -129,8 +129,8 @@ def check_proof(
     try:
         header = verifier.check_entry(entry)
         namespace, key, field = slot_parts(header.slot)
-    except Malformed as fault:
-        raise InvalidProof(f"the entry in the proof is not valid: {fault}") from None
+    except Malformed as error:
+        raise InvalidProof(f"the entry in the proof is not valid: {error}") from None
     if configuration.namespace(namespace) is None:
         raise InvalidProof("the configuration in the proof has no such namespace")
     writer = configuration.writer_by_key(header.writer)
@@ -138,8 +138,8 @@ def check_proof(
         raise InvalidProof("the configuration in the proof does not list the writer")
     try:
         verifier.check_right(header, configuration)
-    except Malformed as fault:
-        raise InvalidProof(str(fault)) from None
+    except Malformed as error:
+        raise InvalidProof(str(error)) from None
     return ProvenWrite(
         configuration,
         namespace.decode("ascii"),
@@ -163,8 +163,8 @@ def configuration_in(text: str) -> SignedConfiguration:
     try:
         signed = parse_toml(text)
         signed.verify(verify)
-    except ConfigurationError as fault:
-        raise InvalidProof(f"the configuration in the proof is not valid: {fault}") from None
+    except ConfigurationError as error:
+        raise InvalidProof(f"the configuration in the proof is not valid: {error}") from None
     # Signatures cover the values, not the text. So the text has to be exactly the one that these values produce. An
     # invalid signature is refused even if enough others are valid, because its bits could be changed.
     admins = signed.configuration.admins

@@ -97,8 +97,8 @@ def read_secret(
     """
     try:
         return parse(_content(path, hint, bytes_max)), ""
-    except KeyFileError as fault:
-        return None, str(fault)
+    except KeyFileError as error:
+        return None, str(error)
 
 
 def _content(path: Path, hint: str, bytes_max: int) -> bytes:

@@ -47,8 +47,8 @@ def decode_text(data: bytes) -> str:
     encoding = encoding_of(data)
     try:
         text = data.decode(encoding)
-    except UnicodeDecodeError as fault:
-        raise NotText(why_not_text(encoding, data.count(b"\n", 0, fault.start) + 1)) from None
+    except UnicodeDecodeError as error:
+        raise NotText(why_not_text(encoding, data.count(b"\n", 0, error.start) + 1)) from None
     if "\0" in text:
         raise NotText("it holds zero bytes, so it is not text")
     return text.replace("\r\n", "\n").replace("\r", "\n")

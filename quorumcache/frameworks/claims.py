@@ -20,7 +20,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from quorumcache.core.client.exact.draft import Change, Creating, Swap
+from quorumcache.core.client.exact.draft import Creating, Replacement, Swap
 from quorumcache.core.client.outcome import Decided, Failed, Found, Missed, Outcome
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at, header_stamp, stamp_of
@@ -133,7 +133,7 @@ class Claim:
             has_deleted = type(seen) is Missed and header == self._earlier_delete
             return not header or has_deleted or value.startswith(self._own) or _is_outdated(value, seen)
 
-        def if_free(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        def if_free(header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
             return self._change(stamp, cluster_us) if is_free(header, salted) else None
 
         looks_free = type(held) is Missed or (type(held) is Found and is_free(held.header, held.salted))
@@ -161,8 +161,8 @@ class Claim:
         self.checked = read[0] if read and is_gapless else None
         return self._is_taken(outcome, was_tried)
 
-    def _change(self, stamp: bytes, cluster_us: int) -> Change:
-        return Change(PUT, self.holder + stamp, cluster_us + self._space.lifetime_us(claim_s(self._space)))
+    def _change(self, stamp: bytes, cluster_us: int) -> Replacement:
+        return Replacement(PUT, self.holder + stamp, cluster_us + self._space.lifetime_us(claim_s(self._space)))
 
     def _is_taken(self, outcome: Outcome, was_tried: bool) -> bool:
         if isinstance(outcome, Failed):
@@ -292,8 +292,8 @@ class Claims:
             await self.delete_spent(time.monotonic())
 
 
-def _deleted_if_of(holders: tuple[bytes, ...], _header: bytes, salted: bytes, _cluster_us: int) -> Change | None:
-    return Change(DELETE) if salted.startswith(holders, SALT_BYTES) else None
+def _deleted_if_of(holders: tuple[bytes, ...], _header: bytes, salted: bytes, _cluster_us: int) -> Replacement | None:
+    return Replacement(DELETE) if salted.startswith(holders, SALT_BYTES) else None
 
 
 def too_busy(wait_s: float) -> DeadlineExceeded:

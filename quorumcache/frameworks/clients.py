@@ -105,11 +105,11 @@ def _check_cluster(cluster: Any) -> None:
     """Raise ConfigurationError, which names the location, if there is no cluster."""
     try:
         load_cluster(cluster)
-    except ConfigurationError as fault:
+    except ConfigurationError as error:
         # A URL may have a password before its host, or in its query.
         shown = re.sub(r"(?<=//).*@|\?.*", "", str(cluster))
         where = "" if "//" in shown or os.path.isabs(shown) else f" in the working directory {os.getcwd()}"
-        raise ConfigurationError(f"the cache's location {shown!r} is no usable cluster{where}: {fault}") from None
+        raise ConfigurationError(f"the cache's location {shown!r} is no usable cluster{where}: {error}") from None
 
 
 def _only_key_of(cluster: object) -> Path:

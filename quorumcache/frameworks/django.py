@@ -52,8 +52,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         options = {name.lower(): value for name, value in params.get("OPTIONS", {}).items() if name not in _IGNORED}
         try:
             self._configure({"cluster": location or None} | options)
-        except Misuse as fault:
-            raise ImproperlyConfigured(f"CACHES: {fault}") from None
+        except Misuse as error:
+            raise ImproperlyConfigured(f"CACHES: {error}") from None
 
     # --- reading ---
 

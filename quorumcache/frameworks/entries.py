@@ -15,11 +15,18 @@ from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
 from quorumcache.client import Client, SyncClient
-from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, UNANSWERED, Loader, Policy, Read, get_or_set
+from quorumcache.client.loaders.get_or_set import (
+    CACHE_TIMEOUT_S,
+    UNANSWERED,
+    CachedRead,
+    Loader,
+    LoaderPolicy,
+    get_or_set,
+)
 from quorumcache.client.loaders.loader_lock import LOCK_TTL_S, check_lock
 from quorumcache.client.sync.loaders import blocking_get_or_set
 from quorumcache.core.client.exact.combined import Joining
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Failed, Found, Outcome
 from quorumcache.core.config.model import EXACT
 from quorumcache.core.model import DELETE, KEY_BYTES_MAX, PUT, SALT_BYTES, header_expires_at
@@ -32,9 +39,9 @@ from quorumcache.driver.namespace.lease import Lease, header_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.namespace.scope import SCOPE, as_barrier, context_without_scope
+from quorumcache.driver.runtime.call_queue import deleting, unrefused
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.late import late
-from quorumcache.driver.runtime.line import deleting, unrefused
+from quorumcache.driver.runtime.lazy_attributes import late
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import seconds_of
@@ -48,15 +55,15 @@ T = TypeVar("T")
 #: Takes the present value, or None for no value. Returns the new one, or None to change nothing.
 Changer = Callable[[bytes | None], bytes | None]
 #: The same for the header and the stored bytes of an entry.
-_EntryChanger = Callable[[bytes, bytes], Change | None]
+_EntryChanger = Callable[[bytes, bytes], Replacement | None]
 #: Stores a change under a claim, given the header of the key's entry. Returns whether it did.
-_Store = Callable[[Claim, bytes, Change], Awaitable[bool]]
+_Store = Callable[[Claim, bytes, Replacement], Awaitable[bool]]
 
 #: Without a timeout, a change waits for its turn for so many times a claim's duration.
 TURN_CLAIM_TIMES_MAX: Final = 4
 _HASH_BYTES: Final = 16
 #: Django runs a function only for a missing key, and has stored the result when it returns.
-_LOADING: Final = Policy(
+_LOADING: Final = LoaderPolicy(
     ttl=None,
     eagerness=0,
     stale=0,
@@ -89,10 +96,10 @@ def value_of(data: bytes | None, loads: Callable[[bytes], Any], default: Any) ->
         return default
     try:
         return loads(data)
-    except Exception as fault:  # For example, its class is gone after a deployment.
-        if is_interrupt(fault):
+    except Exception as error:  # For example, its class is gone after a deployment.
+        if is_interrupt(error):
             raise
-        _log.warning("a cached value cannot be read, and counts as missing: %s", type(fault).__name__)
+        _log.warning("a cached value cannot be read, and counts as missing: %s", type(error).__name__)
         return default
 
 
@@ -249,8 +256,8 @@ class Entries:
                 store = partial(self._delete_claimed, key)
                 if await self._under_claim(slot, self._deleted, store, is_whole=False, deletes=True):
                     return True
-            except Unavailable as fault:  # An invalidation must not depend on the claims.
-                _log.warning("a delete returns False, because it cannot tell whether it came first: %s", fault)
+            except Unavailable as error:  # An invalidation must not depend on the claims.
+                _log.warning("a delete returns False, because it cannot tell whether it came first: %s", error)
         await self.twin.delete(key)  # Also if it had no value, because a loader may be running.
         return existed
 
@@ -315,7 +322,7 @@ class Entries:
         policy, read = self._loading(ttl, load)
         return await get_or_set(self._operations, key, loader, policy.checked(self._operations), read)
 
-    def _loading(self, ttl: float, load: Load | None) -> tuple[Policy, Read | None]:
+    def _loading(self, ttl: float, load: Load | None) -> tuple[LoaderPolicy, CachedRead | None]:
         """Return the policy for a loader, and a miss that stands for its read, if there is one."""
         operations, load = self._operations, load or Load()
         if self.outage.is_on or not operations.knows_cluster:
@@ -328,7 +335,7 @@ class Entries:
             load.is_stored = bool(lease.stamps)
             return result
 
-        return _LOADING._replace(ttl=ttl, store=store), None if load.missed is None else Read(None, load.missed)
+        return _LOADING._replace(ttl=ttl, store=store), None if load.missed is None else CachedRead(None, load.missed)
 
     # --- plain namespaces ---
 
@@ -361,7 +368,7 @@ class Entries:
         with Turn(self._lock_space(), wait_s) as turn:
             async with claims.turn(slot, wait_s, deletes=deletes) as claim:
                 is_claimed = deletes and await claim.take_after_own_write()
-                if is_claimed and await self._write_claimed(claim, b"", Change(DELETE), store):
+                if is_claimed and await self._write_claimed(claim, b"", Replacement(DELETE), store):
                     return True
                 while True:
                     self.check_nodes()
@@ -377,7 +384,7 @@ class Entries:
                         raise too_busy(wait_s)
                     await turn.wait(claim.slot)
 
-    async def _write_claimed(self, claim: Claim, header: bytes, made: Change, store: _Store) -> bool:
+    async def _write_claimed(self, claim: Claim, header: bytes, made: Replacement, store: _Store) -> bool:
         try:
             with unrefused():
                 is_written = await store(claim, header, made)
@@ -393,7 +400,7 @@ class Entries:
         claim.has_written = is_written
         return is_written
 
-    async def _put_claimed(self, slot: bytes, claim: Claim, header: bytes, made: Change) -> bool:
+    async def _put_claimed(self, slot: bytes, claim: Claim, header: bytes, made: Replacement) -> bool:
         # The claim keeps other changes away, and the lease gives way to a `set` or `delete_many`.
         async with Lease(self._operations, {slot: header}) as lease:
             lease.holds = claim.allows_write
@@ -402,7 +409,7 @@ class Entries:
         claim.written = b"" if made.value.startswith(envelope.MAGIC) else lease.stamps.get(slot, b"")
         return is_stored
 
-    async def _delete_claimed(self, key: bytes, claim: Claim, header: bytes, made: Change) -> bool:
+    async def _delete_claimed(self, key: bytes, claim: Claim, header: bytes, made: Replacement) -> bool:
         now = await self._operations.read(self._operations.slot(key)) if claim.checked is None else claim.checked
         if is_allowed := claim.allows_write(now):
             await self.twin.delete(key)
@@ -414,18 +421,18 @@ class Entries:
         if is_stand_in(slot):
             return
 
-        def if_missing(header: bytes, stored: bytes) -> Change | None:
-            return None if is_tried or self._is_value(header, stored) else Change(PUT, data, expires_at_us)
+        def if_missing(header: bytes, stored: bytes) -> Replacement | None:
+            return None if is_tried or self._is_value(header, stored) else Replacement(PUT, data, expires_at_us)
 
-        async def store(claim: Claim, header: bytes, made: Change) -> bool:
+        async def store(claim: Claim, header: bytes, made: Replacement) -> bool:
             nonlocal is_tried
             is_tried, lease.holds = True, claim.allows_write
             return bool(await lease.store(values))
 
         try:
             await self._under_claim(slot, if_missing, store, is_whole=False)
-        except PermissionDenied as fault:
-            _log.warning("the result of get_or_set is not cached: %s", fault)
+        except PermissionDenied as error:
+            _log.warning("the result of get_or_set is not cached: %s", error)
 
     def _entry_in(self, slot: bytes, seen: Outcome) -> tuple[bytes, bytes]:
         """Return the header and stored bytes that a read found, or no bytes. Raises Unavailable if it is uncertain."""
@@ -440,18 +447,18 @@ class Entries:
     def _is_value(self, header: bytes, stored: bytes) -> bool:
         return bool(header) and envelope.present(stored, 0, self._operations.cluster_us()).exists
 
-    def _deleted(self, header: bytes, stored: bytes) -> Change | None:
-        return Change(DELETE) if self._is_value(header, stored) else None
+    def _deleted(self, header: bytes, stored: bytes) -> Replacement | None:
+        return Replacement(DELETE) if self._is_value(header, stored) else None
 
     # --- exact namespaces ---
 
     async def _delete_exact(self, slot: bytes) -> bool:
         existed = False
 
-        def delete(header: bytes, salted: bytes, cluster_us: int) -> Change:
+        def delete(header: bytes, salted: bytes, cluster_us: int) -> Replacement:
             nonlocal existed
             existed = self._is_value(*self._entry_in(slot, Found(header, salted)))
-            return Change(DELETE)
+            return Replacement(DELETE)
 
         if isinstance(outcome := await self._operations.compare_and_set(slot, Joining(delete)), Failed):
             raise error_of(outcome)
@@ -459,13 +466,13 @@ class Entries:
         return existed
 
     async def _compare_and_set(self, slot: bytes, changed: _EntryChanger) -> bool:
-        last: list[Change | Exception | None] = [None]
+        last: list[Replacement | Exception | None] = [None]
 
-        def changer(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        def changer(header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
             try:
                 made = last[0] = changed(header, salted[SALT_BYTES:])
-            except Exception as fault:  # noqa: BLE001 - the caller gets it, and the core must go on
-                made, last[0] = None, fault
+            except Exception as error:  # noqa: BLE001 - the caller gets it, and the core must go on
+                made, last[0] = None, error
             return made
 
         outcome = await change_value(self._operations, slot, changer, Joining)
@@ -475,15 +482,15 @@ class Entries:
             raise last[0]
         return last[0] is not None
 
-    def _changed(self, change: Changer, ttl: float, renews: bool, header: bytes, stored: bytes) -> Change | None:
+    def _changed(self, change: Changer, ttl: float, renews: bool, header: bytes, stored: bytes) -> Replacement | None:
         """Apply `change` to an entry. `header` is empty if there is none."""
         operations = self._operations
         held = envelope.present(stored, header_expires_at(header) if header else 0, operations.cluster_us())
         exists = bool(header) and held.exists
         if renews:
-            return Change(PUT, *envelope.with_end(stored, operations.expires_at(ttl))) if exists else None
+            return Replacement(PUT, *envelope.with_end(stored, operations.expires_at(ttl))) if exists else None
         old = held.value() if exists else None
         if (data := change(old)) is None:
             return None
         ends_us = operations.expires_at(ttl) if old is None else held.ends_us
-        return Change(PUT, operations.encode_whole(data), ends_us)
+        return Replacement(PUT, operations.encode_whole(data), ends_us)

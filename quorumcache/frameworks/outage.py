@@ -12,7 +12,7 @@ from typing import Final
 
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed, Outcome
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.errors import Unavailable
 

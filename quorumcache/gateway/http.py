@@ -27,9 +27,9 @@ from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.listing import LIMIT, LIMIT_MAX
 from quorumcache.driver.runtime.node_connection import own_engine
 from quorumcache.gateway import http_fields
-from quorumcache.gateway.idempotency import Receipts
+from quorumcache.gateway.idempotency import IdempotencyReceipts
 from quorumcache.gateway.monitoring import Monitoring
-from quorumcache.gateway.requests import Refused, Uploads, check_unconditional, key_of, parameters_of, ttl_of
+from quorumcache.gateway.requests import RefusedRequest, Uploads, check_unconditional, key_of, parameters_of, ttl_of
 from quorumcache.net.http_server import Listener, error
 from quorumcache.net.open_files import OpenFiles
 from quorumcache.telemetry.prometheus import Metrics
@@ -80,7 +80,7 @@ class HttpGateway:
         for fault in self._sealed.values():
             if isinstance(fault, errors.KeyFileError):
                 raise fault
-        self._receipts = Receipts()
+        self._receipts = IdempotencyReceipts()
         self._any_name = any_name
         self._uploads = Uploads()
         self._under_way = self._writing_bytes = 0
@@ -235,19 +235,19 @@ class HttpGateway:
         self.requests_count += 1
         try:
             return await handler(request)
-        except Refused as fault:
-            self._errors[fault.name] += 1
-            answer = error(fault.status, fault.name, str(fault))
-            if fault.status == 415:
+        except RefusedRequest as cause:
+            self._errors[cause.name] += 1
+            answer = error(cause.status, cause.name, str(cause))
+            if cause.status == 415:
                 answer.headers["Accept-Encoding"] = "gzip, deflate"
-        except errors.QuorumCacheError as fault:
-            _, status, name = next(row for row in _STATUSES if isinstance(fault, row[0]))
+        except errors.QuorumCacheError as cause:
+            _, status, name = next(row for row in _STATUSES if isinstance(cause, row[0]))
             self._errors[name] += 1
-            return error(status, name, str(fault))
-        except web.HTTPMethodNotAllowed as fault:
-            methods = ", ".join(sorted(fault.allowed_methods))
+            return error(status, name, str(cause))
+        except web.HTTPMethodNotAllowed as cause:
+            methods = ", ".join(sorted(cause.allowed_methods))
             answer = error(
-                405, "method_not_allowed", f"{fault.method} is not supported here: this address takes {methods}"
+                405, "method_not_allowed", f"{cause.method} is not supported here: this address takes {methods}"
             )
             answer.headers["Allow"] = methods
             return answer
@@ -263,9 +263,9 @@ class HttpGateway:
     def _operation(self, name: str, size: int = 0) -> Iterator[None]:
         """Count one operation of the client while the block runs. Raises Refused if too many are running."""
         if self._under_way >= OPERATIONS_MAX:
-            raise Refused(503, "busy", f"the gateway is overloaded with {OPERATIONS_MAX} requests: try again")
+            raise RefusedRequest(503, "busy", f"the gateway is overloaded with {OPERATIONS_MAX} requests: try again")
         if self._writing_bytes + size > WRITING_BYTES_MAX:
-            raise Refused(503, "busy", f"the gateway is overloaded with {self._writing_bytes} bytes: try again")
+            raise RefusedRequest(503, "busy", f"the gateway is overloaded with {self._writing_bytes} bytes: try again")
         self._under_way += 1
         self._writing_bytes += size
         began_s = time.perf_counter()
@@ -285,8 +285,8 @@ class HttpGateway:
         for info in configuration.namespaces:
             try:
                 self._clients[info.name] = self._client.within(info.name)
-            except errors.Misuse as fault:
-                self._sealed[info.name] = fault
+            except errors.Misuse as error:
+                self._sealed[info.name] = error
 
     async def _client_of(self, request: web.Request) -> Client:
         name = request.match_info["namespace"]

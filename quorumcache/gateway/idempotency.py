@@ -12,7 +12,7 @@ from typing import Final, Literal
 from aiohttp import web
 
 from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
-from quorumcache.gateway.requests import Refused
+from quorumcache.gateway.requests import RefusedRequest
 
 #: The gateway remembers so many requests. It forgets the oldest one for the next, but not before `RECEIPT_S_MIN`.
 RECEIPTS_MAX: Final = 250_000
@@ -26,7 +26,7 @@ class _Receipt:
     state: Literal["running", "written", "unknown"] = "running"
 
 
-class Receipts:
+class IdempotencyReceipts:
     """The writes that may have taken effect, by the hashes of their idempotency keys."""
 
     def __init__(self) -> None:
@@ -66,16 +66,18 @@ class Receipts:
             return
         oldest = next(iter(self._receipts.values()))
         if oldest.state == "running" or time.monotonic() < oldest.began_s + RECEIPT_S_MIN:
-            raise Refused(503, "busy", f"the gateway has {RECEIPTS_MAX} recent idempotency keys: try again")
+            raise RefusedRequest(503, "busy", f"the gateway has {RECEIPTS_MAX} recent idempotency keys: try again")
         self._receipts.popitem(last=False)
 
 
 def _needs_repeat(earlier: _Receipt, asked: bytes, adds: bool) -> bool:
     """Return whether a request with a known key has to be run again. Raises Refused and OutcomeUnknown."""
     if earlier.request != asked:
-        raise Refused(422, "key_reused", "another request has used this Idempotency-Key: give each write its own")
+        raise RefusedRequest(
+            422, "key_reused", "another request has used this Idempotency-Key: give each write its own"
+        )
     if earlier.state == "running":
-        raise Refused(409, "in_progress", "the first request with this Idempotency-Key still runs: try again")
+        raise RefusedRequest(409, "in_progress", "the first request with this Idempotency-Key still runs: try again")
     if earlier.state == "unknown" and adds:
         raise OutcomeUnknown(
             "the first request with this Idempotency-Key may take effect or not, so it was not repeated. "

@@ -31,7 +31,7 @@ _NUMBER: Final = re.compile(r"[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 _log: Final = logging.getLogger("quorumcache.http")
 
 
-class Refused(Exception):
+class RefusedRequest(Exception):
     """A request that is answered with an error: the HTTP status, the error's name, and a text for people."""
 
     def __init__(self, status: int, name: str, detail: str) -> None:
@@ -110,7 +110,7 @@ class Uploads:
         if encoding in ("", "identity"):
             return bytes(await self._read(request, bytes_max, bytes_max))
         if encoding not in ("gzip", "x-gzip", "deflate"):
-            raise Refused(
+            raise RefusedRequest(
                 415, "unknown_encoding", f"Content-Encoding {encoding[:40]!r}: send the value as it is, or as gzip"
             )
         body = await self._read(request, bytes_max + _OVERHEAD_BYTES_MAX, bytes_max)
@@ -137,13 +137,15 @@ class Uploads:
                     self._unfinished.remove(waiting)
         except TimeoutError:
             if loop.time() - began_s < UPLOAD_S_MAX:
-                raise Refused(503, "busy", "too many request bodies are incomplete: send the request again") from None
-            raise Refused(
+                raise RefusedRequest(
+                    503, "busy", "too many request bodies are incomplete: send the request again"
+                ) from None
+            raise RefusedRequest(
                 408, "too_slow", f"the body did not arrive within {UPLOAD_S_MAX:g} s: send the request again"
             ) from None
-        except (ConnectionError, web.RequestPayloadError) as fault:
+        except (ConnectionError, web.RequestPayloadError) as error:
             _log.warning("an upload from %s broke off after %d bytes: nothing was written", request.remote, len(body))
-            raise Refused(400, "bad_request", f"the body is not complete: {fault}") from None
+            raise RefusedRequest(400, "bad_request", f"the body is not complete: {error}") from None
         return body
 
 
@@ -151,8 +153,10 @@ def _expire(waiting: asyncio.Timeout) -> None:
     waiting.reschedule(asyncio.get_running_loop().time())
 
 
-def _too_large(bytes_max: int) -> Refused:
-    return Refused(413, "too_large", f"a value has at most {bytes_max} bytes in this namespace: store a smaller one")
+def _too_large(bytes_max: int) -> RefusedRequest:
+    return RefusedRequest(
+        413, "too_large", f"a value has at most {bytes_max} bytes in this namespace: store a smaller one"
+    )
 
 
 def _inflated(body: bytearray, encoding: str, bytes_max: int) -> bytes:

@@ -47,7 +47,7 @@ async def accept_all(listening: socket.socket, take: Callable[[socket.socket], N
                 take(listening.accept()[0])
         except (BlockingIOError, ConnectionError):
             pass  # No further client waits, or this one has left.
-        except OSError as fault:
-            _log.debug("a connection cannot be accepted: %s", fault)  # `OpenFiles` reports a shortage.
+        except OSError as error:
+            _log.debug("a connection cannot be accepted: %s", error)  # `OpenFiles` reports a shortage.
             await asyncio.sleep(RETRY_S)
         await asyncio.sleep(0)

@@ -1,6 +1,6 @@
 """Sends the answers of one session: has them signed and stored, and lets other sessions take turns.
 
-server.py reads the requests, and fair_turns.py decides whose turn it is.
+server.py reads the requests, and fair_scheduler.py decides whose turn it is.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from quorumcache.core.messages import ExactReportReply, Reply, ReportReply, Requ
 from quorumcache.core.messages.floors import FLOORS_PROTOCOL, Floors
 from quorumcache.core.node.held_requests import MAY_WAIT
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX
-from quorumcache.net.fair_turns import SLICE_NS, Turns
+from quorumcache.net.fair_scheduler import SLICE_NS, FairScheduler
 from quorumcache.net.group_commit import GroupCommit, Stored
 from quorumcache.telemetry.timings import Timings
 from quorumcache.wire import codec
@@ -97,7 +97,7 @@ class Answers:
     def __init__(
         self,
         handler: Responder,
-        turns: Turns,
+        turns: FairScheduler,
         timings: Timings,
         channel: h.Channel,
         send_bytes: Callable[[bytes], Awaitable[None]],

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from aiohttp import WSMsgType, web
 
-from quorumcache.net.http_server import Connection
+from quorumcache.net.http_server import HttpConnection
 
 AT_ONCE_BYTES_MAX: Final = 2048
 _BINARY: Final = WSMsgType.BINARY
@@ -25,7 +25,7 @@ class AtOnce:
     """Calls `answer(message)` for the small binary messages of one session, while its task is in `wait`."""
 
     def __init__(
-        self, websocket: web.WebSocketResponse, connection: Connection, answer: Callable[[bytes], Answering]
+        self, websocket: web.WebSocketResponse, connection: HttpConnection, answer: Callable[[bytes], Answering]
     ) -> None:
         self._connection = connection
         self._answer = answer
@@ -75,8 +75,8 @@ class AtOnce:
             except StopIteration:
                 if not self._queue.is_eof():
                     return
-            except Exception as fault:  # noqa: BLE001 - the task raises it
-                self._woken.set_exception(fault)
+            except Exception as error:  # noqa: BLE001 - the task raises it
+                self._woken.set_exception(error)
                 return
             else:
                 if awaited is not None:

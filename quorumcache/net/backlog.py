@@ -20,7 +20,7 @@ PONG_LOOKS: Final = 2
 _LOOKS_KEPT: Final = 13
 
 
-class Session(Protocol):
+class NodeSession(Protocol):
     """The node's end of a WebSocket."""
 
     async def pong(self, data: bytes, /) -> None:
@@ -32,9 +32,9 @@ class Backlog:
 
     def __init__(self) -> None:
         #: Session -> the event loop's time when it began to wait.
-        self.since_s: dict[Session, float] = {}
+        self.since_s: dict[NodeSession, float] = {}
         self._delays_s = deque([0.0] * _LOOKS_KEPT, _LOOKS_KEPT)
-        self._pongs: dict[Session, asyncio.Task[None]] = {}
+        self._pongs: dict[NodeSession, asyncio.Task[None]] = {}
 
     @property
     def delay_s(self) -> float:
@@ -61,7 +61,7 @@ class Backlog:
             if now_s - since_s >= PONG_LOOKS * LOOK_S and session not in self._pongs:
                 self._pongs[session] = asyncio.create_task(self._pong(session), name="a sign of life")
 
-    async def _pong(self, session: Session) -> None:
+    async def _pong(self, session: NodeSession) -> None:
         try:
             with contextlib.suppress(OSError, aiohttp.ClientError):  # The session's own task deals with its end.
                 await session.pong(b"")

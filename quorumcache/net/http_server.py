@@ -18,7 +18,7 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 from aiohttp.http_exceptions import BadStatusLine, InvalidURLError, LineTooLong
 
-from quorumcache.net import accept_line, tls
+from quorumcache.net import accept_queue, tls
 from quorumcache.net.accepting import keep_alive
 from quorumcache.net.open_files import OpenFiles, descriptor_of, is_spare
 from quorumcache.net.paced_writes import PacedWrites
@@ -59,7 +59,7 @@ def _is_ours(record: logging.LogRecord) -> bool:
 _log.addFilter(_is_ours)
 
 
-class Connection(web.RequestHandler):
+class HttpConnection(web.RequestHandler):
     """An aiohttp connection that also reports slow clients, and answers invalid HTTP in JSON.
 
     If the connection carries a session, it counts the bytes since the last complete message, and calls `on_large` if
@@ -81,7 +81,7 @@ class Connection(web.RequestHandler):
         "unread_bytes",
     )
 
-    def __init__(self, server: web.Server, slow: SlowPeers[Connection], accepts: _Accepts, **options: Any) -> None:
+    def __init__(self, server: web.Server, slow: SlowPeers[HttpConnection], accepts: _Accepts, **options: Any) -> None:
         super().__init__(server, loop=asyncio.get_running_loop(), **options)
         self._slow = slow
         self._accepts = accepts
@@ -96,7 +96,7 @@ class Connection(web.RequestHandler):
         self.is_unwanted = False
         #: The key that the session's client has proven; empty until then, and for clients without a key.
         self.client = b""
-        self.on_large: Callable[[Connection], None] | None = None
+        self.on_large: Callable[[HttpConnection], None] | None = None
         #: Called when aiohttp has taken the bytes that arrived, and when the connection has ended.
         self.on_event: Callable[[], None] | None = None
 
@@ -217,16 +217,16 @@ class _Accepts:
     def __init__(self, server: web.Server, open_files: OpenFiles, *, for_sessions: bool) -> None:
         self._server = server
         self._open_files = open_files
-        self._open: set[Connection] = set()
+        self._open: set[HttpConnection] = set()
         self._is_draining = False
         self._for_sessions = for_sessions
         self._answer = server.request_handler
         server.request_handler = self._handle
-        self._slow = SlowPeers[Connection](REPLIES_BYTES_MAX, REPLIES_S_MAX, Connection.abort)
+        self._slow = SlowPeers[HttpConnection](REPLIES_BYTES_MAX, REPLIES_S_MAX, HttpConnection.abort)
         self._silent: dict[web.RequestHandler, asyncio.TimerHandle] = {}
 
     def __call__(self) -> web.RequestHandler:
-        handler = Connection(
+        handler = HttpConnection(
             self._server,
             self._slow,
             self,
@@ -240,7 +240,7 @@ class _Accepts:
         self._silent[handler] = asyncio.get_running_loop().call_later(HEAD_S_MAX, self._end, handler)
         return handler
 
-    def enter(self, connection: Connection, transport: asyncio.Transport) -> None:
+    def enter(self, connection: HttpConnection, transport: asyncio.Transport) -> None:
         """Take a new connection, or close it at once if it has a reserved descriptor."""
         self._open.add(connection)
         keep_alive(transport.get_extra_info("socket"))
@@ -248,7 +248,7 @@ class _Accepts:
             transport.write(_bytes_of_refusal(why))
             transport.close()
 
-    def leave(self, connection: Connection) -> None:
+    def leave(self, connection: HttpConnection) -> None:
         """Forget a connection that has ended."""
         self._open.discard(connection)
         self._forget(connection)
@@ -268,7 +268,7 @@ class _Accepts:
         """
         if self._for_sessions:
             return await self._answer_in_json(request)
-        connection = cast(Connection, request.protocol)
+        connection = cast(HttpConnection, request.protocol)
         connection.count_request()
         self._forget(connection)
         refusal = self._refusal(connection, request)
@@ -277,7 +277,7 @@ class _Accepts:
             answer.force_close()
         return answer
 
-    def _refusal(self, connection: Connection, request: web.BaseRequest) -> web.Response | None:
+    def _refusal(self, connection: HttpConnection, request: web.BaseRequest) -> web.Response | None:
         files = self._open_files
         if self._is_draining:
             return error(503, "unavailable", f"the {files.who} stops, so nothing was done: try again")
@@ -293,9 +293,9 @@ class _Accepts:
     async def _answer_in_json(self, request: web.BaseRequest) -> web.StreamResponse:
         try:
             return await self._answer(request)
-        except web.HTTPException as fault:  # aiohttp would answer in plain text.
-            answer = error(fault.status, "bad_request", fault.text or fault.reason)
-            if fault.keep_alive is False:
+        except web.HTTPException as cause:  # aiohttp would answer in plain text.
+            answer = error(cause.status, "bad_request", cause.text or cause.reason)
+            if cause.keep_alive is False:
                 answer.force_close()
             return answer
 
@@ -303,7 +303,7 @@ class _Accepts:
         """Close connections that are still in their TLS handshake. aiohttp does not know them yet."""
         for handler, timer in self._silent.items():
             timer.cancel()
-            cast(Connection, handler).is_unwanted = True
+            cast(HttpConnection, handler).is_unwanted = True
         self._silent.clear()
 
     def _forget(self, handler: web.RequestHandler) -> None:
@@ -312,7 +312,7 @@ class _Accepts:
 
     def _end(self, handler: web.RequestHandler) -> None:
         self._forget(handler)
-        has_session = isinstance(handler, Connection) and handler.on_large is not None
+        has_session = isinstance(handler, HttpConnection) and handler.on_large is not None
         if not has_session and handler.transport is not None:
             handler.transport.abort()
 
@@ -341,7 +341,7 @@ class Listener:
         self._context = context
         self._for_sessions = for_sessions
         self._runner: web.AppRunner | None = None
-        self._server: asyncio.Server | accept_line.AcceptLine | None = None
+        self._server: asyncio.Server | accept_queue.AcceptQueue | None = None
         self._accepts: _Accepts | None = None
 
     async def start(self, app: web.Application) -> None:
@@ -357,13 +357,13 @@ class Listener:
             raise
         self._runner = runner
 
-    async def _listen(self, accepts: _Accepts) -> asyncio.Server | accept_line.AcceptLine:
+    async def _listen(self, accepts: _Accepts) -> asyncio.Server | accept_queue.AcceptQueue:
         loop = asyncio.get_running_loop()
         options: dict[str, Any] = {"ssl": self._context}
         if self._context is not None:
             # aiohttp's own site classes cannot limit the time that TLS takes to begin and to end.
             options.update(ssl_handshake_timeout=tls.HANDSHAKE_S_MAX, ssl_shutdown_timeout=tls.SHUTDOWN_S_MAX)
-        has_line = self._for_sessions and self._context is not None and accept_line.IS_SUPPORTED
+        has_line = self._for_sessions and self._context is not None and accept_queue.IS_SUPPORTED
         server = await loop.create_server(
             accepts, self.host, self.port, backlog=BACKLOG, reuse_address=True, start_serving=not has_line, **options
         )
@@ -378,7 +378,7 @@ class Listener:
                 each.listen(BACKLOG)
             on_failure.pop_all()
         shake_hands = partial(loop.connect_accepted_socket, accepts, **options)
-        return accept_line.AcceptLine(listening, shake_hands, self.open_files)
+        return accept_queue.AcceptQueue(listening, shake_hands, self.open_files)
 
     async def drain(self) -> int:
         """Take no further request, and wait for the answers to the begun ones. Return how many clients still wait."""
@@ -388,7 +388,7 @@ class Listener:
     async def stop_accepting(self) -> None:
         """Stop listening. Open connections stay."""
         server, self._server = self._server, None
-        if isinstance(server, accept_line.AcceptLine):
+        if isinstance(server, accept_queue.AcceptQueue):
             await server.stop()
         elif server is not None:
             await _close(server)

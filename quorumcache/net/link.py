@@ -28,7 +28,7 @@ from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.core.messages import AnyReply
 from quorumcache.errors import printable
 from quorumcache.net import liveness
-from quorumcache.net.dial_line import line_to
+from quorumcache.net.dial_queue import line_to
 from quorumcache.net.pings import Pings, cut
 from quorumcache.net.tls import NodePin, WrongNodeKey, binding_to, pinned
 from quorumcache.wire import codec
@@ -218,10 +218,10 @@ class Link:
                 try:
                     if self._task is not None:  # A library may have swallowed the cancellation from `stop`.
                         await self._serve(session)
-                except Exception as fault:  # noqa: BLE001 - `_note` logs a bug; the link must go on
-                    self._note(fault, str(fault) or type(fault).__name__)
-                    if isinstance(fault, Unreadable):
-                        self.misbehaved = str(fault)
+                except Exception as error:  # noqa: BLE001 - `_note` logs a bug; the link must go on
+                    self._note(error, str(error) or type(error).__name__)
+                    if isinstance(error, Unreadable):
+                        self.misbehaved = str(error)
                 finally:
                     self._go_down()
                     await _close(session.websocket, session.pin)
@@ -273,17 +273,17 @@ class Link:
         try:
             async with asyncio.timeout(liveness.CONNECT_S_MAX):
                 session = await self._open()
-        except Exception as fault:  # noqa: BLE001 - `_note` logs a bug; the link must go on
+        except Exception as error:  # noqa: BLE001 - `_note` logs a bug; the link must go on
             if not self.up and not self._spares:
-                words = words_of(fault, tls=self._configuration.tls)
-                self._note(fault, words or f"no answer within {liveness.CONNECT_S_MAX:g} s")
-                if isinstance(fault, WrongNodeKey):
+                words = words_of(error, tls=self._configuration.tls)
+                self._note(error, words or f"no answer within {liveness.CONNECT_S_MAX:g} s")
+                if isinstance(error, WrongNodeKey):
                     self.misbehaved = self.problem
                 if not self.is_away:
                     self.is_away = True
                     self._on_change(self.node.index, False, 0)
-            _drop_tracebacks(fault)
-            return _means_absent(fault)
+            _drop_tracebacks(error)
+            return _means_absent(error)
         session.is_first = is_first
         self._spares.append(session)
         return False
@@ -340,13 +340,13 @@ class Link:
             except TimeoutError:
                 self._liveness.slept(quiet_s)
 
-    def _note(self, fault: Exception, problem: str) -> None:
-        """Keep the reason why there is no session. Log `fault` unless a network or a node can cause it."""
+    def _note(self, error: Exception, problem: str) -> None:
+        """Keep the reason why there is no session. Log `error` unless a network or a node can cause it."""
         self.problem = problem
         # Resolvers raise UnicodeError for a malformed name.
-        if not isinstance(fault, aiohttp.ClientError | OSError | UnicodeError | Unreadable | _NoSession):
+        if not isinstance(error, aiohttp.ClientError | OSError | UnicodeError | Unreadable | _NoSession):
             _log.error(
-                "the session with %s failed because of a bug, and is opened again", self.node.name, exc_info=fault
+                "the session with %s failed because of a bug, and is opened again", self.node.name, exc_info=error
             )
 
     async def _rest(self, least_s: float, most_s: float) -> None:
@@ -396,8 +396,8 @@ class Link:
                     f"{self.node.name}: another node, another cluster or an impostor answers at this address"
                 )
                 raise _NoSession(self.misbehaved) from None
-            except Unreadable as fault:
-                self.misbehaved = f"it does not speak this protocol ({fault})"
+            except Unreadable as error:
+                self.misbehaved = f"it does not speak this protocol ({error})"
                 raise _NoSession(self.misbehaved) from None
             if isinstance(outcome, Refused):
                 raise _NoSession(f"the node refused the session: {printable(outcome.detail)}")
@@ -542,46 +542,46 @@ def _jitter() -> float:
     return 0.75 + random.random() / 4
 
 
-def _drop_tracebacks(fault: BaseException | None) -> None:
+def _drop_tracebacks(error: BaseException | None) -> None:
     """Break the reference cycles of aiohttp's errors. Each holds its request, and nodes seldom collect garbage."""
-    while fault is not None and fault.__traceback__ is not None:
-        fault.__traceback__ = None
-        fault = fault.__cause__
+    while error is not None and error.__traceback__ is not None:
+        error.__traceback__ = None
+        error = error.__cause__
 
 
-def _means_absent(fault: BaseException) -> bool:
+def _means_absent(error: BaseException) -> bool:
     """Return whether a failed attempt to connect shows that no node runs at the address.
 
     A refused connection is only one sign. A stopped container loses its host name, and a forwarded port hangs up.
     """
-    is_cut = isinstance(fault, aiohttp.ClientOSError | aiohttp.ServerDisconnectedError)
-    return is_cut and not isinstance(fault, aiohttp.ClientSSLError)
+    is_cut = isinstance(error, aiohttp.ClientOSError | aiohttp.ServerDisconnectedError)
+    return is_cut and not isinstance(error, aiohttp.ClientSSLError)
 
 
-def words_of(fault: BaseException, *, tls: bool) -> str:
+def words_of(error: BaseException, *, tls: bool) -> str:
     """Return why a node could not be reached, in the operating system's words if possible.
 
     `tls` says if TLS was used.
     """
-    if tls and isinstance(fault, aiohttp.ClientSSLError | ssl.SSLError | ConnectionResetError):
-        inner = fault.os_error if isinstance(fault, aiohttp.ClientConnectorError) else fault
+    if tls and isinstance(error, aiohttp.ClientSSLError | ssl.SSLError | ConnectionResetError):
+        inner = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
         reason = getattr(inner, "reason", None) or str(inner) or type(inner).__name__
         return (
             f"no TLS session ({reason}): the server at this address does not speak TLS 1.3; "
             "if it is the node, it works under another configuration, with tls = false"
         )
-    if not tls and isinstance(fault, aiohttp.ServerDisconnectedError | aiohttp.ClientResponseError):
+    if not tls and isinstance(error, aiohttp.ServerDisconnectedError | aiohttp.ClientResponseError):
         return (
-            f"it gave no valid answer to a connection without TLS ({fault.__class__.__name__}); "
+            f"it gave no valid answer to a connection without TLS ({error.__class__.__name__}); "
             "if it is the node, it works under another configuration, with tls = true"
         )
-    if isinstance(fault, aiohttp.ClientConnectorError):
-        if isinstance(fault.os_error, ConnectionResetError):
+    if isinstance(error, aiohttp.ClientConnectorError):
+        if isinstance(error.os_error, ConnectionResetError):
             return "it closed the connection at once"
-        number = fault.os_error.errno
+        number = error.os_error.errno
         # A negative or missing number comes from the name lookup, whose error has its own text.
-        return os.strerror(number) if number is not None and number > 0 else str(fault.os_error)
-    return str(fault)
+        return os.strerror(number) if number is not None and number > 0 else str(error.os_error)
+    return str(error)
 
 
 class _NoSession(Exception):

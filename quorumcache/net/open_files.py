@@ -55,8 +55,8 @@ class OpenFiles:
         try:
             descriptor = os.open(os.devnull, os.O_RDONLY)
             os.close(descriptor)
-        except OSError as fault:
-            descriptor = files_max() if fault.errno in (errno.EMFILE, errno.ENFILE) else 0
+        except OSError as error:
+            descriptor = files_max() if error.errno in (errno.EMFILE, errno.ENFILE) else 0
         if is_spare(descriptor):
             self._report(self._note_shortage())
         return time.monotonic() < self._short_until_s

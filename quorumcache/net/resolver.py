@@ -47,8 +47,8 @@ def _begin(question: _Question) -> Future[list[Any]]:
             finally:
                 del _running[name]
             fresh.set_result(found)
-        except Exception as fault:  # noqa: BLE001 - the callers raise it
-            fresh.set_exception(fault)
+        except Exception as error:  # noqa: BLE001 - the callers raise it
+            fresh.set_exception(error)
 
     try:
         threading.Thread(target=look_up, name="quorumcache lookup", daemon=True).start()

@@ -21,17 +21,17 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from quorumcache.core.config import Configuration
 from quorumcache.core.messages import Reply, Request
 from quorumcache.core.node.earlier_clients import REVOKED_FIELDS_PROTOCOL
-from quorumcache.core.node.pieces import SplitRequest
+from quorumcache.core.node.split_requests import SplitRequest
 from quorumcache.core.types.checkpoints import CHECKPOINT_PROTOCOL
 from quorumcache.net import tls
 from quorumcache.net.admission import Admission
 from quorumcache.net.answers import Answers, Responder
 from quorumcache.net.at_once import AtOnce
 from quorumcache.net.backlog import Backlog
-from quorumcache.net.fair_turns import Turns
+from quorumcache.net.fair_scheduler import FairScheduler
 from quorumcache.net.group_commit import GroupCommit
 from quorumcache.net.held_answers import HeldAnswers
-from quorumcache.net.http_server import Connection, Listener, error
+from quorumcache.net.http_server import HttpConnection, Listener, error
 from quorumcache.net.open_files import OpenFiles
 from quorumcache.net.pings import Pings, cut_when_silent
 from quorumcache.net.stopping import drained
@@ -163,12 +163,12 @@ class NodeServer:
         #: Lets sessions share a transaction, if the node has storage.
         self.group: GroupCommit | None = None
         self._key = key
-        self._protocols: dict[Connection, int] = {}
+        self._protocols: dict[HttpConnection, int] = {}
         self._handler = handler
         self._compress = compress
         self._admission = Admission(sessions_max, frozenset(node.key for node in configuration.nodes))
         #: Decides which key's requests are next. Nodes are exempt, because they forward what clients wrote.
-        self.turns = Turns(is_exempt=lambda client: client in self._admission.nodes)
+        self.turns = FairScheduler(is_exempt=lambda client: client in self._admission.nodes)
         self._wrap = wrap
         self._timings = Timings()
         self._backlog = Backlog()
@@ -176,7 +176,7 @@ class NodeServer:
         self._sockets: set[web.WebSocketResponse] = set()
         self._at_once: set[AtOnce] = set()
         #: Connections that are receiving a large message.
-        self._large: set[Connection] = set()
+        self._large: set[HttpConnection] = set()
 
     @property
     def sessions(self) -> StatusRecord:
@@ -302,7 +302,7 @@ class NodeServer:
         self._sockets.add(websocket)
         admission, client = self._admission, None
         connection = request.protocol
-        assert isinstance(connection, Connection)
+        assert isinstance(connection, HttpConnection)
         connection.on_large = self._bound_unread
         connection.pace(websocket)
 
@@ -331,10 +331,10 @@ class NodeServer:
                 self.outdated_count += CHECKPOINT_PROTOCOL not in protocols
                 self.earlier_count += PROTOCOL not in protocols
                 await self._serve(websocket, channel, connection, protocols[-1])
-        except Unreadable as fault:
+        except Unreadable as error:
             # The client caused this error, so only its session ends.
             self.sessions_broken_count += 1
-            await self._close(websocket, aiohttp.WSCloseCode.PROTOCOL_ERROR, str(fault))
+            await self._close(websocket, aiohttp.WSCloseCode.PROTOCOL_ERROR, str(error))
         except TimeoutError:
             self.sessions_broken_count += 1
             await self._close(websocket, aiohttp.WSCloseCode.POLICY_VIOLATION, "the client was silent for too long")
@@ -356,7 +356,7 @@ class NodeServer:
             _free_session(websocket)
         return websocket
 
-    def _bound_unread(self, connection: Connection) -> None:
+    def _bound_unread(self, connection: HttpConnection) -> None:
         """Count the parts of a large message.
 
         If the incomplete messages of one client's key take too much memory, end its connection that takes the most.
@@ -459,7 +459,7 @@ class NodeServer:
         return (h.TOO_MANY, too_many) if too_many else None
 
     async def _serve(
-        self, websocket: web.WebSocketResponse, channel: h.Channel, connection: Connection, protocol: int
+        self, websocket: web.WebSocketResponse, channel: h.Channel, connection: HttpConnection, protocol: int
     ) -> None:
         handler, client = self._handler, channel.client
         if protocol < REVOKED_FIELDS_PROTOCOL and client not in self._admission.nodes:
@@ -486,7 +486,7 @@ class NodeServer:
         self,
         websocket: web.WebSocketResponse,
         channel: h.Channel,
-        connection: Connection,
+        connection: HttpConnection,
         handler: Handler,
         answers: Answers,
     ) -> None:

@@ -38,8 +38,8 @@ def routes_of(take: Callable[[bytes], None], held: Callable[[], list[bytes]]) ->
     async def on_post(request: web.Request) -> web.Response:
         try:
             take(base64.b64decode(request.headers.get("Testimony", "")))
-        except (Malformed, ValueError) as fault:
-            return error(400, "bad_request", str(fault))
+        except (Malformed, ValueError) as cause:
+            return error(400, "bad_request", str(cause))
         return web.Response(status=204)
 
     async def on_get(_request: web.Request) -> web.Response:
@@ -81,6 +81,6 @@ async def _exchange(
                 size = min(response.content_length or 0, _LISTED_MAX * (TESTIMONY_BYTES_MAX + 8))
                 listed: list[bytes] = _list_decoder.decode(await response.content.readexactly(size))
                 return listed
-    except (aiohttp.ClientError, OSError, EOFError, ValueError, msgspec.DecodeError) as fault:
-        _log.debug("%s %s failed: %r", method, url, fault)
+    except (aiohttp.ClientError, OSError, EOFError, ValueError, msgspec.DecodeError) as error:
+        _log.debug("%s %s failed: %r", method, url, error)
         return []

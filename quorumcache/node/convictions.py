@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from quorumcache.core.node.misbehaviour import recall
+from quorumcache.core.node.handlers.misbehaviour import recall
 from quorumcache.errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -32,8 +32,8 @@ class DataPlace:
         try:
             self._had_data = self._has_transactions()
             self._last_place = self._read()
-        except OSError as fault:
-            raise DiskFailed(f"{fault.filename or record}: cannot be used: {fault.strerror}") from None
+        except OSError as error:
+            raise DiskFailed(f"{error.filename or record}: cannot be used: {error.strerror}") from None
 
     def note_start(self, name: str, *, resumed: bool) -> None:
         """Warn if the node `name` has started without its last database, and note the present place."""
@@ -43,8 +43,8 @@ class DataPlace:
         if self._place not in ("", self._last_place):
             try:
                 replace_file(self._record / _PLACE_FILE, f"{quote(os.fsencode(self._place))}\n")
-            except OSError as fault:
-                _log.warning("%s: the place of the database cannot be noted: %s", self._record, fault.strerror)
+            except OSError as error:
+                _log.warning("%s: the place of the database cannot be noted: %s", self._record, error.strerror)
 
     def _warning(self, name: str) -> str:
         now = f"does not find its database in {self._place}" if self._place else "runs without --storage sqlite"

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from quorumcache.core.node.key_record import KeyRecord
 from quorumcache.core.node.lifecycle import Lifecycle
+from quorumcache.core.node.lifecycle.key_record import KeyRecord
 from quorumcache.storage import Storage
 from quorumcache.storage.interface import EmptyStart
 from quorumcache.telemetry.node_status import NodeStatus

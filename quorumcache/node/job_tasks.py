@@ -1,4 +1,4 @@
-"""Runs the background jobs of a node's lifecycle (core/node/jobs.py), each in a task with its own sessions."""
+"""Runs the background jobs of a node (core/node/lifecycle/jobs.py), each in a task with its own sessions."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.node.jobs import Job, Outbox
 from quorumcache.core.node.lifecycle import Lifecycle
+from quorumcache.core.node.lifecycle.jobs import BackgroundJob, Outbox
 from quorumcache.net.peers import Peers
 from quorumcache.wire.keys import SigningKey
 
@@ -33,7 +33,7 @@ class JobTasks:
         self._clock_us = clock_us
         self._after_step = after_step
         self._before_step = before_step
-        self._running: dict[Job, asyncio.Task[None]] = {}
+        self._running: dict[BackgroundJob, asyncio.Task[None]] = {}
         #: Cancelled tasks that may still be closing their sessions.
         self._ending: list[asyncio.Task[None]] = []
 
@@ -56,13 +56,13 @@ class JobTasks:
         self._keep_only([])
         await asyncio.gather(*self._ending, return_exceptions=True)
 
-    def _keep_only(self, jobs: list[Job]) -> None:
+    def _keep_only(self, jobs: list[BackgroundJob]) -> None:
         for job in [job for job in self._running if job not in jobs]:
             task = self._running.pop(job)
             task.cancel()
             self._ending.append(task)
 
-    async def _run(self, job: Job) -> None:
+    async def _run(self, job: BackgroundJob) -> None:
         """Run `job` until the task is cancelled."""
         lifecycle, clock_us = self._lifecycle, self._clock_us
         await asyncio.sleep(max(0, job.begin_us - clock_us()) / 1e6)

@@ -9,9 +9,9 @@ from pathlib import Path
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.succession import all_nodes_rejoin
-from quorumcache.core.node.applicant import Applicant
-from quorumcache.core.node.jobs import TICK_US
-from quorumcache.core.node.key_record import KeyRecord, chain_from, note_missed_step
+from quorumcache.core.node.lifecycle.applicant import Applicant
+from quorumcache.core.node.lifecycle.jobs import TICK_US
+from quorumcache.core.node.lifecycle.key_record import KeyRecord, chain_from, note_missed_step
 from quorumcache.files.sealrecord import SealRecord
 from quorumcache.net.epoch_change import steps_from
 from quorumcache.net.peers import Peers

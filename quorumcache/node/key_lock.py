@@ -23,6 +23,6 @@ def key_locked(file: Path, mode: str) -> Iterator[None]:
             raise Misuse(
                 f"{file}: a node with this key is running already: stop it first, or give this node a key of its own"
             ) from None
-        except OSError as fault:
-            _log.warning("%s cannot be locked, so a second node with this key may go unnoticed: %s", file, fault)
+        except OSError as error:
+            _log.warning("%s cannot be locked, so a second node with this key may go unnoticed: %s", file, error)
         yield

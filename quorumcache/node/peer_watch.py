@@ -12,7 +12,7 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import NodeInfo
-from quorumcache.core.node.membership import Membership
+from quorumcache.core.node.lifecycle.membership import Membership
 from quorumcache.net.peers import Peers
 from quorumcache.net.reachability import PeerLog, quorum_margin
 from quorumcache.node.peer_checks import PeerChecks

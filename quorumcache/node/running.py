@@ -1,4 +1,4 @@
-"""Runs one node: connects its lifecycle (core/node/lifecycle.py) to a clock, storage and a server."""
+"""Runs one node: connects its lifecycle (core/node/lifecycle/lifecycle.py) to a clock, storage and a server."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.node.earlier_clients import for_earlier_client
 from quorumcache.core.node.held_requests import HeldRequests
-from quorumcache.core.node.jobs import TICK_US
 from quorumcache.core.node.lifecycle import Lifecycle
-from quorumcache.core.node.membership import Moved
+from quorumcache.core.node.lifecycle.jobs import TICK_US
+from quorumcache.core.node.lifecycle.membership import Moved
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.pieces import SplitRequest
+from quorumcache.core.node.split_requests import SplitRequest
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.journal import Journal
-from quorumcache.core.node.store.values import Values
+from quorumcache.core.node.store.values import ValueStore
 from quorumcache.errors import DiskFailed
 from quorumcache.files.sealrecord import SealRecord
 from quorumcache.net.group_commit import GroupCommit, Stored
@@ -247,16 +247,16 @@ class RunningNode:
             missing = list(values.missing)
             try:
                 found = self.storage.fetch(missing) if missing else []
-            except DiskFailed as fault:
+            except DiskFailed as error:
                 values.missing.clear()
-                self._fail(fault)
+                self._fail(error)
                 return False
             for held, salted in zip(missing, found, strict=True):
                 values.warm(held, salted)
         return True
 
-    def _values(self) -> Iterator[Values]:
-        """Yield the `Values` of the present epoch, and of the previous one while the node still keeps its state."""
+    def _values(self) -> Iterator[ValueStore]:
+        """Yield the `ValueStore` of the present epoch, and of the previous one while the node still keeps its state."""
         nodes = [self.node]
         if self.membership.ended is not None and self.membership.ended.node is not self.node:
             nodes.append(self.membership.ended.node)
@@ -317,8 +317,8 @@ class RunningNode:
                 self.storage.claim_note()
             else:
                 outdate_databases(record.directory)
-        except OSError as fault:
-            raise DiskFailed(f"{record.directory}: cannot be written: {fault.strerror}") from None
+        except OSError as error:
+            raise DiskFailed(f"{record.directory}: cannot be written: {error.strerror}") from None
 
     async def stop(self) -> None:
         """Stop listening and end the background work."""
@@ -365,9 +365,9 @@ class RunningNode:
                     self.lifecycle.tick_stored()
                     self._empty_starts.update(self.clock_us())
                 await asyncio.sleep(TICK_US / 1e6)
-        except Exception as fault:
+        except Exception as error:
             # Any error ends the background work, so the program that runs the node has to see it and end the node.
-            self.failure = fault
+            self.failure = error
             self.failed.set()
             raise
         finally:
@@ -411,8 +411,8 @@ class RunningNode:
         if self._has_changes():
             try:
                 self.storage.write(journal, self.node.slots)
-            except NotStored as fault:
-                self._freeze(journal, fault)
+            except NotStored as error:
+                self._freeze(journal, error)
                 return False
             if values is not None and journal.reported_bytes:
                 values.cool_excess()
@@ -506,8 +506,8 @@ class RunningNode:
         if self._journal is not None and not (self.lifecycle.is_stuck or self.node.slots.frozen):
             try:
                 self.storage.forget_left(FORGET_AT_ONCE, latest=not self._keeps_left())
-            except NotStored as fault:
-                self._freeze(self._journal, fault)
+            except NotStored as error:
+                self._freeze(self._journal, error)
 
     def _keeps_left(self) -> bool:
         ended = self.membership.ended

@@ -8,7 +8,7 @@ from typing import Final
 from quorumcache.core import messages as m
 from quorumcache.core.model import slot_parts
 from quorumcache.core.node.lifecycle import Lifecycle
-from quorumcache.core.node.membership import Moved
+from quorumcache.core.node.lifecycle.membership import Moved
 from quorumcache.node.peer_watch import PeerWatch
 from quorumcache.storage import Storage
 from quorumcache.telemetry.node_status import NodeStatus, StatusRecord

@@ -10,7 +10,7 @@ from quorumcache.storage.interface import Earlier
 
 
 class StateInStorage:
-    """Implements `StoredState` (core/node/stored_state.py) with `storage`. The caller closes the storage."""
+    """Implements `StoredState` (core/node/lifecycle/stored_state.py) with `storage`. The caller closes the storage."""
 
     def __init__(self, storage: Storage) -> None:
         self.keeps = storage.keeps
@@ -26,14 +26,14 @@ class StateInStorage:
     def write(self, node: Node, journal: Journal) -> None:
         try:
             self._storage.write(journal, node.slots)
-        except NotStored as fault:
-            raise _no_room(fault) from None
+        except NotStored as error:
+            raise _no_room(error) from None
 
     def move(self, node: Node, journal: Journal) -> None:
         try:
             self._storage.move(_identity_of(node), journal, node.slots)
-        except NotStored as fault:
-            raise _no_room(fault) from None
+        except NotStored as error:
+            raise _no_room(error) from None
 
     def keep_order(self, order: bytes) -> None:
         if isinstance(self._storage, SqliteStorage):

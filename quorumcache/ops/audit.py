@@ -103,8 +103,8 @@ class Auditor:
     def _keep(self, proof: Proof, source: str) -> None:
         try:
             verdict = proves(proof, self._verifier)
-        except Malformed as fault:
-            self._trouble(f"{source} sent a proof that proves nothing: {fault}")
+        except Malformed as error:
+            self._trouble(f"{source} sent a proof that proves nothing: {error}")
             return
         if verdict.key not in self._accused:
             self._accused.add(verdict.key)
@@ -208,8 +208,8 @@ class Auditor:
             )
             try:
                 check_witnessed(digest, info.key, now, self._verifier)
-            except Malformed as fault:
-                self._trouble(f"{info.name} signed an invalid answer: {fault}")
+            except Malformed as error:
+                self._trouble(f"{info.name} signed an invalid answer: {error}")
                 continue
             before = self.memory.get((node, slot))
             if before is not None:

@@ -16,8 +16,8 @@ from quorumcache.core.config import SignedConfiguration
 from quorumcache.core.model import SALT_BYTES, Entry, header_is_mark, header_slot, slot_of, slot_parts
 from quorumcache.errors import Unavailable
 from quorumcache.ops.backup_file import BackupWriter, Contents, name_of
-from quorumcache.ops.cut import Copy, CutSearch, content_of, decision_in
-from quorumcache.ops.feeds import FeedsLost, Follower, follow
+from quorumcache.ops.cut import CutSearch, ReadSummary, content_of, decision_in
+from quorumcache.ops.feeds import FeedFollower, FeedsLost, follow
 from quorumcache.ops.paged_values import (
     PagesMissing,
     fields_slot,
@@ -162,7 +162,7 @@ class _ExactCopy:
                     await self._fetch_pages(stored.slot)
             self._show_counts()
 
-    async def _find_cut(self, follower: Follower, wait_s: float) -> bool:
+    async def _find_cut(self, follower: FeedFollower, wait_s: float) -> bool:
         spool, pages_s = self._spool, time.monotonic()
         self._all_changes_until_s = pages_s + ALL_CHANGES_S
         end_s = pages_s + wait_s
@@ -173,7 +173,7 @@ class _ExactCopy:
             copies = {}
             async for stored in self._reader.read(sorted({*changed, *self._search.wanted()})):
                 self._put(stored, is_held=True)
-                copies[stored.slot] = Copy.of(stored.seen())
+                copies[stored.slot] = ReadSummary.of(stored.seen())
             is_complete = len(changed) < ROUND_KEYS_MAX
             if self._search.take(copies, began_s, time.monotonic(), is_complete=is_complete) and await self._check():
                 spool.discard_held()

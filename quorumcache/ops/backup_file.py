@@ -112,7 +112,7 @@ class Contents:
         return bool(self.counts[namespace] or self.damaged_counts[namespace])
 
 
-class Key(NamedTuple):
+class BackupKey(NamedTuple):
     """A key with its verified entries: a single one, or a base and its fields."""
 
     namespace: str
@@ -127,7 +127,7 @@ class Key(NamedTuple):
         return self.content.salted[SALT_BYTES:]
 
 
-class Page(NamedTuple):
+class BackupPage(NamedTuple):
     """A page of a collection in a backup. `at` is its position in the file."""
 
     slot: bytes
@@ -231,8 +231,8 @@ class Backup:
                 raise InvalidProof("an earlier configuration in the backup is not of its cluster")
             try:
                 chain.append(read_document(document))
-            except ConfigurationError as fault:
-                raise InvalidProof(f"an earlier configuration in the backup is not valid: {fault}") from None
+            except ConfigurationError as error:
+                raise InvalidProof(f"an earlier configuration in the backup is not valid: {error}") from None
         self._verifier = Verifier(verify, [x for x in chain if x.epoch >= self.configuration.oldest_epoch])
         self._entries_at = file.tell()
 
@@ -266,7 +266,7 @@ class Backup:
                 show(f"checked the pages of {100 * at // size} % of the file")
         return contents
 
-    def keys(self, namespace: str) -> Iterator[Key]:
+    def keys(self, namespace: str) -> Iterator[BackupKey]:
         """Yield the keys of a namespace. The entries are verified again, because the file may have changed."""
         is_exact = self.namespaces[namespace].type == EXACT
         query = "SELECT slot, at FROM keys WHERE slot > ? AND slot < ? ORDER BY at"
@@ -275,7 +275,7 @@ class Backup:
             if not is_page and (key := self._key_at(at)) is not None:
                 yield key
 
-    def key_in(self, slot: bytes) -> Key | None:
+    def key_in(self, slot: bytes) -> BackupKey | None:
         """Return the key in `slot`, or None."""
         place = self._place(slot)
         return None if place is None else self._key_at(place.at)
@@ -286,7 +286,7 @@ class Backup:
         found = None if place is None else self._entries(place.at)
         return set() if found is None else {entry.header for entry in found[0]}
 
-    def pages_of(self, key: Key) -> list[Page]:
+    def pages_of(self, key: BackupKey) -> list[BackupPage]:
         """Return the pages of a key, if it is a large value or Redis collection. Raises PagesMissing."""
 
         def stored(slot: bytes) -> bytes | None:
@@ -299,7 +299,7 @@ class Backup:
             raise PagesMissing(missing)
         return list(filter(None, places.values()))
 
-    def entry_of(self, page: Page) -> Entry:
+    def entry_of(self, page: BackupPage) -> Entry:
         """Return the verified entry of a page."""
         found = self._entries(page.at)
         if found is None or header_slot(found[0][0].header) != page.slot:
@@ -322,11 +322,11 @@ class Backup:
         elif is_key(slot, entry.value):
             contents.count(slot)
 
-    def _place(self, slot: bytes) -> Page | None:
+    def _place(self, slot: bytes) -> BackupPage | None:
         row = self._index.execute("SELECT * FROM keys WHERE slot = ?", (slot,)).fetchone()
-        return None if row is None else Page(*row)
+        return None if row is None else BackupPage(*row)
 
-    def _key_at(self, at: int) -> Key | None:
+    def _key_at(self, at: int) -> BackupKey | None:
         """Return the key that begins at a position, or None if it has no value that could be restored."""
         found = self._entries(at)
         if found is None:
@@ -339,7 +339,7 @@ class Backup:
             content = content_of(seen_in(header, salted), self._is_committed)
             if content is not None and not is_key(slot, content.salted[SALT_BYTES:]):
                 return None
-        return None if content is None else Key(slot_parts(slot)[0].decode(), slot, entries, content)
+        return None if content is None else BackupKey(slot_parts(slot)[0].decode(), slot, entries, content)
 
     def _is_committed(self, mark: Mark) -> bool:
         query = "SELECT 1 FROM decided WHERE identity = ?"
@@ -367,8 +367,8 @@ class Backup:
     def _checked(self, entry: Entry) -> Header:
         try:
             return self._verifier.check_entry(entry)
-        except Malformed as fault:
-            raise InvalidProof(f"an entry in the backup is forged or damaged: {fault}") from None
+        except Malformed as error:
+            raise InvalidProof(f"an entry in the backup is forged or damaged: {error}") from None
 
     def _check_sum(self, end: int) -> None:
         checksum = hashlib.sha256()
@@ -408,5 +408,5 @@ def open_backup(path: Path) -> Iterator[Backup]:
 def _decode(record: bytes, kind: type[T]) -> T:
     try:
         return decode_whole(record, kind)
-    except Unreadable as fault:
-        raise InvalidProof(f"the backup is damaged: {fault}") from None
+    except Unreadable as error:
+        raise InvalidProof(f"the backup is damaged: {error}") from None

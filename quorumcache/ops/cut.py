@@ -21,11 +21,11 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple, Self
 
 from quorumcache.core.client.transaction.commit import OP_TIMES_MAX
-from quorumcache.core.client.transaction.marks import Content, Identity, Mark, Seen
+from quorumcache.core.client.transaction.marks import Content, Mark, Seen, TransactionIdentity
 from quorumcache.core.model import HASH_BYTES, digest_of, header_metadata, header_slot, header_stamp, slot_parts
 
 
-def decision_in(seen: Seen) -> Identity | None:
+def decision_in(seen: Seen) -> TransactionIdentity | None:
     """Return the transaction whose committed anchor `seen` is, or None."""
     mark = seen.mark
     if mark is not None and mark.is_committed and mark.identity.anchor == slot_parts(header_slot(seen.header))[1]:
@@ -41,7 +41,7 @@ def content_of(seen: Seen, is_committed: Callable[[Mark], bool]) -> Content | No
     return mark.new if is_committed(mark) else mark.old
 
 
-class Copy(NamedTuple):
+class ReadSummary(NamedTuple):
     """The result of a read, without the value."""
 
     #: Empty if the slot has no entry.
@@ -49,7 +49,7 @@ class Copy(NamedTuple):
     #: Of the value, or of a mark's old content. Empty if there is none.
     version: bytes
     #: The transaction, if the entry is a mark.
-    identity: Identity | None
+    identity: TransactionIdentity | None
     is_decision: bool
 
     @classmethod
@@ -64,17 +64,17 @@ class Copy(NamedTuple):
         """Return whether the entry is newer than `header`."""
         return header_stamp(self.header) > header_stamp(header)
 
-    def is_like(self, other: Copy) -> bool:
+    def is_like(self, other: ReadSummary) -> bool:
         """Return whether both have one version, so that no transaction between them has changed the slot."""
         return self.version == other.version != b""
 
 
-_UNREAD = Copy(b"", b"", None, False)
+_UNREAD = ReadSummary(b"", b"", None, False)
 
 
 class _Known(NamedTuple):
     since_s: float
-    identity: Identity | None
+    identity: TransactionIdentity | None
 
 
 class CutSearch:
@@ -89,7 +89,7 @@ class CutSearch:
         #: Slot -> the headers of its marks, except those that the copies have long passed.
         self._marks: dict[bytes, dict[bytes, _Known]] = {}
         #: The last three rounds: when each began, and what it read.
-        self._rounds: deque[tuple[float, Mapping[bytes, Copy]]] = deque(maxlen=3)
+        self._rounds: deque[tuple[float, Mapping[bytes, ReadSummary]]] = deque(maxlen=3)
 
     def hear(self, header: bytes, now_s: float) -> None:
         """Note a mark that the feeds have named. The header may be a lie."""
@@ -107,7 +107,9 @@ class CutSearch:
         """Return the slots that the next round has to read."""
         return list(self._marks)
 
-    def take(self, copies: Mapping[bytes, Copy], began_s: float, now_s: float, *, is_complete: bool = True) -> bool:
+    def take(
+        self, copies: Mapping[bytes, ReadSummary], began_s: float, now_s: float, *, is_complete: bool = True
+    ) -> bool:
         """Take the reads of a round, and return whether the copies *before* this round are a cut.
 
         A round that left out a changed slot is not complete.
@@ -128,8 +130,8 @@ class CutSearch:
     def _is_cut(self) -> bool:
         (_, previous), (_, cut), (_, following) = self._rounds
         decided = {copy.identity for copy in cut.values() if copy.is_decision}
-        behind: set[Identity | None] = set()
-        ahead: set[Identity | None] = set()
+        behind: set[TransactionIdentity | None] = set()
+        ahead: set[TransactionIdentity | None] = set()
         for slot, marks in self._marks.items():
             before, copy, after = previous.get(slot, _UNREAD), cut.get(slot, _UNREAD), following.get(slot)
             for header, identity in _identities(marks).items():
@@ -152,7 +154,7 @@ class CutSearch:
         self._marks = {slot: marks for slot, marks in kept if marks}
 
 
-def _identities(marks: Mapping[bytes, _Known]) -> dict[bytes, Identity | None]:
+def _identities(marks: Mapping[bytes, _Known]) -> dict[bytes, TransactionIdentity | None]:
     """Return the transaction of each mark of one slot. A mark that replaces a mark is of the same transaction."""
     found = {header: known.identity for header, known in marks.items()}
     by_digest = {digest_of(header): header for header in marks}

@@ -13,7 +13,7 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.node.reports import SUM_BYTES
+from quorumcache.core.node.handlers.reports import SUM_BYTES
 from quorumcache.ops.sessions import open_sessions
 
 #: The pause between two comparisons.

@@ -52,7 +52,7 @@ class _Feed:
     unconfirmed: set[bytes] = field(default_factory=set)
 
 
-class Follower:
+class FeedFollower:
     """Gives the headers of a namespace's writes to `report`. `follow` returns one.
 
     A lying node can cause a false report only if it answers sooner than a correct node.
@@ -180,10 +180,10 @@ async def follow(
     report: Callable[[list[bytes]], None],
     *,
     timeout_s: float,
-) -> AsyncIterator[Follower]:
+) -> AsyncIterator[FeedFollower]:
     """Yield a follower that reports all writes from now on, and some earlier ones. Raises Unavailable."""
     async with Peers(configuration, range(len(configuration.nodes)), key) as peers:
-        follower = Follower(configuration, peers, namespace, report, timeout_s)
+        follower = FeedFollower(configuration, peers, namespace, report, timeout_s)
         await follower.begin()
         task = asyncio.create_task(follower.keep_up())
         try:

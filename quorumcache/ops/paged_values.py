@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from quorumcache.client.large_values.layout import layout_of
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import slot_of, slot_parts
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
 from quorumcache.driver.values.envelope import is_long_string
 from quorumcache.errors import InvalidValue
-from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.homes import moves_to
-from quorumcache.redis_store.large_layout import layout_of
+from quorumcache.redis_store.errors import ErrorReply
+from quorumcache.redis_store.location import moves_to
 from quorumcache.redis_store.records import (
     BODY_AT,
     NUMBER_BYTES,
@@ -107,5 +107,5 @@ def page_slots(slot: bytes, value: bytes, content_of: Callable[[bytes], bytes | 
 
     try:
         return list(map(slot_of_page, page_numbers(ReadOnlyPages(load), value[BODY_AT:])))
-    except Fault:
+    except ErrorReply:
         raise PagesMissing([]) from None

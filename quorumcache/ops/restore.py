@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from quorumcache.client import Client
 from quorumcache.client.collections.handle import Handle
+from quorumcache.client.large_values.layout import layout_of
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.model import EXACT
@@ -26,10 +27,9 @@ from quorumcache.driver.values.envelope import escape
 from quorumcache.errors import Misuse, OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.files.data_keys import DataKeys
 from quorumcache.ops import rewrite
-from quorumcache.ops.backup_file import Backup, Key, Page, name_of
+from quorumcache.ops.backup_file import Backup, BackupKey, BackupPage, name_of
 from quorumcache.ops.paged_values import PagesMissing, fields_slot, has_pages, page_number
-from quorumcache.redis_store.homes import moves_to
-from quorumcache.redis_store.large_layout import layout_of
+from quorumcache.redis_store.location import moves_to
 
 _log = logging.getLogger("quorumcache.restore")
 
@@ -40,7 +40,7 @@ ROUND_BYTES: Final = 8 << 20
 #: The result for one key of the backup.
 Result = Literal["restored", "exists", "expired", "revoked", "empty", "crowded", "damaged"]
 #: A key with its pages, which are None if some are missing.
-_Whole = tuple[Key, list[Page] | None]
+_Whole = tuple[BackupKey, list[BackupPage] | None]
 
 
 def check_fit(backup: Backup, namespaces: Collection[str], target: Configuration) -> None:
@@ -70,7 +70,7 @@ def homes_in(backup: Backup, namespaces: Collection[str]) -> list[str]:
     return [name for name in backup.namespaces if name in homes and any(_moved_keys(backup, name, namespaces))]
 
 
-def _moved_keys(backup: Backup, home: str, namespaces: Collection[str]) -> Iterator[Key]:
+def _moved_keys(backup: Backup, home: str, namespaces: Collection[str]) -> Iterator[BackupKey]:
     for key in backup.keys(home):
         fields = fields_slot(backup.configuration, key.slot, key.value)
         if fields is not None and slot_parts(fields)[0].decode() in namespaces:
@@ -136,7 +136,7 @@ class Restorer:
             self._show_pages()
         return results
 
-    async def restore_one(self, key: Key, replaces: bytes = b"") -> Result:
+    async def restore_one(self, key: BackupKey, replaces: bytes = b"") -> Result:
         """Restore one key of the backup. `replaces` is for `rewrite.write_exact`. Raises the client's errors."""
         return await self._restore(*self._with_pages(key), replaces)
 
@@ -145,7 +145,7 @@ class Restorer:
             self._clients[name] = self._client.namespace(name, attempts=3)
         return self._clients[name]
 
-    def _with_pages(self, key: Key) -> _Whole:
+    def _with_pages(self, key: BackupKey) -> _Whole:
         try:
             return key, self._backup.pages_of(key)
         except PagesMissing:
@@ -166,7 +166,7 @@ class Restorer:
                     keys, count, size = [], 0, 0
             yield keys
 
-    async def _restore(self, key: Key, pages: list[Page] | None, replaces: bytes = b"") -> Result:
+    async def _restore(self, key: BackupKey, pages: list[BackupPage] | None, replaces: bytes = b"") -> Result:
         client = self._client_of(key.namespace)
         operations = client._operations
         fields = fields_slot(self._backup.configuration, key.slot, key.value) if operations.is_exact else None
@@ -198,7 +198,7 @@ class Restorer:
             is_written = await rewrite.write_exact(operations, key, overwrite=self._overwrite, replaces=replaces)
         return "restored" if is_written else "exists"
 
-    def _without_distrusted(self, operations: Operations, key: Key) -> Key:
+    def _without_distrusted(self, operations: Operations, key: BackupKey) -> BackupKey:
         """Return a key with fields as readers would see it after the revocation. Return `key` if that loses nothing."""
         (base, *entries), fields = key.entries, rewrite.fields_of(key)
         shown = without_writers(fields, self._distrusted)
@@ -209,7 +209,7 @@ class Restorer:
         self.excluded |= writers - self._backup.configuration.revoked
         return key._replace(entries=[base, *left]) if writers else key
 
-    async def _has_other_fields(self, key: Key) -> bool:
+    async def _has_other_fields(self, key: BackupKey) -> bool:
         """Return whether the cluster has a map or set that a root would hide, and that is not from the backup."""
         configuration = self._client.configuration
         fields = fields_slot(configuration, key.slot, key.value)
@@ -219,13 +219,13 @@ class Restorer:
         may_read = configuration.rights_table.may_read(self._client._operations.writer or b"", fields)
         return may_read and await rewrite.exists(self._client_of(name)._operations, fields)
 
-    def _read(self, pages: list[Page]) -> Iterator[tuple[int, bytes]]:
+    def _read(self, pages: list[BackupPage]) -> Iterator[tuple[int, bytes]]:
         for page in pages:
             yield page_number(page.slot) or 0, self._backup.entry_of(page).value
             self._pages_count += 1
             self._show_pages()
 
-    async def _restore_register(self, operations: Operations, key: Key, pages: list[Page]) -> Result:
+    async def _restore_register(self, operations: Operations, key: BackupKey, pages: list[BackupPage]) -> Result:
         """Write the stored bytes unchanged.
 
         `Client.set` would escape a value that has an envelope. Readers would then take it for plain bytes (see `escape`
@@ -241,7 +241,7 @@ class Restorer:
         check_written(await operations.write_value(key.slot, PUT, value, key.content.expires_at_us))
         return "restored"
 
-    def _plain_value(self, operations: Operations, key: Key, pages: list[Page]) -> bytes | None:
+    def _plain_value(self, operations: Operations, key: BackupKey, pages: list[BackupPage]) -> bytes | None:
         """Return the decrypted bytes of a plain key, or None if its pages do not belong to it."""
         backup = self._backup
         parts = [key, *filter(None, (backup.key_in(page.slot) for page in pages))]
@@ -258,7 +258,7 @@ class Restorer:
         self._pages_count += len(pages)
         return escape(data)
 
-    async def _restore_fields(self, client: Client, key: Key) -> Result:
+    async def _restore_fields(self, client: Client, key: BackupKey) -> Result:
         operations = client._operations
         if not self._overwrite and await rewrite.is_emptied_by_revocation(operations, key.slot):
             await rewrite.mark_unfinished(operations, key)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, Literal
 
-from quorumcache.core.client.exact.draft import Change, Swap
+from quorumcache.core.client.exact.draft import Replacement, Swap
 from quorumcache.core.client.outcome import Decided, Failed, Found
 from quorumcache.core.client.transaction.marks import Content, seen_in
 from quorumcache.core.config import SignedConfiguration
@@ -47,7 +47,7 @@ from quorumcache.driver.runtime.outcomes import check_written, error_of
 from quorumcache.errors import InvalidProof, PermissionDenied, QuorumCacheError, Unavailable
 from quorumcache.files.data_keys import DataKeys
 from quorumcache.ops import rewrite
-from quorumcache.ops.backup_file import NAMED_MAX, Backup, Key, create_backup, name_of, open_backup
+from quorumcache.ops.backup_file import NAMED_MAX, Backup, BackupKey, create_backup, name_of, open_backup
 from quorumcache.ops.feeds import follow
 from quorumcache.ops.paged_values import PagesMissing, is_tree_page
 from quorumcache.ops.restore import Restorer, is_crowded, revoked_in
@@ -156,7 +156,7 @@ class Trust:
 
 
 @dataclass
-class Report:
+class KeeperReport:
     """The results of `Keeper.run`."""
 
     results: dict[str, Counter[Result]] = field(default_factory=dict)
@@ -201,14 +201,14 @@ class Keeper:
         self._timeout_s = timeout_s
         infos = ((each.epoch, each.writer_by_key(writer)) for each in source.earlier())
         self._last_active_epoch = max((epoch for epoch, info in infos if info and info.status == "active"), default=0)
-        self._report = Report()
+        self._report = KeeperReport()
         self._show: Callable[[str], None] = lambda text: None
         self._pages_count = 0
         #: The headers of the writer's marks in the trusted transaction that was examined last.
         self._trusted_marks: set[bytes] = set()
         self._has_met_mark = False
 
-    async def run(self, namespaces: Sequence[str], show: Callable[[str], None]) -> Report:
+    async def run(self, namespaces: Sequence[str], show: Callable[[str], None]) -> KeeperReport:
         """Go through `namespaces`. Without anything to trust, only count. Raises the client's errors."""
         self._show = show
         await (operations := self._source.client._operations).open()
@@ -426,7 +426,7 @@ class Keeper:
                     if doubts and not self._is_shared(key):
                         await self._give_up(operations, stored, doubts)
                         doubted.append(stored)
-                    elif isinstance(wanted := self._trusted_part(key) if doubts else key, Key):
+                    elif isinstance(wanted := self._trusted_part(key) if doubts else key, BackupKey):
                         trusted.append(stored)
                         rewrites.append((key, wanted))
                     else:
@@ -443,12 +443,12 @@ class Keeper:
                         self._report.raced = [*self._report.raced, name_of(stored.slot)][:NAMED_MAX]
                 self._show_counts()
 
-    def _is_shared(self, key: Key) -> bool:
+    def _is_shared(self, key: BackupKey) -> bool:
         """Return whether a key has fields of other writers that the backup would not bring back."""
         others = {x.header for x in key.entries[1:] if set(writers_of(x.header, x.salted)) - {self._writer}}
         return bool(others and others.difference(self._trust.backup.headers_in(key.slot) if self._trust.backup else ()))
 
-    def _trusted_part(self, key: Key) -> Key | Result:
+    def _trusted_part(self, key: BackupKey) -> BackupKey | Result:
         """Return a key with fields as it would be without its untrusted entries, or the reason to leave it alone."""
         operations, (base, *fields) = self._source.reader(key.namespace).operations, key.entries
         if not (untrusted := {entry.header for entry in self._untrusted(key.entries)}):
@@ -465,7 +465,7 @@ class Keeper:
             key = key._replace(content=saved.content)
         return key._replace(entries=[base, *left])
 
-    async def _rewrite(self, operations: Operations, stored: Key, key: Key) -> Result:
+    async def _rewrite(self, operations: Operations, stored: BackupKey, key: BackupKey) -> Result:
         """Write `key` in the place of `stored`, so that no entry of the writer remains."""
         base, *fields = key.entries
         if operations.type not in FIELD_TYPES:
@@ -487,7 +487,7 @@ class Keeper:
         return "cleaned"
 
     @contextmanager
-    def _spared(self, key: Key, file: Path) -> Iterator[None]:
+    def _spared(self, key: BackupKey, file: Path) -> Iterator[None]:
         """Keep `key` in the spare file until the block has succeeded."""
         with create_backup(file) as spare:
             spare.begin(self._signed, self._source.earlier(), [key.namespace], self._source.client.time_us)
@@ -503,7 +503,7 @@ class Keeper:
                 raise InvalidProof(f"{file}: is not a backup of this cluster")
             for stored in [key for name in spare.verify().counts for key in spare.keys(name)]:
                 key, name = stored if is_trusted else self._trusted_part(stored), name_of(stored.slot)
-                if not isinstance(key, Key):
+                if not isinstance(key, BackupKey):
                     raise QuorumCacheError(f"an earlier run has stopped at {name}. Repeat it with the same options")
                 if await self._was_written_again(key):
                     remedy = "Restore that file with --overwrite" if is_trusted else "Delete the key to get that value"
@@ -513,7 +513,7 @@ class Keeper:
                     )
                 await self._restorer(spare, overwrite=False).restore_one(key)
 
-    async def _was_written_again(self, key: Key) -> bool:
+    async def _was_written_again(self, key: BackupKey) -> bool:
         """Return whether a key of the spare file was deleted, and has another value now that no `Keeper` wrote."""
         reader = self._source.reader(key.namespace)
         operations, entries = reader.operations, (await reader.read_one(key.slot)).entries
@@ -526,9 +526,9 @@ class Keeper:
         return now != rewrite.value_of_fields(operations, key)
 
 
-def _key_of(operations: Operations, stored: Stored) -> Key:
+def _key_of(operations: Operations, stored: Stored) -> BackupKey:
     first = stored.entries[0]
-    return Key(
+    return BackupKey(
         operations.namespace, stored.slot, stored.entries, Content(first.salted, header_expires_at(first.header))
     )
 
@@ -540,7 +540,9 @@ async def _sign_again(operations: Operations, entries: Sequence[Entry]) -> list[
     """
 
     def swap(entry: Entry) -> Swap:
-        return Swap(entry.header, Change(PUT, entry.value, header_expires_at(entry.header), entry.salted[:SALT_BYTES]))
+        return Swap(
+            entry.header, Replacement(PUT, entry.value, header_expires_at(entry.header), entry.salted[:SALT_BYTES])
+        )
 
     slots = [header_slot(entry.header) for entry in entries]
     outcomes = await asyncio.gather(*map(operations.compare_and_set, slots, map(swap, entries)))

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from quorumcache.client.collections.handle import FieldChange
-from quorumcache.core.client.exact.draft import Change, Changer, Swap
+from quorumcache.core.client.exact.draft import Changer, Replacement, Swap
 from quorumcache.core.client.outcome import Committed, Decided, Failed, Found, Missed
 from quorumcache.core.client.transaction.marks import Content, version_of
 from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, header_slot, header_writer, slot_of, slot_parts
@@ -25,8 +25,8 @@ from quorumcache.driver.runtime.outcomes import check_written, error_of
 from quorumcache.driver.values.envelope import is_long_string
 from quorumcache.errors import Unavailable
 from quorumcache.files.data_keys import DataKeys, place_of
-from quorumcache.ops.backup_file import Key
-from quorumcache.redis_store.homes import Place
+from quorumcache.ops.backup_file import BackupKey
+from quorumcache.redis_store.location import KeyLocation
 from quorumcache.redis_store.records import (
     BODY_AT,
     OWNER,
@@ -56,7 +56,7 @@ _UNFINISHED_US: Final = 253_402_300_799_999_983
 _NO_FIELD: Final = b"\0"
 
 
-def opened(operations: Operations, key: Key, cluster_id: str, data_keys: DataKeys | None) -> bytes:
+def opened(operations: Operations, key: BackupKey, cluster_id: str, data_keys: DataKeys | None) -> bytes:
     """Return the value of a plain key of the cluster `cluster_id`, decrypted if necessary. Raises CannotOpen."""
     info = operations.configuration.namespace(key.namespace.encode())
     if info is None or info.encryption != "client" or is_long_string(key.value):
@@ -66,18 +66,18 @@ def opened(operations: Operations, key: Key, cluster_id: str, data_keys: DataKey
     return data_keys.open(place_of(cluster_id, key.slot), key.entries[0].stamp, key.value)
 
 
-def after_move(key: Key, *, has_fields: bool) -> Key | None:
+def after_move(key: BackupKey, *, has_fields: bool) -> BackupKey | None:
     """Return the root of a hash or set as the end of its move would leave it, or None if it would go.
 
     `has_fields` says whether the backup has a map or set of the same name. That is part of a new root's value.
     """
     salt = key.content.salted[:SALT_BYTES]
-    record = Place(Record(key.value, key.content.expires_at_us, salt=salt), {}).record(0)
+    record = KeyLocation(Record(key.value, key.content.expires_at_us, salt=salt), {}).record(0)
     salt = root_salt(NO_LOSSES, NEW if has_fields and stage_of(salt) == NEW else SETTLED)
     return None if record.data is None else key._replace(content=Content(salt + record.data, record.expires_at_us))
 
 
-def _fresh_salt(key: Key) -> bytes:
+def _fresh_salt(key: BackupKey) -> bytes:
     """Return a salt that tells gateways the same as the old one, except that they have to check a root's pages."""
     salted = key.content.salted
     if head_of(key.value) is not None:
@@ -85,12 +85,12 @@ def _fresh_salt(key: Key) -> bytes:
     return evictable_salt() if is_evictable(salted) else b""
 
 
-async def write_exact(operations: Operations, key: Key, *, overwrite: bool, replaces: bytes = b"") -> bool:
+async def write_exact(operations: Operations, key: BackupKey, *, overwrite: bool, replaces: bytes = b"") -> bool:
     """Write an exact key without pages. Return False if it exists and stays.
 
     With `replaces`, only the entry with that header is replaced. If it is a mark, its transaction is not finished.
     """
-    change = Change(PUT, key.value, key.content.expires_at_us, _fresh_salt(key))
+    change = Replacement(PUT, key.value, key.content.expires_at_us, _fresh_salt(key))
     changer: Changer = (
         Swap(replaces, change)
         if replaces
@@ -107,7 +107,12 @@ async def _is_decided(operations: Operations, slot: bytes, changer: Changer) -> 
 
 
 async def write_collection(
-    operations: Operations, key: Key, pages: Iterable[tuple[int, bytes]], *, overwrite: bool, replaces: bytes = b""
+    operations: Operations,
+    key: BackupKey,
+    pages: Iterable[tuple[int, bytes]],
+    *,
+    overwrite: bool,
+    replaces: bytes = b"",
 ) -> bool:
     """Write a Redis collection with its numbered `pages`. Return False if the key exists and stays.
 
@@ -122,11 +127,13 @@ async def write_collection(
     mark = CLIENT_ID_MARK if head.id.startswith(CLIENT_ID_MARK) else b""
     head = head._replace(id=mark + os.urandom(VALUE_ID_BYTES - len(mark)))
     owner = slot_of(namespace, page_key(head.id, OWNER))
-    owned = await operations.compare_and_set(owner, lambda *_: Change(PUT, stored_key))
+    owned = await operations.compare_and_set(owner, lambda *_: Replacement(PUT, stored_key))
     if not isinstance(owned, Decided):
         raise error_of(owned)
     await _write_pages(operations, ((slot_of(namespace, page_key(head.id, number)), page) for number, page in pages))
-    root = {key.slot: Change(PUT, pack_root(head, key.value[BODY_AT:]), key.content.expires_at_us, _fresh_salt(key))}
+    root = {
+        key.slot: Replacement(PUT, pack_root(head, key.value[BODY_AT:]), key.content.expires_at_us, _fresh_salt(key))
+    }
     if replaces:  # A gateway replaces that header before it frees any page.
         return await _is_decided(operations, key.slot, Swap(replaces, root[key.slot]))
     for _ in range(COMMITS_MAX):
@@ -178,7 +185,7 @@ async def write_all(
 # --- keys with fields ---
 
 
-def value_of_fields(operations: Operations, key: Key) -> object:
+def value_of_fields(operations: Operations, key: BackupKey) -> object:
     """Return the map, set, sum or siblings that a key with fields has."""
     return FIELD_TYPES[operations.type].value_of(as_of(fields_of(key), operations.cluster_us()))
 
@@ -191,7 +198,7 @@ async def exists(operations: Operations, slot: bytes) -> bool:
     return isinstance(outcome, Found)
 
 
-async def unfinished_fields(operations: Operations, key: Key) -> list[FieldEntry] | None:
+async def unfinished_fields(operations: Operations, key: BackupKey) -> list[FieldEntry] | None:
     """Return the present fields of `key` if `write_fields` began to write it and did not finish. Otherwise None."""
     for slot in (field_slot(key.slot, _NO_FIELD), key.slot):
         outcome = await operations.read(slot)
@@ -218,7 +225,7 @@ async def is_emptied_by_revocation(operations: Operations, slot: bytes) -> bool:
     return not (has_other_writers or FIELD_TYPES[operations.type].value_of(fields))
 
 
-async def mark_unfinished(operations: Operations, key: Key) -> None:
+async def mark_unfinished(operations: Operations, key: BackupKey) -> None:
     """Let an existing key with fields count as one that `write_fields` has begun to write."""
     await write_base(operations, key._replace(content=Content(key.content.salted, _unfinished_us(key))))
 
@@ -227,7 +234,7 @@ def _is_revoked(operations: Operations, raw: bytes) -> bool:
     return operations.configuration.is_revoked(header_writer(raw))
 
 
-async def write_fields(operations: Operations, key: Key, present: Sequence[FieldEntry] = ()) -> None:
+async def write_fields(operations: Operations, key: BackupKey, present: Sequence[FieldEntry] = ()) -> None:
     """Write a key with fields that is missing, or that is unfinished and has the fields `present`.
 
     That takes several writes. Until the last one, an expiry time that no program would choose marks it as unfinished.
@@ -244,7 +251,7 @@ async def write_fields(operations: Operations, key: Key, present: Sequence[Field
     await write_base(operations, key)
 
 
-async def write_base(operations: Operations, key: Key) -> None:
+async def write_base(operations: Operations, key: BackupKey) -> None:
     """Replace the base of a key with fields by one with the expiry time of `key`. A missing key stays missing."""
     outcome = await operations.write(key.slot, PUT, b"", key.content.expires_at_us)
     if isinstance(outcome, Missed):
@@ -253,10 +260,10 @@ async def write_base(operations: Operations, key: Key) -> None:
         check_written(outcome)
 
 
-def fields_of(key: Key) -> list[FieldEntry]:
+def fields_of(key: BackupKey) -> list[FieldEntry]:
     """Return the stored fields of `key`, also the expired ones."""
     return [(entry.header, entry.salted) for entry in key.entries[1:]]
 
 
-def _unfinished_us(key: Key) -> int:
+def _unfinished_us(key: BackupKey) -> int:
     return key.content.expires_at_us - 1 if key.content.expires_at_us else _UNFINISHED_US

@@ -8,17 +8,17 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar, cast
 from weakref import WeakKeyDictionary
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.model import PUT
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.errors import DeadlineExceeded, OutcomeUnknown, QuorumCacheError
 from quorumcache.redis_store.database import databases_of
-from quorumcache.redis_store.errors import Fault, error_in
+from quorumcache.redis_store.errors import ErrorReply, error_in
 from quorumcache.redis_store.executor.checks import Checks, load_pages
 from quorumcache.redis_store.executor.executor import Executor
-from quorumcache.redis_store.executor.job import Job
+from quorumcache.redis_store.executor.job import CommandJob
 from quorumcache.redis_store.executor.memory import ReplyBudget, ReplyMemory
 from quorumcache.redis_store.executor.store import change_record
 from quorumcache.redis_store.keyspace.hashes import Hash, open_hash
@@ -26,7 +26,7 @@ from quorumcache.redis_store.keyspace.items import read_items
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.redis_store.keyspace.sets import Members, expiry_ms_in
 from quorumcache.redis_store.keyspace.trees import store
-from quorumcache.redis_store.keyspace.view import Name, NotLoaded, Snapshot, View, names_of
+from quorumcache.redis_store.keyspace.view import Name, NotLoaded, RecordSnapshot, View, names_of
 from quorumcache.redis_store.records import Record
 from quorumcache.redis_store.salts import renewed
 from quorumcache.redis_store.structures.tree import PagedMap, Section
@@ -159,7 +159,7 @@ class RedisCollection:
 
         async def write(embedded: _Embedded) -> bool:
             database, salt = embedded.database, renewed(claim.salt)
-            change = Change(PUT, claim.data or b"", claim.expires_at_us, salt)
+            change = Replacement(PUT, claim.data or b"", claim.expires_at_us, salt)
             slot = database.string_slot(self._key)
             now = await change_record(database, slot, lambda now: change if now.version == claim.version else None)
             return now.salt == salt
@@ -170,7 +170,7 @@ class RedisCollection:
         """Do the same as `members` for a root that may have been replaced. Return None if its pages are gone."""
 
         async def read(embedded: _Embedded) -> list[Member | None] | None:
-            database, snapshot = embedded.database, Snapshot(lambda slot: None)
+            database, snapshot = embedded.database, RecordSnapshot(lambda slot: None)
             snapshot.roots[database.string_slot(self._key)] = root
             while True:
                 view = View(snapshot, self._operations.cluster_us())
@@ -223,7 +223,7 @@ class RedisCollection:
             database, replies = embedded.database, asyncio.Queue[Any](1)
             names = names_of(database, [self._key])
             embedded.executor.submit(
-                Job(names, lambda view: work(Keys(view, database, 0, 0)), replies.put_nowait, is_write)
+                CommandJob(names, lambda view: work(Keys(view, database, 0, 0)), replies.put_nowait, is_write)
             )
             if isinstance(reply := await replies.get(), Exception):
                 raise reply
@@ -238,8 +238,8 @@ class RedisCollection:
         try:
             async with asyncio.timeout(None if timeout is None else seconds_of(timeout, "timeout")):
                 return await work(embedded)
-        except Fault as fault:
-            raise error_in(fault) from None
+        except ErrorReply as error:
+            raise error_in(error) from None
         except TimeoutError:
             if is_write:
                 raise OutcomeUnknown("not confirmed within the timeout: it may take effect or not") from None

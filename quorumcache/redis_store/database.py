@@ -12,7 +12,7 @@ from collections.abc import Container, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple, TypeGuard
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.outcome import Found, Outcome, Written
 from quorumcache.core.client.transaction.marks import change_to
@@ -27,7 +27,7 @@ from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.driver.values.envelope import MAGIC, Kind, present
 from quorumcache.errors import Misuse, QuorumCacheError
-from quorumcache.redis_store.errors import WRONG_TYPE, Fault, fault_of
+from quorumcache.redis_store.errors import WRONG_TYPE, ErrorReply, fault_of
 from quorumcache.redis_store.records import HIDDEN, OWNER, kind_in, page_key
 from quorumcache.redis_store.records import STRING as STRING
 from quorumcache.redis_store.structures.long_string import STRING_BYTES_MAX
@@ -127,7 +127,7 @@ class Database:
         self._root = self
         #: Whether strings can be changed depending on their present value, by compare-and-set (docs/gateways/redis.md).
         self.is_exact = strings.type == "exact"
-        #: Whether the first change of a key in `collections` moves it to the exact namespace (homes.py).
+        #: Whether the first change of a key in `collections` moves it to the exact namespace (location.py).
         self.adopts = bool(self.collections) and adopts
         #: Whether commands write hashes and sets to `collections`, field by field.
         self.is_by_fields = bool(self.collections) and not adopts
@@ -181,7 +181,7 @@ class Database:
         return self._prefix + prefix if self._prefix or not prefix else self.stored_key(prefix)
 
     def string_slot(self, key: bytes) -> bytes:
-        """Return the slot of a string. Raises Fault if the key is invalid."""
+        """Return the slot of a string. Raises ErrorReply if the key is invalid."""
         return self._string_slot(self._checked(key))
 
     def string_slots(self, keys: list[bytes]) -> list[bytes]:
@@ -191,7 +191,7 @@ class Database:
         return self.strings.plain_slots([self._prefix + key for key in keys] if self._prefix else keys)
 
     def exact_slot(self, key: bytes) -> bytes:
-        """Return the slot of a key for an atomic command. Raises Fault if the key is invalid or not exact."""
+        """Return the slot of a key for an atomic command. Raises ErrorReply if the key is invalid or not exact."""
         if not self.is_exact:
             raise needs_exact("this command")
         return self.string_slot(key)
@@ -201,7 +201,7 @@ class Database:
         return self._string_slot(stored)
 
     def page_slot(self, value_id: bytes, number: int) -> bytes:
-        """Return the slot of a page. Raises Fault for a number that no page can have."""
+        """Return the slot of a page. Raises ErrorReply for a number that no page can have."""
         return self._string_slot(page_key(value_id, number))
 
     def owner_slot(self, value_id: bytes) -> bytes:
@@ -213,35 +213,39 @@ class Database:
         writer = self.strings.writer
         return writer is not None and self.strings.configuration.rights_table.may(writer, role, *slot_parts(slot)[:2])
 
-    def removal(self, slot: bytes) -> Change:
+    def removal(self, slot: bytes) -> Replacement:
         """Return the change that leaves an exact slot without a value. It needs only the right to write."""
         return change_to(None, may_delete=self.may_write(slot, DELETE_ROLE))
 
     def check_size(self, size: int) -> None:
-        """Raise Fault if the namespace of the strings takes no value of `size` bytes."""
+        """Raise ErrorReply if the namespace of the strings takes no value of `size` bytes."""
         most = self.strings.value_bytes_max
         if size > most:
-            raise Fault(f"ERR a value of {size} bytes; the namespace {self.strings.namespace!r} takes at most {most}")
+            raise ErrorReply(
+                f"ERR a value of {size} bytes; the namespace {self.strings.namespace!r} takes at most {most}"
+            )
 
     def check_string_size(self, size: int) -> None:
-        """Raise Fault if an exact database takes no string of `size` bytes.
+        """Raise ErrorReply if an exact database takes no string of `size` bytes.
 
         If an administrator has lowered the size limit of values, that limit holds for whole strings too.
         """
         most = self.strings.own_bytes_max
         most = STRING_BYTES_MAX if most == VALUE_BYTES_MAX else most
         if size > most:
-            raise Fault(f"ERR string exceeds maximum allowed size: it has {size} bytes, and the limit is {most} here")
+            raise ErrorReply(
+                f"ERR string exceeds maximum allowed size: it has {size} bytes, and the limit is {most} here"
+            )
 
     def base_slot(self, kind: str, key: bytes) -> bytes:
         """Return the slot of a hash or set itself, without its fields or members.
 
-        Raises Fault if the key is invalid.
+        Raises ErrorReply if the key is invalid.
         """
         return self.collections[kind].base_slot(self._checked(key))
 
     def name_slot(self, kind: str, key: bytes, name: bytes) -> bytes:
-        """Return the slot of a hash's field or a set's member. Raises Fault if the key or the name is invalid."""
+        """Return the slot of a hash's field or a set's member. Raises ErrorReply if the key or the name is invalid."""
         check_name(name)
         return field_slot(self.base_slot(kind, key), name_field(name))
 
@@ -251,18 +255,22 @@ class Database:
 
     def _checked(self, key: bytes) -> bytes:
         if not key:
-            raise Fault("ERR an empty key: keys need at least one byte here")
+            raise ErrorReply("ERR an empty key: keys need at least one byte here")
         stored = self.stored_key(key)
         if not stored[0] and self.is_exact and stored[:2] in HIDDEN:
-            raise Fault("ERR keys that begin with the bytes 0 and 254, or 0 and 255, are reserved in this database")
+            raise ErrorReply(
+                "ERR keys that begin with the bytes 0 and 254, or 0 and 255, are reserved in this database"
+            )
         if len(stored) > KEY_BYTES_MAX:
-            raise Fault(f"ERR a key of {len(key)} bytes: keys have at most {KEY_BYTES_MAX - len(stored) + len(key)}")
+            raise ErrorReply(
+                f"ERR a key of {len(key)} bytes: keys have at most {KEY_BYTES_MAX - len(stored) + len(key)}"
+            )
         return stored
 
     # --- values ---
 
     def string_in(self, slot: bytes, outcome: Outcome) -> bytes | None:
-        """Return the string in the outcome of a read, or None. Raises Fault if the read failed.
+        """Return the string in the outcome of a read, or None. Raises ErrorReply if the read failed.
 
         A string in pages counts as another type (`other_kind_in`).
         """
@@ -286,7 +294,7 @@ class Database:
     def is_there(self, outcome: Outcome) -> TypeGuard[Found]:
         """Return whether the read of a hash or set, or of a part of it, found the key.
 
-        Raises Fault if the read failed, or if too few nodes confirm that the key does not exist.
+        Raises ErrorReply if the read failed, or if too few nodes confirm that the key does not exist.
         """
         if type(outcome) is Found:
             return True
@@ -302,7 +310,7 @@ class Database:
     def names_in(self, outcome: Outcome) -> dict[bytes, Entry]:
         """Return the fields or members in the outcome of a hash's or set's read, by name.
 
-        Raises Fault if the read failed.
+        Raises ErrorReply if the read failed.
         """
         fields = outcome.fields if self.is_there(outcome) else None
         return {field_name(field_of(header_slot(entry[0]))): entry for entry in fields or () if entry[0][2] != DELETE}
@@ -310,7 +318,7 @@ class Database:
     def counts(self, places: Sequence[tuple[str, bytes]]) -> Steps:
         """Return the number of fields or members of each of these (type, key) pairs, without reading them.
 
-        Raises Fault.
+        Raises ErrorReply.
         """
         slots = [self.base_slot(kind, key) for kind, key in places]
         outcomes = yield [ReadSlot(COUNT.slot(slot)) for slot in slots]
@@ -321,7 +329,7 @@ class Database:
         return [0 if each is None else each.count for each in found]
 
     def entry_in(self, outcome: Outcome) -> Entry | None:
-        """Return the field in the outcome of a read, or None if it does not exist. Raises Fault if the read failed."""
+        """Return the field in the outcome of a read, or None if it is missing. Raises ErrorReply if the read failed."""
         if not self.is_there(outcome):
             return None
         return next((entry for entry in outcome.fields or () if entry[0][2] != DELETE), None)
@@ -333,7 +341,7 @@ class Database:
     def expires_at_us(self, at_ms: int) -> int:
         """Convert a time in milliseconds since 1970 into cluster time in microseconds.
 
-        Raises Fault if the namespace does not allow this time to live.
+        Raises ErrorReply if the namespace does not allow this time to live.
         """
         left_s = at_ms / 1000 - self.strings.cluster_us() / 1e6
         try:
@@ -343,7 +351,7 @@ class Database:
         return at_ms * 1000
 
     def check_expiry(self, expiry: Expiry) -> None:
-        """Raise Fault if the namespace does not allow this time to live."""
+        """Raise ErrorReply if the namespace does not allow this time to live."""
         self.expires_at_us(expiry_at(expiry, self.strings.cluster_us()) // 1000)
 
     @property
@@ -352,7 +360,7 @@ class Database:
         return self.strings.cluster_us() // 1000
 
     def default_expiry_us(self) -> int:
-        """Return the expiry time for keys without a time to live. Raises Fault if the namespace requires one."""
+        """Return the expiry time for keys without a time to live. Raises ErrorReply if the namespace requires one."""
         try:
             return self.strings.expires_at(None)
         except QuorumCacheError as error:
@@ -369,7 +377,7 @@ class Database:
         return min((space.cluster_us() + limit_s * 1_000_000 for limit_s in limits_s if limit_s), default=0)
 
     def put_string(self, key: bytes, value: bytes, expiry: Expiry) -> Operation:
-        """Return the write of a string. Raises Fault if the key or the value is invalid."""
+        """Return the write of a string. Raises ErrorReply if the key or the value is invalid."""
         try:
             data = self.strings.encode(value)
         except QuorumCacheError as error:
@@ -377,7 +385,7 @@ class Database:
         return self.strings.write_request(self.string_slot(key), PUT, data, expiry)
 
     def put_name(self, kind: str, key: bytes, name: bytes, value: bytes) -> Operation:
-        """Return the write of a field or member. Raises Fault if the key, the name or the value is invalid."""
+        """Return the write of a field or member. Raises ErrorReply if the key, the name or the value is invalid."""
         space = self.collections[kind]
         try:
             data = space.serialize(value)
@@ -444,7 +452,7 @@ class Database:
         return found
 
     def remove_others(self, keys: Sequence[bytes], probed: Sequence[Outcome]) -> Steps:
-        """Delete the hashes and sets under keys that were just written as strings. Raises Fault if that fails.
+        """Delete the hashes and sets under keys that were just written as strings. Raises ErrorReply if that fails.
 
         `probed` has the outcomes of the keys' `probes`.
         """
@@ -458,9 +466,11 @@ class Database:
             ]
             if rest:
                 check_written((yield rest))
-        except Fault as fault:
+        except ErrorReply as error:
             # The original error would claim that nothing was written.
-            raise Fault(f"OUTCOMEUNKNOWN written, but an older value of another type may reappear: {fault}") from None
+            raise ErrorReply(
+                f"OUTCOMEUNKNOWN written, but an older value of another type may reappear: {error}"
+            ) from None
 
     def refuse_others(self, key: bytes, kind: str, string: Outcome, others: Sequence[Outcome]) -> Steps:
         """Raise WRONGTYPE if the key exists as another type than `kind`.
@@ -468,37 +478,37 @@ class Database:
         `string` is the outcome of a read of the key's string, and `others` those of `probes(key, but=kind)`.
         """
         if self.string_in(self.string_slot(key), string) is not None or self.other_kind_in(string):
-            raise Fault(WRONG_TYPE)
+            raise ErrorReply(WRONG_TYPE)
         rivals = [other for other in self.collections if other != kind]
         there = [(other, key) for other, outcome in zip(rivals, others, strict=True) if self.is_there(outcome)]
         if there and any((yield from self.counts(there))):
-            raise Fault(WRONG_TYPE)
+            raise ErrorReply(WRONG_TYPE)
 
 
 def check_name(name: bytes) -> None:
-    """Raise Fault if this is too long for the name of a field or member."""
+    """Raise ErrorReply if this is too long for the name of a field or member."""
     if len(name) > NAME_BYTES_MAX:
-        raise Fault(f"ERR a field or member has at most {NAME_BYTES_MAX} bytes, not {len(name)}")
+        raise ErrorReply(f"ERR a field or member has at most {NAME_BYTES_MAX} bytes, not {len(name)}")
 
 
-def needs_exact(what: str) -> Fault:
+def needs_exact(what: str) -> ErrorReply:
     """Return the error for a command that a plain database cannot run."""
-    return Fault(
+    return ErrorReply(
         f"ERR {what} needs compare-and-set: SELECT a database whose strings are in a namespace of type exact. Start "
         "the gateway with --database N=NAMESPACE to have one"
     )
 
 
-def needs_exact_fields(what: str) -> Fault:
+def needs_exact_fields(what: str) -> ErrorReply:
     """Return the error for a command that needs hashes and sets in the exact namespace."""
-    return Fault(
+    return ErrorReply(
         f"ERR {what} needs compare-and-set: SELECT a database that has only a namespace of type exact. Start the "
         "gateway without --database, or with --database N=NAMESPACE, to have one"
     )
 
 
 async def run_steps(space: Operations, steps: Steps) -> Any:
-    """Run a generator of operations that belongs to no command, and return its result. Raises Fault."""
+    """Run a generator of operations that belongs to no command, and return its result. Raises ErrorReply."""
     outcomes: Any = None
     while True:
         try:
@@ -509,7 +519,7 @@ async def run_steps(space: Operations, steps: Steps) -> Any:
 
 
 def check_written(outcomes: Iterable[Outcome]) -> None:
-    """Raise Fault if any of these writes failed: with the most serious error, and the number of failures.
+    """Raise ErrorReply if any of these writes failed: with the most serious error, and the number of failures.
 
     If some writes succeeded, the error says that the outcome is unknown.
     """
@@ -522,7 +532,7 @@ def check_written(outcomes: Iterable[Outcome]) -> None:
         word, _, text = str(fault).partition(" ")
         if len(failed) < len(outcomes):
             word = "OUTCOMEUNKNOWN"
-        raise Fault(f"{word} {len(failed)} of {len(outcomes)} writes failed. One of the errors: {text}")
+        raise ErrorReply(f"{word} {len(failed)} of {len(outcomes)} writes failed. One of the errors: {text}")
 
 
 def databases_of(

@@ -24,16 +24,16 @@ MOVE_DATA: Final = "Use `quorumcache import` to copy data from Redis, and `quoru
 _MOVING_DATA: Final = frozenset(b"dump restore restore-asking migrate replicaof slaveof sync psync replconf".split())
 
 
-class Fault(Exception):
+class ErrorReply(Exception):
     """An error reply. `str` returns the whole line."""
 
-    def as_reply(self) -> Fault:
+    def as_reply(self) -> ErrorReply:
         """Return this error without its frames. They hold the command's arguments, often in a cycle with the reply."""
         self.__traceback__ = self.__context__ = self.__cause__ = None
         return self
 
 
-class TooLarge(Fault):
+class TooLarge(ErrorReply):
     """The reply of a job that does not fit into one commit. Nothing was changed."""
 
 
@@ -64,41 +64,41 @@ _FULL: Final = re.compile("(the node is full|is at its quota), and ")
 _NO_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 
 
-def fault_of(error: QuorumCacheError) -> Fault:
+def fault_of(error: QuorumCacheError) -> ErrorReply:
     """Return the error reply for an exception of the client library."""
     if _FULL.search(str(error)):
-        return Fault(
+        return ErrorReply(
             f"{_NO_MEMORY} Delete keys, give them a time to live, or give nodes more room "
             f"(--memory-mib, and --stored-mib with SQLite): {error}"
         )
     word = next(word for kind, word in _WORDS if isinstance(error, kind))
-    return Fault(f"{word} {error}")
+    return ErrorReply(f"{word} {error}")
 
 
-def error_in(fault: Fault) -> QuorumCacheError:
+def error_in(error: ErrorReply) -> QuorumCacheError:
     """Return the exception of the client library for an error reply."""
-    word, _, text = str(fault).partition(" ")
+    word, _, text = str(error).partition(" ")
     kinds = {word: kind for kind, word in _WORDS} | {"OOM": OutcomeUnknown, "ERR": InvalidValue}
     return kinds.get(word, InvalidValue)(text)
 
 
-def unknown_command(arguments: list[bytes]) -> Fault:
+def unknown_command(arguments: list[bytes]) -> ErrorReply:
     """Return Redis's error for an unknown command."""
     name = shown(arguments[0])
     if arguments[0].lower() in _MOVING_DATA:
-        return Fault(f"ERR unknown command '{name}'. {MOVE_DATA}")
+        return ErrorReply(f"ERR unknown command '{name}'. {MOVE_DATA}")
     beginning = " ".join(f"'{shown(argument)}'" for argument in arguments[1:4])
-    return Fault(f"ERR unknown command '{name}', with args beginning with: {beginning}")
+    return ErrorReply(f"ERR unknown command '{name}', with args beginning with: {beginning}")
 
 
-def unknown_subcommand(command: str, subcommand: bytes) -> Fault:
+def unknown_subcommand(command: str, subcommand: bytes) -> ErrorReply:
     """Return Redis's error for an unknown subcommand."""
-    return Fault(f"ERR unknown subcommand '{shown(subcommand)}'. Try {command.upper()} HELP.")
+    return ErrorReply(f"ERR unknown subcommand '{shown(subcommand)}'. Try {command.upper()} HELP.")
 
 
-def wrong_arguments(name: str) -> Fault:
+def wrong_arguments(name: str) -> ErrorReply:
     """Return Redis's error for a wrong number of arguments."""
-    return Fault(f"ERR wrong number of arguments for '{name.lower()}' command")
+    return ErrorReply(f"ERR wrong number of arguments for '{name.lower()}' command")
 
 
 def shown(data: bytes) -> str:

@@ -8,18 +8,18 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.core.model import KEY_BYTES_MAX
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 
 #: Enough for any key in a channel's name, such as `__keyspace@0__:key`.
 PATTERN_BYTES_MAX: Final = KEY_BYTES_MAX + 64
 
 
 class Glob:
-    """One pattern. Raises Fault if it is too long."""
+    """One pattern. Raises ErrorReply if it is too long."""
 
     def __init__(self, pattern: bytes) -> None:
         if len(pattern) > PATTERN_BYTES_MAX:
-            raise Fault(f"ERR a pattern of {len(pattern)} bytes: at most {PATTERN_BYTES_MAX} are allowed")
+            raise ErrorReply(f"ERR a pattern of {len(pattern)} bytes: at most {PATTERN_BYTES_MAX} are allowed")
         #: The prefix of all texts that the pattern matches.
         self.prefix = b""
         #: A *place* is an element of the pattern other than a star, or the pattern's end. `a*[bc]` has three: `a`,

@@ -15,7 +15,7 @@ from quorumcache.driver.cursor import make_cursor, read_cursor
 from quorumcache.driver.listing import LIMIT_MAX, scan
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.redis_store.database import STRING, Database, run_steps
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.globs import Glob
 
 #: The limit of keys in one reply to KEYS.
@@ -24,7 +24,7 @@ _PAGE_KEYS: Final = 1000
 _COUNTS_MAX: Final = 256
 
 
-class Listing(NamedTuple):
+class DatabaseListing(NamedTuple):
     """The keys of one part of a database in one namespace. Their stored forms begin with `prefix`."""
 
     part: Database
@@ -46,13 +46,13 @@ class Listing(NamedTuple):
         return live
 
 
-def listings_of(database: Database, prefix: bytes = b"") -> list[Listing]:
+def listings_of(database: Database, prefix: bytes = b"") -> list[DatabaseListing]:
     """Return the listings that may have keys with `prefix`.
 
     The strings' namespace comes last, so that a hash is listed even if a command moves it there meanwhile.
     """
     return [
-        Listing(part, part.stored_prefix(max(own, prefix, key=len)), kind, space)
+        DatabaseListing(part, part.stored_prefix(max(own, prefix, key=len)), kind, space)
         for own, part in database.parts
         if own.startswith(prefix) or prefix.startswith(own)
         for kind, space in (*part.collections.items(), (STRING, part.strings))
@@ -77,12 +77,12 @@ async def pages_of_keys(database: Database, prefix: bytes = b"") -> AsyncIterato
 
 
 async def all_keys(database: Database, pattern: bytes) -> list[bytes]:
-    """Return the keys that match a pattern. Raises Fault if they are too many."""
+    """Return the keys that match a pattern. Raises ErrorReply if they are too many."""
     glob, found = Glob(pattern), list[bytes]()
     async for page in pages_of_keys(database, glob.prefix):
         found += filter(glob.matches, page)
         if len(found) > LISTED_KEYS_MAX:
-            raise Fault(f"ERR more than {LISTED_KEYS_MAX} keys: use SCAN")
+            raise ErrorReply(f"ERR more than {LISTED_KEYS_MAX} keys: use SCAN")
     return found
 
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from quorumcache.driver.namespace.paging import PAGE_PREFIX as PAGE_PREFIX
 from quorumcache.driver.values.envelope import ROOT_KINDS, ROOT_MARK, WHOLE_KINDS, is_long_string
-from quorumcache.redis_store.errors import DAMAGED, Fault
+from quorumcache.redis_store.errors import DAMAGED, ErrorReply
 
 STRING: Final = "string"
 #: Clients see no stored key with one of these beginnings. The first is for messages and function libraries.
@@ -41,7 +41,7 @@ class Record(NamedTuple):
     expires_at_us: int = 0
     #: Changes with each write. Empty for an empty slot, and for a record that is not committed yet.
     version: bytes = b""
-    #: "hash" or "set" if the key has items in a namespace of type map or set (homes.py).
+    #: "hash" or "set" if the key has items in a namespace of type map or set (location.py).
     outside: str = ""
     #: The salt with which `data` is stored (salts.py).
     salt: bytes = b""
@@ -62,7 +62,7 @@ class Head(NamedTuple):
     #: When the last item of a hash or set expires, or 0. The whole key expires no later than this.
     ends_at_us: int = 0
     #: The expiry time that EXPIRE gave the key. Used only if `ends_at_us` is set, because `Record.expires_at_us` is
-    #: then the earlier of the two times. A move uses it too (homes.py).
+    #: then the earlier of the two times. A move uses it too (location.py).
     expires_at_us: int = 0
 
 
@@ -80,9 +80,9 @@ def head_of(data: bytes | None) -> Head | None:
 
 
 def page_key(value_id: bytes, number: int) -> bytes:
-    """Return the stored key of a page. Raises Fault for a number that no page can have."""
+    """Return the stored key of a page. Raises ErrorReply for a number that no page can have."""
     if not 0 <= number < 1 << 8 * NUMBER_BYTES:
-        raise Fault(DAMAGED)
+        raise ErrorReply(DAMAGED)
     return PAGE_PREFIX + value_id + number.to_bytes(NUMBER_BYTES)
 
 

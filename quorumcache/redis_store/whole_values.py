@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 
 HASH: Final = "hash"
 SET: Final = "set"
@@ -19,14 +19,14 @@ _ITEMS_DECODER: Final = msgspec.msgpack.Decoder(list[bytes])
 def unpack(kind: str, stored: bytes) -> dict[bytes, bytes]:
     """Return the fields and their values, or the members, each with an empty value.
 
-    Raises Fault if the bytes are invalid, because another client of the cluster wrote them.
+    Raises ErrorReply if the bytes are invalid, because another client of the cluster wrote them.
     """
     try:
         words = _ITEMS_DECODER.decode(memoryview(stored)[4:])
     except msgspec.MsgspecError:
-        raise Fault(f"ERR the stored value is a damaged {kind}: delete the key") from None
+        raise ErrorReply(f"ERR the stored value is a damaged {kind}: delete the key") from None
     if kind == SET:
         return dict.fromkeys(words, b"")
     if len(words) % 2:
-        raise Fault("ERR the stored value is a damaged hash: delete the key")
+        raise ErrorReply("ERR the stored value is a damaged hash: delete the key")
     return dict(zip(words[::2], words[1::2], strict=True))

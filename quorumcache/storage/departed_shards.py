@@ -10,8 +10,8 @@ from collections import Counter
 from collections.abc import Iterable
 
 from quorumcache.core.config import Configuration
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.proofs.batch import Batch
 
 
@@ -26,8 +26,8 @@ class DepartedEntries:
         self.limits: dict[int, int] = {}
         # The entries of the last move, and those of earlier moves. A key's fields come after its base, and entries are
         # deleted from the end. So a stored field always has its base.
-        self._latest: list[Held] = []
-        self._before: list[Held] = []
+        self._latest: list[StoredEntry] = []
+        self._before: list[StoredEntry] = []
         self._shards: set[int] = set()
 
     def take(self, journal: Journal) -> None:
@@ -50,21 +50,21 @@ class DepartedEntries:
         self._shards -= again
         return self.limits | dict.fromkeys(sorted(again), next_row)
 
-    def next(self, count: int, *, latest: bool) -> list[Held]:
+    def next(self, count: int, *, latest: bool) -> list[StoredEntry]:
         """Return at most `count` entries to delete. The last move's come last, and only with `latest`."""
         entries = self._before or (self._latest if latest else [])
         return entries[max(0, len(entries) - count) :]
 
-    def limits_after(self, gone: list[Held]) -> dict[int, int]:
+    def limits_after(self, gone: list[StoredEntry]) -> dict[int, int]:
         """Return the limits that are still needed once the result of `next` is deleted."""
         return self.limits if len(gone) < len(self._before) else {}
 
-    def free_after(self, gone: Iterable[Held]) -> list[Batch]:
+    def free_after(self, gone: Iterable[StoredEntry]) -> list[Batch]:
         """Return the batches that no entry uses once the entries in `gone` are deleted."""
         counts = Counter(held.batch for held in gone)
         return [b for b, count in counts.items() if count == self.batches[b] and not b.held_count]
 
-    def forget(self, gone: list[Held]) -> None:
+    def forget(self, gone: list[StoredEntry]) -> None:
         """Forget the result of `next`, whose rows were deleted."""
         del (self._before or self._latest)[-len(gone) :]
         if not self._before and not self._latest:

@@ -61,8 +61,8 @@ class Directory:
             for each in created:
                 sync_directory(each.parent)  # Otherwise a power cut could take the directory with all synced files.
             self._lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
-        except OSError as fault:
-            raise DiskFailed(f"{path}: cannot be used as a data directory: {fault.strerror}") from None
+        except OSError as error:
+            raise DiskFailed(f"{path}: cannot be used as a data directory: {error.strerror}") from None
         try:
             lock(self._lock)
         except OSError:

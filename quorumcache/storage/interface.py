@@ -7,8 +7,8 @@ from typing import Final, Protocol
 
 import msgspec
 
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.telemetry.node_status import NodeStatus
 
@@ -82,7 +82,7 @@ class Storage(Protocol):
         The entries of the last move are included only with `latest`.
         """
 
-    def fetch(self, entries: Sequence[Held]) -> list[bytes]:
+    def fetch(self, entries: Sequence[StoredEntry]) -> list[bytes]:
         """Return the salted value of each of the stored `entries`.
 
         Raises DiskFailed if a value is missing or damaged. The stored state cannot be trusted then, and the node must

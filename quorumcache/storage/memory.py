@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
 
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.storage.interface import Earlier, EmptyStart, Identity
 from quorumcache.telemetry.node_status import NodeStatus
@@ -30,7 +30,7 @@ class MemoryStorage:
         """Report that nothing is stored."""
         return 0
 
-    def fetch(self, entries: Sequence[Held]) -> list[bytes]:
+    def fetch(self, entries: Sequence[StoredEntry]) -> list[bytes]:
         """Return the values, which are all in memory."""
         return [held.salted for held in entries]
 

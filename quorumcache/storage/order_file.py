@@ -25,8 +25,8 @@ def write_order(directory: Path, order: bytes) -> None:
             draft.touch(0o600)
             draft.write_bytes(order)
             draft.replace(directory / ORDER_NAME)
-    except OSError as fault:
-        _log.warning("%s cannot be written, so a restart may cost some hits: %s", directory / ORDER_NAME, fault)
+    except OSError as error:
+        _log.warning("%s cannot be written, so a restart may cost some hits: %s", directory / ORDER_NAME, error)
         with contextlib.suppress(OSError):
             draft.unlink()
 
@@ -36,6 +36,6 @@ def read_order(directory: Path) -> bytes:
     file = directory / ORDER_NAME
     try:
         return file.read_bytes() if file.is_file() and file.stat().st_size <= ORDER_BYTES_MAX else b""
-    except OSError as fault:
-        _log.warning("%s cannot be read, so the node learns again which keys are in use: %s", file, fault)
+    except OSError as error:
+        _log.warning("%s cannot be read, so the node learns again which keys are in use: %s", file, error)
         return b""

@@ -26,19 +26,19 @@ _CRC_BYTES: Final = 4
 _log = logging.getLogger("quorumcache.storage")
 
 
-class Progress(NamedTuple):
+class DatabaseProgress(NamedTuple):
     """A database's random id, and the number of its last transaction."""
 
     database_id: int
     transaction: int
 
 
-def new_progress() -> Progress:
+def new_progress() -> DatabaseProgress:
     """Return the progress of a database that does not exist yet."""
-    return Progress(secrets.randbits(63), 0)
+    return DatabaseProgress(secrets.randbits(63), 0)
 
 
-def why_behind(stored: Progress | None, noted: Progress) -> str:
+def why_behind(stored: DatabaseProgress | None, noted: DatabaseProgress) -> str:
     """Return why a database with the progress `stored` lacks acknowledged writes, or an empty string if it has all."""
     if stored is None or stored.database_id != noted.database_id:
         return "it is an old copy: the node has run without it since"
@@ -56,32 +56,32 @@ class ProgressNote:
         self._file = self._path.open("r+b", buffering=0)
         self._has_warned = False
 
-    def read(self) -> Progress | None:
+    def read(self) -> DatabaseProgress | None:
         """Return the noted progress, or None if the note is empty or damaged. Raises OSError."""
         self._file.seek(0)
         raw = self._file.read(_NUMBERS.size + _CRC_BYTES)
         if len(raw) > _NUMBERS.size and raw == _with_crc(raw[: _NUMBERS.size]):
-            return Progress(*_NUMBERS.unpack_from(raw))
+            return DatabaseProgress(*_NUMBERS.unpack_from(raw))
         if raw:
             _log.warning("%s is damaged, so this start cannot tell whether the database is an old copy", self._path)
         return None
 
-    def keep(self, progress: Progress) -> None:
+    def keep(self, progress: DatabaseProgress) -> None:
         """Note `progress` durably. Raises OSError."""
         self._write(progress)
         sync(self._file.fileno())
         sync_directory(self._path.parent)
 
-    def advance(self, progress: Progress) -> None:
+    def advance(self, progress: DatabaseProgress) -> None:
         """Note `progress` without waiting for the disk. A failure is only logged, because the old note stays true."""
         try:
             self._write(progress)
-        except OSError as fault:
+        except OSError as error:
             if not self._has_warned:
-                _log.warning("%s cannot be written, so a loss of writes may go unnoticed: %s", self._path, fault)
+                _log.warning("%s cannot be written, so a loss of writes may go unnoticed: %s", self._path, error)
             self._has_warned = True
 
-    def _write(self, progress: Progress) -> None:
+    def _write(self, progress: DatabaseProgress) -> None:
         raw = _with_crc(_NUMBERS.pack(*progress))
         if hasattr(os, "pwrite"):
             os.pwrite(self._file.fileno(), raw, 0)

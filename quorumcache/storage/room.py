@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 RESERVE_BYTES: Final = 32 << 20
 
 
-class Room(NamedTuple):
+class DiskRoom(NamedTuple):
     """The use of a database's disk."""
 
     log_bytes: int
@@ -33,7 +33,7 @@ def free_and_reserve(directory: Path) -> tuple[int, int]:
     return (free, min(RESERVE_BYTES, total // 4)) if total else (sys.maxsize, 0)
 
 
-def room_of(database: sqlite3.Connection, path: Path) -> Room:
+def room_of(database: sqlite3.Connection, path: Path) -> DiskRoom:
     """Return the room of `database`, whose file is `path`. Raises OSError and sqlite3.Error."""
     page_bytes, pages, free_pages = (
         database.execute(f"PRAGMA {name}").fetchall()[0][0] for name in ("page_size", "page_count", "freelist_count")
@@ -41,4 +41,4 @@ def room_of(database: sqlite3.Connection, path: Path) -> Room:
     owed = max(0, pages * page_bytes - path.stat().st_size)
     log_bytes = Path(f"{path}-wal").stat().st_size
     free, reserve = free_and_reserve(path.parent)
-    return Room(log_bytes, free - owed, free_pages * page_bytes + max(0, free - owed + log_bytes - reserve))
+    return DiskRoom(log_bytes, free - owed, free_pages * page_bytes + max(0, free - owed + log_bytes - reserve))

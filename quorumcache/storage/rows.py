@@ -15,18 +15,18 @@ from zlib import crc32
 import msgspec
 
 from quorumcache.core.model import Certificate, digest_of, header_slot, header_value_hash, parse_header, value_hash_of
-from quorumcache.core.node.store.held import PACKED, Held, Instance, Promise, Proofs, packed_batch
-from quorumcache.core.node.store.instances import NONE
+from quorumcache.core.node.store.exact.instances import NONE
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import PACKED, Instance, Promise, Proofs, StoredEntry, packed_batch
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs.batch import Batch
 from quorumcache.storage.interface import Identity
-from quorumcache.storage.progress import Progress
+from quorumcache.storage.progress import DatabaseProgress
 from quorumcache.storage.shard_rows import stored_shard
 
 #: Format 2 has the column `gone` in the table `shards`, and exact entries may share a batch (`_OWN_STAMPS`).
-#: In format 3, exact entries may be packed (`Held.packed`). Format 4 has checkpoints of keys with fields, separate
-#: floors for plain and exact entries, lapsed locks, and the horizon. `upgrade` converts older databases.
+#: In format 3, exact entries may be packed (`StoredEntry.packed`). Format 4 has checkpoints of keys with fields,
+#: separate floors for plain and exact entries, lapsed locks, and the horizon. `upgrade` converts older databases.
 DATABASE_FORMAT: Final = 4
 #: The ballot of a batch of format 2 whose entries have their stamps as ballots. An entry's path has the writer's proof,
 #: and from byte `position` on the tail of the grants' proofs.
@@ -36,7 +36,7 @@ _VALUES_COUNTS: Final = (1, 8, 64, 512)
 _SUM_MASK: Final = (1 << 63) - 1
 #: An *instance* is the votes and locks of compare-and-set in one slot. Some databases of format 1 lack the table.
 _INSTANCES: Final = "CREATE TABLE IF NOT EXISTS instances (slot BLOB PRIMARY KEY, instance BLOB, crc INTEGER)"
-#: The limits of departed_shards.py. The table is made when it is first needed. Its row counts in `Totals.prepares`.
+#: The limits of departed_shards.py. The table is made when it is first needed. Its row counts in `RowTotals.prepares`.
 _LIMITS: Final = "CREATE TABLE IF NOT EXISTS limits (id INTEGER PRIMARY KEY, limits BLOB, crc INTEGER)"
 #: `NodeFloors.horizon_us`. The table is made when it is first needed.
 _HORIZON: Final = "CREATE TABLE IF NOT EXISTS horizon (id INTEGER PRIMARY KEY, time_us INTEGER)"
@@ -75,7 +75,7 @@ _instance_of = msgspec.msgpack.Decoder(Instance).decode
 _promised_of = msgspec.msgpack.Decoder(Promised).decode
 
 
-class Prepare:
+class PrepareRow:
     """The open promises of one row, and the row's checksum."""
 
     __slots__ = ("crc", "promises")
@@ -94,7 +94,7 @@ def term(digest: bytes) -> int:
     return int.from_bytes(digest[:8], "big")
 
 
-class Totals(msgspec.Struct):
+class RowTotals(msgspec.Struct):
     """Counts and sums (modulo 2^63) that reveal missing rows.
 
     `entries_sum` adds up the `term` of each entry. `prepares` counts the rows of promises and instances, and
@@ -106,9 +106,9 @@ class Totals(msgspec.Struct):
     prepares: int = 0
     prepares_sum: int = 0
 
-    def plus(self, entries: int, entries_sum: int, prepares: int, prepares_sum: int) -> Totals:
+    def plus(self, entries: int, entries_sum: int, prepares: int, prepares_sum: int) -> RowTotals:
         """Return these totals plus the given amounts, which may be negative."""
-        return Totals(
+        return RowTotals(
             self.entries + entries,
             (self.entries_sum + entries_sum) & _SUM_MASK,
             self.prepares + prepares,
@@ -141,7 +141,7 @@ def create(database: sqlite3.Connection, identity: Identity) -> None:
     for statement in _TABLES:
         database.execute(statement)
     write_identity(database, identity)
-    _write_totals(database, Totals())
+    _write_totals(database, RowTotals())
 
 
 def upgrade(database: sqlite3.Connection, stored_format: int, identity: Identity) -> None:
@@ -162,13 +162,13 @@ def write_identity(database: sqlite3.Connection, identity: Identity) -> None:
     )
 
 
-def create_progress(database: sqlite3.Connection, progress: Progress) -> None:
+def create_progress(database: sqlite3.Connection, progress: DatabaseProgress) -> None:
     """Begin to count the database's transactions, in the caller's transaction."""
     database.execute(_PROGRESS)
     database.execute("INSERT INTO progress VALUES (?, ?)", progress)
 
 
-def write_progress(database: sqlite3.Connection, progress: Progress) -> None:
+def write_progress(database: sqlite3.Connection, progress: DatabaseProgress) -> None:
     """Write the number of the caller's transaction."""
     database.execute("UPDATE progress SET number = ?", (progress.transaction,))
 
@@ -178,7 +178,7 @@ def forget_shards(database: sqlite3.Connection, count: int) -> None:
     database.execute("DELETE FROM shards WHERE number >= ?", (count,))
 
 
-def _write_totals(database: sqlite3.Connection, totals: Totals) -> None:
+def _write_totals(database: sqlite3.Connection, totals: RowTotals) -> None:
     numbers = msgspec.structs.astuple(totals)
     database.execute("INSERT OR REPLACE INTO totals VALUES (1, ?, ?, ?, ?, ?)", (*numbers, _crc(numbers)))
 
@@ -186,7 +186,7 @@ def _write_totals(database: sqlite3.Connection, totals: Totals) -> None:
 # --- writing ---
 
 
-class Change:
+class RowChange:
     """The rows to write for a journal. New entries, promises and batches get their row numbers here.
 
     Call `settle` after the rows were written, and `forget` if they were not. The attribute `totals` counts the rows
@@ -197,14 +197,14 @@ class Change:
         self,
         journal: Journal,
         slots: Slots,
-        totals: Totals,
-        prepares: dict[int, Prepare],
+        totals: RowTotals,
+        prepares: dict[int, PrepareRow],
         next_row: int,
         kept: Container[Batch] = (),
     ) -> None:
         self.next_row = next_row
         self._prepares = prepares
-        self._fresh: list[Held | Promise | Batch] = []
+        self._fresh: list[StoredEntry | Promise | Batch] = []
         released = dict.fromkeys(journal.released)
         self._released = [batch for batch in released if batch.row and not batch.held_count and batch not in kept]
         self._shards = [_shard_row(number, *stored_shard(slots, shard)) for number, shard in journal.shards.items()]
@@ -212,7 +212,7 @@ class Change:
         self._entries_gone: list[tuple[int]] = []
         self._batches: list[tuple[Any, ...]] = []
         self._promised: dict[int, tuple[int, bytes, int]] = {}
-        self._changed: dict[int, Prepare] = {}
+        self._changed: dict[int, PrepareRow] = {}
         self._instances: list[tuple[bytes, bytes, int]] = []
         self._instances_gone: list[tuple[bytes]] = []
         entries, entries_sum = self._entry_changes(journal, slots)
@@ -272,7 +272,7 @@ class Change:
                     row = promise.row
                     prepare = changed.get(row)
                     if prepare is None:
-                        prepare = changed[row] = Prepare(prepares[row].promises.copy(), 0)
+                        prepare = changed[row] = PrepareRow(prepares[row].promises.copy(), 0)
                     del prepare.promises[promise]
             for promise in now:
                 if not promise.row and slots.stores_promises(slot):
@@ -284,7 +284,7 @@ class Change:
             for promise in promises:
                 promise.row = row
             self._fresh.extend(promises)
-            changed[row] = Prepare(promises, 0)
+            changed[row] = PrepareRow(promises, 0)
         for row, prepare in changed.items():
             known = prepares.get(row)
             if known is not None:
@@ -299,7 +299,7 @@ class Change:
         return count, total
 
     def _instance_changes(self, journal: Journal, slots: Slots) -> tuple[int, int]:
-        """Collect the changed instances, and return what they add to `prepares` and `prepares_sum` of `Totals`."""
+        """Collect the changed instances, and return what they add to `prepares` and `prepares_sum` of `RowTotals`."""
         count = total = 0
         table = slots.instances
         for slot, before in journal.instances.items():
@@ -388,7 +388,9 @@ class Change:
             thing.row = 0
 
 
-def forget(database: sqlite3.Connection, entries: Sequence[Held], batches: Sequence[Batch], totals: Totals) -> Totals:
+def forget(
+    database: sqlite3.Connection, entries: Sequence[StoredEntry], batches: Sequence[Batch], totals: RowTotals
+) -> RowTotals:
     """Delete the rows of `entries` and `batches` in the caller's transaction, and return the new totals."""
     database.executemany("DELETE FROM entries WHERE id = ?", [(held.row,) for held in entries])
     database.executemany("DELETE FROM batches WHERE id = ?", [(batch.row,) for batch in batches])
@@ -398,8 +400,8 @@ def forget(database: sqlite3.Connection, entries: Sequence[Held], batches: Seque
 
 
 def write_limits(
-    database: sqlite3.Connection, before: dict[int, int], limits: dict[int, int], totals: Totals
-) -> Totals:
+    database: sqlite3.Connection, before: dict[int, int], limits: dict[int, int], totals: RowTotals
+) -> RowTotals:
     """Replace the stored limits `before` in the caller's transaction, and return the new totals."""
     if limits == before:
         return totals
@@ -444,22 +446,22 @@ def read_about(database: sqlite3.Connection) -> tuple[int, Identity]:
     return number, _identity_of(raw)
 
 
-def read_progress(database: sqlite3.Connection) -> Progress | None:
+def read_progress(database: sqlite3.Connection) -> DatabaseProgress | None:
     """Return the database's progress, or None if it does not count its transactions. Raises Damaged."""
     if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'progress'").fetchall():
         return None
     found = list(_checked(database, "SELECT database_id, number FROM progress", ()))
     if len(found) != 1:
         raise Damaged("its count of transactions is not readable")
-    return Progress(*found[0])
+    return DatabaseProgress(*found[0])
 
 
-def read_totals(database: sqlite3.Connection) -> Totals:
+def read_totals(database: sqlite3.Connection) -> RowTotals:
     """Return the stored totals. Raises Damaged."""
     found = database.execute("SELECT entries, entries_sum, prepares, prepares_sum, crc FROM totals").fetchall()
     if len(found) != 1 or found[0][-1] != _crc(found[0][:-1]):
         raise Damaged("its totals are not readable")
-    return Totals(*found[0][:-1])
+    return RowTotals(*found[0][:-1])
 
 
 def read_batches(database: sqlite3.Connection) -> Iterator[tuple[int, Batch]]:
@@ -471,7 +473,7 @@ def read_batches(database: sqlite3.Connection) -> Iterator[tuple[int, Batch]]:
         yield row, Batch.of(_certificate_of(raw), leaves, counts, row=row)
 
 
-def read_entries(database: sqlite3.Connection, batches: dict[int, Batch]) -> Iterator[tuple[bytes, Held]]:
+def read_entries(database: sqlite3.Connection, batches: dict[int, Batch]) -> Iterator[tuple[bytes, StoredEntry]]:
     """Yield each entry with its slot. Raises Damaged.
 
     Exact entries of formats 1 and 2 are packed, only in memory. This replaces their `batches`.
@@ -483,7 +485,7 @@ def read_entries(database: sqlite3.Connection, batches: dict[int, Batch]) -> Ite
         batch = batches.get(batch_row)
         if batch is None or crc != _entry_crc(row, batch_row, position, header, salted, path):
             raise Damaged(f"entry {row} is not what was written")
-        held = Held(digest_of(header), header, salted, batch, position, path, row)
+        held = StoredEntry(digest_of(header), header, salted, batch, position, path, row)
         if batch_row in unpacked:
             held.position, held.path = _packed_path(held, unpacked[batch_row])
         yield header_slot(header), held
@@ -500,7 +502,7 @@ def _common_batch(configuration: bytes, group: bytes) -> Batch:
     return packed_batch(configuration, group, lambda _: None)
 
 
-def _packed_path(held: Held, stored: Batch) -> tuple[int, bytes | None]:
+def _packed_path(held: StoredEntry, stored: Batch) -> tuple[int, bytes | None]:
     """Return the position and the path that `held` has if it is packed."""
     if stored.origin.ballot == _OWN_STAMPS:
         path = held.path or b""
@@ -509,7 +511,7 @@ def _packed_path(held: Held, stored: Batch) -> tuple[int, bytes | None]:
     return packed.position, packed.path
 
 
-def read_values(database: sqlite3.Connection, entries: Sequence[Held]) -> list[bytes]:
+def read_values(database: sqlite3.Connection, entries: Sequence[StoredEntry]) -> list[bytes]:
     """Return the salted value of each of `entries`, in order. Raises Damaged."""
     found: dict[int, bytes] = {}
     for at in range(0, len(entries), _VALUES_COUNTS[-1]):
@@ -526,7 +528,7 @@ def read_values(database: sqlite3.Connection, entries: Sequence[Held]) -> list[b
     return values
 
 
-def read_prepares(database: sqlite3.Connection) -> Iterator[tuple[int, Prepare]]:
+def read_prepares(database: sqlite3.Connection) -> Iterator[tuple[int, PrepareRow]]:
     """Yield each row of promises with its number. Raises Damaged."""
     for row, promised, crc in _checked(database, "SELECT id, promised, crc FROM prepares", (bytes,)):
         if crc != _crc((row,), promised):
@@ -534,7 +536,7 @@ def read_prepares(database: sqlite3.Connection) -> Iterator[tuple[int, Prepare]]
         raw = _promised_of(promised)
         shared = (raw.recorded_us, raw.group, raw.intent, raw.leaves)
         promises = [Promise(parse_header(header), *shared, position, row) for position, header in raw.headers]
-        yield row, Prepare(dict.fromkeys(promises), crc)
+        yield row, PrepareRow(dict.fromkeys(promises), crc)
 
 
 def read_instances(database: sqlite3.Connection) -> Iterator[tuple[bytes, Instance, int]]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.store.records import Shard
 from quorumcache.core.node.store.slots import Slots
 
 #: The node lacks the shard's entries; it does not vote there; it has joined, and lacks the earlier votes.

@@ -27,8 +27,8 @@ import msgspec
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed
-from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import Promise, StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.errors import DiskFailed, Misuse
 from quorumcache.files.disk import replace_file, sync, sync_directory
@@ -38,7 +38,7 @@ from quorumcache.storage.departed_shards import DepartedEntries
 from quorumcache.storage.directory import BROKEN, RUNNING, STOPPED, Directory
 from quorumcache.storage.interface import DURABILITIES, Earlier, EmptyStart, Identity, NotStored
 from quorumcache.storage.order_file import read_order, write_order
-from quorumcache.storage.progress import Progress, ProgressNote, new_progress, outdate_databases, why_behind
+from quorumcache.storage.progress import DatabaseProgress, ProgressNote, new_progress, outdate_databases, why_behind
 from quorumcache.storage.room import room_of
 from quorumcache.storage.rows import Damaged
 from quorumcache.storage.shard_rows import load_shard
@@ -114,8 +114,8 @@ class SqliteStorage:
         self._moved_bytes = 0
         #: Whether a reader in another program kept the last attempt from emptying the log.
         self._is_log_held = False
-        self._totals = rows.Totals()
-        self._prepares: dict[int, rows.Prepare] = {}
+        self._totals = rows.RowTotals()
+        self._prepares: dict[int, rows.PrepareRow] = {}
         self._departed = DepartedEntries()
         self._next_row = 1
         self._failed = False
@@ -147,13 +147,13 @@ class SqliteStorage:
         directory = self._directory = Directory(self._path, boot=self._boot)
         try:
             return self._open(directory, identity, slots, earlier)
-        except OSError as fault:
+        except OSError as error:
             self._release()
-            raise DiskFailed(f"{self._path}: {fault.strerror or fault}") from None
-        except sqlite3.Error as fault:
-            self._break_if_fatal(fault)
+            raise DiskFailed(f"{self._path}: {error.strerror or error}") from None
+        except sqlite3.Error as error:
+            self._break_if_fatal(error)
             self._release()
-            raise DiskFailed(f"{directory.database}: {fault}") from None
+            raise DiskFailed(f"{directory.database}: {error}") from None
         except BaseException:
             self._release()
             raise
@@ -168,7 +168,7 @@ class SqliteStorage:
             directory.make_room(0)
         database = self._connect(directory) if self._database is None else self._database
         if not found:
-            self._totals = rows.Totals()
+            self._totals = rows.RowTotals()
             self._prepares.clear()
             self._create(database, identity)
         self._progress = rows.read_progress(database) or self._begin_to_count(database)
@@ -185,11 +185,16 @@ class SqliteStorage:
         """Make every other database of the node count as an old copy. Raises OSError."""
         assert self._note is not None
         if not self._owns_note:
-            self._note.keep(Progress(self._progress.database_id, 0))
+            self._note.keep(DatabaseProgress(self._progress.database_id, 0))
             self._owns_note = True
 
     def _load(
-        self, directory: Directory, identity: Identity, slots: Slots, earlier: Earlier | None, noted: Progress | None
+        self,
+        directory: Directory,
+        identity: Identity,
+        slots: Slots,
+        earlier: Earlier | None,
+        noted: DatabaseProgress | None,
     ) -> bool:
         if why := directory.distrust():
             self._set_aside(directory, "incomplete", why)
@@ -224,12 +229,12 @@ class SqliteStorage:
                 self._fill(database, slots if earlier_slots is None else earlier_slots)
                 return True
             why, kind = "it was kept under another configuration", _OTHER_CONFIGURATION
-        except (Damaged, Malformed, msgspec.MsgspecError, UnicodeDecodeError) as fault:
-            why, kind = f"it is damaged ({fault})", "damaged"
-        except sqlite3.Error as fault:
-            if not _is_damage(fault):
+        except (Damaged, Malformed, msgspec.MsgspecError, UnicodeDecodeError) as error:
+            why, kind = f"it is damaged ({error})", "damaged"
+        except sqlite3.Error as error:
+            if not _is_damage(error):
                 raise
-            why, kind = f"it is damaged ({fault})", "damaged"
+            why, kind = f"it is damaged ({error})", "damaged"
         self._set_aside(directory, kind, why)
         return False
 
@@ -272,7 +277,7 @@ class SqliteStorage:
         ):
             raise Damaged("its log holds transactions that can no longer be read")
 
-    def _begin_to_count(self, database: sqlite3.Connection) -> Progress:
+    def _begin_to_count(self, database: sqlite3.Connection) -> DatabaseProgress:
         database.execute("BEGIN IMMEDIATE")
         rows.create_progress(database, progress := new_progress())
         database.execute("COMMIT")
@@ -287,7 +292,7 @@ class SqliteStorage:
         batches = dict(rows.read_batches(database))
         count = total = 0
         entries = rows.read_entries(database, batches)
-        limits, void = rows.read_limits(database), list[Held]()
+        limits, void = rows.read_limits(database), list[StoredEntry]()
         for slot, held in _bases_first(entries, slots):
             count += 1
             total += rows.term(held.digest)
@@ -327,7 +332,7 @@ class SqliteStorage:
             slots.instances.put_back(slot, instance)
             crcs.append(crc)
         slots.floors.horizon_stored(rows.read_horizon(database))
-        self._totals = rows.Totals().plus(count, total, len(crcs), sum(crcs) + slots.floors.horizon_us)
+        self._totals = rows.RowTotals().plus(count, total, len(crcs), sum(crcs) + slots.floors.horizon_us)
         if self._totals != rows.read_totals(database):
             raise Damaged("rows are missing")
         # Nothing else would ever delete void rows, or batches that no entry uses.
@@ -344,7 +349,7 @@ class SqliteStorage:
         """See `Storage.write`."""
         if journal.left:
             self._departed.take(journal)
-        change = rows.Change(journal, slots, self._totals, self._prepares, self._next_row, self._departed.batches)
+        change = rows.RowChange(journal, slots, self._totals, self._prepares, self._next_row, self._departed.batches)
         if not change.is_empty:
             with self.stalls.timed():
                 self._write(change)
@@ -356,19 +361,21 @@ class SqliteStorage:
         limits = departed.move(slots.configuration, identity.key, self._next_row)
         departed.take(journal)
 
-        def also(database: sqlite3.Connection, totals: rows.Totals) -> rows.Totals:
+        def also(database: sqlite3.Connection, totals: rows.RowTotals) -> rows.RowTotals:
             rows.forget_shards(database, len(slots.shards))
             rows.write_identity(database, identity)
             return rows.write_limits(database, departed.limits, limits, totals)
 
-        self._write(rows.Change(journal, slots, self._totals, self._prepares, self._next_row, departed.batches), also)
+        self._write(
+            rows.RowChange(journal, slots, self._totals, self._prepares, self._next_row, departed.batches), also
+        )
         departed.limits = limits
         self._wrote()
 
     def _write(
         self,
-        change: rows.Change,
-        also: Callable[[sqlite3.Connection, rows.Totals], rows.Totals] | None = None,
+        change: rows.RowChange,
+        also: Callable[[sqlite3.Connection, rows.RowTotals], rows.RowTotals] | None = None,
     ) -> None:
         database = self._database
         assert database is not None
@@ -380,14 +387,14 @@ class SqliteStorage:
             if also is not None:
                 change.totals = also(database, change.totals)
             self._commit(database)
-        except (sqlite3.Error, OSError) as fault:
+        except (sqlite3.Error, OSError) as error:
             change.forget()
-            raise self._not_stored(database, fault) from fault
+            raise self._not_stored(database, error) from error
         change.settle()
         self._next_row, self._totals = change.next_row, change.totals
 
     def _commit(self, database: sqlite3.Connection) -> None:
-        progress = Progress(self._progress.database_id, self._progress.transaction + 1)
+        progress = DatabaseProgress(self._progress.database_id, self._progress.transaction + 1)
         rows.write_progress(database, progress)
         database.execute("COMMIT")
         self._progress = progress
@@ -414,13 +421,13 @@ class SqliteStorage:
         left = min(room.spare_bytes // 8, room.entries_bytes // 2, _UNMEASURED_BYTES_MAX)
         self._unmeasured_bytes_left = left - log_bytes
 
-    def _not_stored(self, database: sqlite3.Connection, fault: Exception) -> NotStored:
+    def _not_stored(self, database: sqlite3.Connection, error: Exception) -> NotStored:
         self._failed = True
         self._unmeasured_bytes_left = 0
-        self._break_if_fatal(fault)
+        self._break_if_fatal(error)
         with contextlib.suppress(sqlite3.Error):
             database.execute("ROLLBACK")
-        return NotStored(f"{self._path}: {fault}")
+        return NotStored(f"{self._path}: {error}")
 
     def _wrote(self, changes: tuple[Journal, Configuration] | None = None) -> None:
         assert self._database is not None
@@ -446,15 +453,15 @@ class SqliteStorage:
             totals = rows.forget(database, gone, batches, self._totals)
             totals = rows.write_limits(database, self._departed.limits, limits, totals)
             self._commit(database)
-        except (sqlite3.Error, OSError) as fault:
-            raise self._not_stored(database, fault) from fault
+        except (sqlite3.Error, OSError) as error:
+            raise self._not_stored(database, error) from error
         self._departed.forget(gone)
         self._departed.limits = limits
         self._totals = totals
         self._wrote()
         return len(gone)
 
-    def fetch(self, entries: Sequence[Held]) -> list[bytes]:
+    def fetch(self, entries: Sequence[StoredEntry]) -> list[bytes]:
         """See `Storage.fetch`."""
         database, directory = self._database, self._directory
         assert database is not None
@@ -462,9 +469,9 @@ class SqliteStorage:
         try:
             with self.stalls.timed():
                 values = rows.read_values(database, entries)
-        except (Damaged, sqlite3.Error) as fault:
-            self._break(fault)
-            raise DiskFailed(f"{directory.database} cannot be read: {fault}") from fault
+        except (Damaged, sqlite3.Error) as error:
+            self._break(error)
+            raise DiskFailed(f"{directory.database} cannot be read: {error}") from error
         self.fetched_count += len(values)
         return values
 
@@ -488,8 +495,8 @@ class SqliteStorage:
             database.execute("INSERT INTO probe VALUES (zeroblob(?))", (_PROBE_BYTES,))
             database.execute("DELETE FROM probe")
             database.execute("COMMIT")
-        except (sqlite3.Error, OSError) as fault:
-            raise self._not_stored(database, fault) from fault
+        except (sqlite3.Error, OSError) as error:
+            raise self._not_stored(database, error) from error
         self._failed = False
 
     def keep_empty_start(self, start: EmptyStart) -> None:
@@ -497,8 +504,8 @@ class SqliteStorage:
         file = self._path / _EMPTY_START_FILE
         try:
             replace_file(file, msgspec.json.encode(start).decode() + "\n")
-        except OSError as fault:
-            _log.warning("%s cannot be written, so a restart may hide a loss of data: %s", file, fault.strerror)
+        except OSError as error:
+            _log.warning("%s cannot be written, so a restart may hide a loss of data: %s", file, error.strerror)
 
     def last_empty_start(self) -> EmptyStart | None:
         """See `Storage.last_empty_start`."""
@@ -508,8 +515,8 @@ class SqliteStorage:
                 return msgspec.json.decode(opened.read(_EMPTY_START_BYTES_MAX).removeprefix(BOM_UTF8), type=EmptyStart)
         except FileNotFoundError:
             return None
-        except (OSError, ValueError, RecursionError, msgspec.MsgspecError) as fault:
-            _log.warning("%s cannot be read, so the status may hide an earlier loss of data: %s", file, fault)
+        except (OSError, ValueError, RecursionError, msgspec.MsgspecError) as error:
+            _log.warning("%s cannot be read, so the status may hide an earlier loss of data: %s", file, error)
             return None
 
     def keep_order(self, order: bytes) -> None:
@@ -556,7 +563,7 @@ class SqliteStorage:
         self._sync(self._log_file)
         self._note_progress(progress)
 
-    def _note_progress(self, progress: Progress) -> None:
+    def _note_progress(self, progress: DatabaseProgress) -> None:
         assert self._note is not None
         if self._owns_note and not self._broken:
             self._note.advance(progress)
@@ -574,22 +581,22 @@ class SqliteStorage:
         try:
             with self.stalls.timed():
                 sync(descriptor)
-        except OSError as fault:
-            self._break(fault)
+        except OSError as error:
+            self._break(error)
         if self._broken:
             raise OSError(self._broken)
 
-    def _break_if_fatal(self, fault: Exception) -> None:
-        if _is_fatal(fault):
-            self._break(fault)
+    def _break_if_fatal(self, error: Exception) -> None:
+        if _is_fatal(error):
+            self._break(error)
 
-    def _break(self, fault: Exception) -> None:
+    def _break(self, error: Exception) -> None:
         """Stop trusting the stored state. Record that at once, because the node may not stop cleanly."""
         assert self._directory is not None
         if self._broken:
             return
         self._broken = (
-            f"{self._path}: the disk has lost data ({fault}). Check or replace it. At its next start, the node takes "
+            f"{self._path}: the disk has lost data ({error}). Check or replace it. At its next start, the node takes "
             "its entries from the other nodes"
         )
         _log.error("%s", self._broken, extra={"event": "disk_distrusted"})
@@ -642,11 +649,11 @@ class SqliteStorage:
         try:
             with self.stalls.timed(CHECKPOINT_S_MAX):
                 move()
-        except sqlite3.Error as fault:
-            self._break_if_fatal(fault)
-            if not (_is_fatal(fault) or self._failed):
+        except sqlite3.Error as error:
+            self._break_if_fatal(error)
+            if not (_is_fatal(error) or self._failed):
                 # Nothing is lost. The data stays in the log until the next attempt.
-                _log.warning("%s: the log could not be moved into the database: %s", self._path, fault)
+                _log.warning("%s: the log could not be moved into the database: %s", self._path, error)
 
     # --- closing ---
 
@@ -662,8 +669,8 @@ class SqliteStorage:
             if not self._broken:
                 self._sync_all(database)
                 directory.mark(STOPPED, self.durability)
-        except (OSError, sqlite3.Error) as fault:
-            _log.warning("%s: could not be closed cleanly: %s", directory.path, fault)
+        except (OSError, sqlite3.Error) as error:
+            _log.warning("%s: could not be closed cleanly: %s", directory.path, error)
         self._release()
 
     def _stop_threads(self) -> None:
@@ -695,15 +702,15 @@ class SqliteStorage:
             self._directory = None
 
 
-def _is_fatal(fault: Exception) -> bool:
-    return getattr(fault, "sqlite_errorcode", None) in _FATAL
+def _is_fatal(error: Exception) -> bool:
+    return getattr(error, "sqlite_errorcode", None) in _FATAL
 
 
-def _is_damage(fault: sqlite3.Error) -> bool:
-    code = getattr(fault, "sqlite_errorcode", None)
+def _is_damage(error: sqlite3.Error) -> bool:
+    code = getattr(error, "sqlite_errorcode", None)
     if code is None:
         # Python found text that is not UTF-8, although only blobs were written.
-        return isinstance(fault, sqlite3.OperationalError)
+        return isinstance(error, sqlite3.OperationalError)
     return code in _READ_ERRORS or code & 0xFF not in _NOT_DAMAGE
 
 
@@ -715,7 +722,7 @@ def _check_header(path: Path) -> None:
             raise Damaged("its header forbids writing")
 
 
-def _bases_first(entries: Iterable[tuple[bytes, Held]], slots: Slots) -> Iterator[tuple[bytes, Held]]:
+def _bases_first(entries: Iterable[tuple[bytes, StoredEntry]], slots: Slots) -> Iterator[tuple[bytes, StoredEntry]]:
     """Yield `entries`, but those fields last whose base `slots` lacks so far. All values at once may not fit."""
     early = []
     for slot, held in entries:

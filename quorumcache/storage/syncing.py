@@ -47,14 +47,14 @@ class _Round:
         except IndexError:
             return True  # A client has sent a malformed slot.
 
-    def end(self, fault: OSError | None) -> None:
+    def end(self, error: OSError | None) -> None:
         for future in self.waiting:
             if future.done():
                 continue
-            if fault is None:
+            if error is None:
                 future.set_result(None)
             else:
-                future.set_exception(OSError(*fault.args))
+                future.set_exception(OSError(*error.args))
                 future.exception()  # Not every caller waits, and asyncio would log that.
 
 
@@ -110,10 +110,10 @@ class Syncer:
         while (loop := self._orders.get()) is not None:
             try:
                 self._sync()
-            except OSError as fault:
-                self.failure = fault
-            except Exception as fault:  # noqa: BLE001 - the waiting callers raise it
-                self.failure = OSError(f"the sync failed: {fault!r}")
+            except OSError as error:
+                self.failure = error
+            except Exception as error:  # noqa: BLE001 - the waiting callers raise it
+                self.failure = OSError(f"the sync failed: {error!r}")
             if not loop.is_closed():
                 loop.call_soon_threadsafe(self._ended, loop)
 

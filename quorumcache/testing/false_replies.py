@@ -13,8 +13,8 @@ from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.model import Entry, digest_of, header_slot
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.field_keys import Key
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.fields.key import Key
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.proofs.batch import Batch
 from quorumcache.core.types.base import is_base_slot
 from quorumcache.core.types.ranges import range_of
@@ -24,14 +24,14 @@ class FalseStore:
     """The keys that a node pretends to hold. The node's own code answers from them, so all digests fit."""
 
     def __init__(self) -> None:
-        self.entries: dict[bytes, Held] = {}
+        self.entries: dict[bytes, StoredEntry] = {}
         self.size_bytes = 0
         self._keys: dict[bytes, Key] = {}
 
     def put(self, node: Node, entry: Entry) -> None:
         """Add an entry. The base of a key has to come before its fields."""
         slot, batch = header_slot(entry.header), Batch.of(entry.certificate)
-        held = Held(digest_of(entry.header), entry.header, entry.salted, batch, entry.position, entry.path)
+        held = StoredEntry(digest_of(entry.header), entry.header, entry.salted, batch, entry.position, entry.path)
         self.entries[slot] = held
         self.size_bytes += held.size
         if (place := node.slots.place_of(slot)) != slot:

@@ -81,8 +81,8 @@ async def _run(make: Callable[[Job], RunningNode], said: dict[str, Any]) -> None
     try:
         node = make(job)
         await node.start()
-    except (OSError, QuorumCacheError) as fault:
-        _say({"error": str(fault)})
+    except (OSError, QuorumCacheError) as error:
+        _say({"error": str(error)})
         return
     freeze_existing_objects()
     try:
@@ -110,8 +110,8 @@ def _obey(node: RunningNode, command: dict[str, Any]) -> NodeStatus | dict[str, 
     if command["command"] == "behave" and behave is not None:
         try:
             behave(command["behaviour"])
-        except QuorumCacheError as fault:
-            return {"error": str(fault)}
+        except QuorumCacheError as error:
+            return {"error": str(error)}
         return {"ok": True}
     return {"error": f"this node does not know the command {command['command']!r}"}
 

@@ -174,8 +174,8 @@ class Playback:
             else:
                 await client.delete(key)
                 outcome = Written(b"")  # `delete` does not return its stamp.
-        except QuorumCacheError as fault:
-            outcome = Failed(UNKNOWN if isinstance(fault, OutcomeUnknown) else type(fault).__name__, str(fault))
+        except QuorumCacheError as error:
+            outcome = Failed(UNKNOWN if isinstance(error, OutcomeUnknown) else type(error).__name__, str(error))
         self._history.end(key, began, outcome)
         row["end_us"] = self._now_us()
         row |= {"latency_ms": (row["end_us"] - row["start_us"]) / 1000, **_columns_of(outcome)}

@@ -63,8 +63,8 @@ def _decode(decoder: msgspec.msgpack.Decoder[T], payload: bytes, what: str) -> T
         raise Unreadable(f"a payload of {len(payload)} bytes; at most {PAYLOAD_BYTES_MAX} are allowed")
     try:
         return decoder.decode(payload)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as fault:
-        raise Unreadable(f"a payload that does not hold {what}: {fault}") from None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise Unreadable(f"a payload that does not hold {what}: {error}") from None
 
 
 def encode_whole(value: Any) -> bytes:
@@ -78,8 +78,8 @@ def decode_whole(data: bytes, kind: type[T]) -> T:
         raise Unreadable(f"{len(data)} bytes; at most {PAYLOAD_BYTES_MAX} are allowed")
     try:
         value = msgspec.msgpack.decode(data, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as fault:
-        raise Unreadable(f"not the encoding of {kind.__name__}: {fault}") from None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise Unreadable(f"not the encoding of {kind.__name__}: {error}") from None
     if _encoder.encode(value) != data:
         raise Unreadable(f"not the canonical encoding of {kind.__name__}")
     return value

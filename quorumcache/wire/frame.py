@@ -103,8 +103,8 @@ def _inflate(body: bytes, length: int) -> bytes:
     unpacker = zlib.decompressobj()
     try:
         payload = unpacker.decompress(body, length + 1)
-    except zlib.error as fault:
-        raise Unreadable(f"a frame that does not decompress: {fault}") from None
+    except zlib.error as error:
+        raise Unreadable(f"a frame that does not decompress: {error}") from None
     if len(payload) != length or not unpacker.eof or unpacker.unused_data:
         raise Unreadable("a compressed frame that does not have the stated length")
     return payload

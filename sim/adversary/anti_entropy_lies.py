@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import TIME_US_MAX, Entry, digest_of
-from quorumcache.core.node.reports import SUM_BYTES
+from quorumcache.core.node.handlers.reports import SUM_BYTES
 from sim.adversary.shared_knowledge import Conspiracy
 
 _SUMS: Final = ("honest", "all differ", "all differ", "all differ", "short", "long", "odd", "silent")

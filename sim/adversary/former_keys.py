@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from quorumcache.core import merkle, model
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
-from quorumcache.core.node import commit
+from quorumcache.core.node.handlers import commit
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 from quorumcache.core.proofs.certificate import exact_grant_string, grant_string, intent_string, vote_string

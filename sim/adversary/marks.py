@@ -6,7 +6,7 @@ import random
 
 from msgspec.structs import replace
 
-from quorumcache.core.client.transaction.marks import Content, Identity, Mark, seen_in
+from quorumcache.core.client.transaction.marks import Content, Mark, TransactionIdentity, seen_in
 from quorumcache.core.model import (
     PUT,
     SALT_BYTES,
@@ -34,7 +34,7 @@ def with_false_mark(draw: random.Random, entry: Entry) -> Entry:
     """
     header, real = entry.header, seen_in(entry.header, entry.salted).mark
     slot, writer = header_slot(header), header_writer(header)
-    identity = real.identity if real else Identity(writer, b"", 0, slot_parts(slot)[1], b"")
+    identity = real.identity if real else TransactionIdentity(writer, b"", 0, slot_parts(slot)[1], b"")
     value = Mark(identity, None, _content(draw), is_committed=True).change(0).value
     salted = draw.randbytes(SALT_BYTES) + value
     value_hash = value_hash_of(salted)
@@ -51,7 +51,7 @@ def write_false_mark(writer: ByzantineWriter, slot: bytes, named: list[bytes]) -
     draw, conspiracy = writer.draw, writer.conspiracy
     anchor, before = draw.choice((slot, *named)), last_of(writer, slot)
     at_anchor = conspiracy.entries.get(anchor, [])[-1:]
-    identity = Identity(
+    identity = TransactionIdentity(
         writer.key.public,
         draw.randbytes(8),
         writer.world.now_us + draw.choice((-3_600_000_000, 0, 3_600_000_000)),

@@ -15,7 +15,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import VALUE_HASH_AT, Certificate, Entry, Grant, digest_of, value_hash_of
-from quorumcache.core.node.jobs import TICK_US, EpochJob, Job
+from quorumcache.core.node.lifecycle.jobs import TICK_US, BackgroundJob, EpochJob
 from quorumcache.core.node.node import Node
 from quorumcache.core.proofs.certificate import Verifier, grant_string
 from quorumcache.core.proofs.seals import Step
@@ -70,7 +70,7 @@ class ByzantineNode(Liar):
         verifier = Verifier(self.verify, list(node.verifier.chain.values()))
         return Node(node.configuration, node.index, self.key.sign, verifier, started_us=None, limits=self.limits)
 
-    def runs(self, job: Job) -> bool:
+    def runs(self, job: BackgroundJob) -> bool:
         """Return whether the node runs `job`. With the lie "never_seals", it does not ask about epochs."""
         return "never_seals" not in self.lies if isinstance(job, EpochJob) else super().runs(job)
 

@@ -21,8 +21,8 @@ class NoFalseAccusation(Checker):
             for proof in process.node.evidence:
                 try:
                     verdict = proves(proof, process.node.verifier)
-                except Malformed as fault:
-                    self.fail(f"node {process.number} keeps a proof that proves nothing: {fault}")
+                except Malformed as error:
+                    self.fail(f"node {process.number} keeps a proof that proves nothing: {error}")
                     return
                 if verdict.key not in (self.view.evil_writers if verdict.role == "writer" else evil_nodes):
                     key = verdict.key.hex()[:16]

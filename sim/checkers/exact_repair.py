@@ -12,7 +12,7 @@ from quorumcache.core.model import (
     header_slot,
     header_writer,
 )
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 from sim.checkers.base import Checker, View
 from sim.checkers.blocked import excuse_for_damage
 from sim.world.nodes import NodeProcess
@@ -39,7 +39,9 @@ class LiveEntriesStay(Checker):
     def __init__(self, view: View) -> None:
         super().__init__(view)
         self._told: set[bytes] = set()  # digests
-        self._seen: dict[tuple[int, bytes], tuple[int, Held]] = {}  # (node, slot) -> its `lost_count`, and its entry
+        self._seen: dict[
+            tuple[int, bytes], tuple[int, StoredEntry]
+        ] = {}  # (node, slot) -> its `lost_count`, and its entry
         self._highest: dict[tuple[int, bytes, int], bytes] = {}  # (node, slot, `lost_count`) -> stamp
         self._slots: dict[bytes, None] = {}
         self._writers: dict[bytes, set[bytes]] = {}  # slot -> the writers of its granted headers

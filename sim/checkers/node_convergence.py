@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 from quorumcache.core.model import header_expires_at, header_is_delete, stamp_time
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 from sim.checkers.base import Checker
 
 _OF_ADVERSARY = "keys that a Byzantine writer wrote last"
@@ -76,7 +76,7 @@ class NodeConvergence(Checker):
                 return f"node {node.index} has something older in"
         return ""
 
-    def _is_lone_orphan(self, entry: Held, held: Iterable[Held | None]) -> bool:
+    def _is_lone_orphan(self, entry: StoredEntry, held: Iterable[StoredEntry | None]) -> bool:
         """Return whether at most f present nodes have signed `entry`, and at most f correct ones hold it."""
         present, certificate = self.view.configuration, entry.batch.certificate
         then = next(each for each in self.view.chain if each.digest == certificate.configuration)
@@ -92,7 +92,7 @@ class NodeConvergence(Checker):
             self.leave_out(_WITHOUT_ROOM)
         return not is_full
 
-    def _is_at_quorum(self, highest: Held, held: Iterable[Held | None]) -> bool:
+    def _is_at_quorum(self, highest: StoredEntry, held: Iterable[StoredEntry | None]) -> bool:
         """Return whether q correct nodes hold an entry that never ends (§8, rule 10)."""
         count = sum(each is not None and each.digest == highest.digest for each in held)
         never_ends = not header_is_delete(highest.header) and not header_expires_at(highest.header)

@@ -11,7 +11,7 @@ keys of revoked writers, entries of retired ones, and keys that a node had no ro
 from __future__ import annotations
 
 from quorumcache.core.model import DELETE, KIND_AT, header_slot, header_writer
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 from sim.checkers.base import Checker, View
 from sim.world.record import Op
 
@@ -26,7 +26,7 @@ class PrimaryConvergence(Checker):
 
     def __init__(self, view: View) -> None:
         super().__init__(view)
-        self._highest: dict[bytes, Held] = {}
+        self._highest: dict[bytes, StoredEntry] = {}
         self._mortal: set[bytes] = set()
 
     def started(self, op: Op) -> None:
@@ -87,5 +87,5 @@ class PrimaryConvergence(Checker):
                     return
 
 
-def _order(held: Held) -> tuple[bytes, bytes]:
+def _order(held: StoredEntry) -> tuple[bytes, bytes]:
     return held.stamp, held.digest

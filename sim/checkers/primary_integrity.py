@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from quorumcache.core.model import DELETE, KIND_AT, STAMP_AT, header_slot, header_writer
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 from sim.checkers.base import Checker, View, describe
 from sim.world.nodes import NodeProcess
 from sim.world.record import FAILED, OK, Op
@@ -44,14 +44,14 @@ class PrimaryIntegrity(Checker):
             if self._is_forged(node, slot, held):
                 break  # One violation is enough.
 
-    def _held(self) -> Iterator[tuple[NodeProcess, bytes, Held]]:
+    def _held(self) -> Iterator[tuple[NodeProcess, bytes, StoredEntry]]:
         for node in self.view.nodes:
             if not node.is_byzantine:
                 for slot, held in node.node.slots.current.items():
                     if held.salted and held.header[KIND_AT] != DELETE and self.view.configuration.is_primary(slot):
                         yield node, slot, held
 
-    def _is_forged(self, node: NodeProcess, slot: bytes, held: Held) -> bool:
+    def _is_forged(self, node: NodeProcess, slot: bytes, held: StoredEntry) -> bool:
         write = self.written.get(held.salted[16:])
         if write is not None and (write.slot, write.writer) == (slot, header_writer(held.header)):
             return False

@@ -29,5 +29,5 @@ class ProvableEntries(Checker):
             try:
                 # Use a verifier that remembers no signatures. The value is missing if only the disk has it.
                 verifier.under([*verifier.chain.values()]).check_entry(held.entry(), with_value=bool(held.salted))
-            except Malformed as fault:
-                self.fail(f"node {node.number} stored an entry of {slot[-8:]!r} that readers refuse: {fault}")
+            except Malformed as error:
+                self.fail(f"node {node.number} stored an entry of {slot[-8:]!r} that readers refuse: {error}")

@@ -11,7 +11,7 @@ from typing import Any
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import STAMP_AT, TIME_AT, header_slot, header_writer
-from quorumcache.core.node.misbehaviour import statement_of
+from quorumcache.core.node.handlers.misbehaviour import statement_of
 from quorumcache.core.proofs.evidence import Witnessed, may_witness, retracts
 from quorumcache.core.types.base import is_base_slot
 from sim.checkers.base import Checker, View

@@ -7,7 +7,7 @@ once more.
 from __future__ import annotations
 
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
 from sim.checkers.blocked import excuse_if_blocked
 from sim.checkers.exact_repair import leftovers

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import UNKNOWN, Committed, Decided, Failed, Found, Missed, Outcome, Versions
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, slot_of
 from sim.checkers.blocked import excuse_if_blocked, last_tries
@@ -72,7 +72,7 @@ class TransactionLoad:
             self._cluster.expiries_us[value] = self._cluster.now_us + self._draw.randrange(self._draw.choice(_LIVES_US))
         return value
 
-    def _change(self, value: bytes | None) -> Change:
+    def _change(self, value: bytes | None) -> Replacement:
         return change_for(value, self._cluster.expiries_us.get(value or b"", 0))
 
     def _get(self, client: ClientProcess, slot: bytes) -> None:
@@ -91,7 +91,7 @@ class TransactionLoad:
         access = Access({}, {}, self._cluster.now_us)
         value = self._new_value()
 
-        def change(header: bytes, salted: bytes, _cluster_us: int) -> Change:
+        def change(header: bytes, salted: bytes, _cluster_us: int) -> Replacement:
             access.reads, access.writes = {slot: salted[SALT_BYTES:] if header else None}, {slot: value}
             return self._change(value)
 
@@ -143,6 +143,6 @@ def account_slots(count: int) -> list[bytes]:
     return [slot_of(EXACT.encode(), b"account %d" % number) for number in range(count)]
 
 
-def change_for(value: bytes | None, expires_at_us: int = 0) -> Change:
+def change_for(value: bytes | None, expires_at_us: int = 0) -> Replacement:
     """Return the change that writes `value`, or deletes the key if that is None."""
-    return Change(DELETE) if value is None else Change(PUT, value, expires_at_us)
+    return Replacement(DELETE) if value is None else Replacement(PUT, value, expires_at_us)

@@ -6,12 +6,12 @@ from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import parse_header
-from quorumcache.core.node import misbehaviour
+from quorumcache.core.node.handlers import misbehaviour
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.store.values import Values
+from quorumcache.core.node.store.values import ValueStore
 from quorumcache.core.node.upkeep import missed_keys
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
@@ -49,7 +49,7 @@ def _storing(patches: Patches, rule: Any) -> None:
             header = node.verifier.check_entry(entry)
             if node.slots.type_of(header.slot) is None and rule(node, header):
                 batch = node.verifier.batch_of(entry)
-                held = Held(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
+                held = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
                 if node.slots.store(header.slot, held, now_us):
                     node.slots.settle_promises(header.slot, header.stamp)
             else:
@@ -151,7 +151,7 @@ def _restart_without_floor(patches: Patches) -> None:
 @add("storage: a value leaves memory only after it is stored", fast=True, features_add=("cold",))
 def _value_leaves_before_it_is_stored(patches: Patches) -> None:
     def make(clear: Any) -> Any:
-        def mutant(self: Slots, slot: bytes, held: Held) -> None:
+        def mutant(self: Slots, slot: bytes, held: StoredEntry) -> None:
             clear(self, slot, held)
             if self.values is not None and held.salted and held in self.values._hot[0]:
                 self.values._cool(held, self.values._hot[0])
@@ -166,13 +166,13 @@ def _values_of_another(patches: Patches) -> None:
     def make(warm: Any) -> Any:
         last: list[bytes] = []
 
-        def mutant(self: Values, held: Held, salted: bytes) -> None:
+        def mutant(self: ValueStore, held: StoredEntry, salted: bytes) -> None:
             warm(self, held, last[0] if last else salted)
             last[:] = [salted]
 
         return mutant
 
-    patches.wrap(Values, "warm", make)
+    patches.wrap(ValueStore, "warm", make)
 
 
 @add("3, all requests: a node stores entries from anti-entropy as durably as committed ones", scenario="taken_and_lost")

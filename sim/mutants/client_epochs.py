@@ -7,7 +7,7 @@ from typing import Any
 from quorumcache.core.client import epoch_change
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.epoch_change import CommittedAgain
-from quorumcache.core.client.exact.draft import Item
+from quorumcache.core.client.exact.draft import ExactItem
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
 from quorumcache.core.client.write import WriteBatch
 from sim.mutants.base import Catalogue, Patches
@@ -68,7 +68,7 @@ def _answers_counted_across_epochs(patches: Patches) -> None:
     features_drop=("revoke",),
 )
 def _exact_proposed_anew(patches: Patches) -> None:
-    def mutant(self: Coordinator, items: list[Item], now_us: int) -> None:
+    def mutant(self: Coordinator, items: list[ExactItem], now_us: int) -> None:
         for item in items:
             for change, token in item.asked:
                 self.exact(item.slot, change, token)

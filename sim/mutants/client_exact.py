@@ -8,13 +8,13 @@ from quorumcache.core import messages as m
 from quorumcache.core.client import full_read
 from quorumcache.core.client.exact import write
 from quorumcache.core.client.exact.batch import ExactBatch
-from quorumcache.core.client.exact.draft import Item, change_of, visible
+from quorumcache.core.client.exact.draft import ExactItem, change_of, visible
 from quorumcache.core.client.exact.queue import ExactQueue
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.outcome import Unchanged
 from quorumcache.core.client.tally import LOST, WON
 from quorumcache.core.model import header_slot
-from quorumcache.core.node import exact_batch
+from quorumcache.core.node.handlers.exact import batch as exact_batch
 from quorumcache.core.proofs.certificate import Verifier
 from sim.mutants.base import Catalogue, Patches
 from sim.mutants.exact import EXACT_FEATURES
@@ -120,7 +120,7 @@ def _unchanged_by_a_guess(patches: Patches) -> None:
 )
 def _waits_with_an_open_proposal(patches: Patches) -> None:
     def make(alone: Any) -> Any:
-        def mutant(self: ExactQueue, item: Item, is_contended: bool, now_us: int) -> None:
+        def mutant(self: ExactQueue, item: ExactItem, is_contended: bool, now_us: int) -> None:
             item.is_secret, item.refusal = True, item.refusal or m.BUSY
             alone(self, item, is_contended, now_us)
 
@@ -171,7 +171,7 @@ def _early_decision_is_locked(patches: Patches) -> None:
         def mutant(self: ExactBatch, now_us: int) -> None:
             vote_ahead(self, now_us)
             for swap in list(self._ahead):
-                items = [Item(header_slot(swap.header), swap, [(swap, None)], self.end_us)]
+                items = [ExactItem(header_slot(swap.header), swap, [(swap, None)], self.end_us)]
                 batch = ExactBatch(self._context, self._group, items, now_us, ignore, ignore, ignore, self._ahead)
                 self._context.schedule(batch)
 

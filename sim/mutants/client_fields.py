@@ -10,13 +10,13 @@ import msgspec
 from quorumcache.core import messages as m
 from quorumcache.core.client.fields import comparison as field_comparison
 from quorumcache.core.client.fields import full_read as full_read_fields
-from quorumcache.core.client.fields.difference import Hints
+from quorumcache.core.client.fields.difference import BucketHints
 from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.fields.generations import Generations
 from quorumcache.core.client.pending_write import FieldWrite
 from quorumcache.core.client.write import WriteBatch
 from quorumcache.core.model import STAMP_AT
-from quorumcache.core.node import fields
+from quorumcache.core.node.handlers.fields import rules as fields
 from quorumcache.core.node.store import promises
 from quorumcache.core.node.upkeep import entry_collector, entry_verdicts
 from quorumcache.core.proofs import evidence
@@ -140,13 +140,13 @@ def _one_view_is_unanimous(patches: Patches) -> None:
 @add("6, read by difference: a view has only the hints that its node names", features_add=(*TYPED, "tight", "wear"))
 def _lacking_hints_stay(patches: Patches) -> None:
     def make(kept_in: Any) -> Any:
-        def mutant(self: Hints, reply: m.DifferenceReply) -> Any:
+        def mutant(self: BucketHints, reply: m.DifferenceReply) -> Any:
             kept = kept_in(self, reply)
             return kept and {hint.slot: hint for hint in self.by_digest.values()}
 
         return mutant
 
-    patches.wrap(Hints, "kept_in", make)
+    patches.wrap(BucketHints, "kept_in", make)
 
 
 _WITH_SIBLINGS: Final[dict[str, Any]] = {"features": ("types", "contention"), "byzantine_writers": 0}

@@ -7,14 +7,13 @@ from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config.succession import check_link
-from quorumcache.core.node import membership
-from quorumcache.core.node.ended_epoch import EndedEpoch
-from quorumcache.core.node.lifecycle import Lifecycle
-from quorumcache.core.node.membership import Membership
-from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.lifecycle import Lifecycle, membership
+from quorumcache.core.node.lifecycle.ended_epoch import EndedEpoch
+from quorumcache.core.node.lifecycle.membership import Membership
+from quorumcache.core.node.store.exact.instances import Instances
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import epoch_state
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs import seals
 from quorumcache.core.proofs.seals import Seals

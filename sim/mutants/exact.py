@@ -8,12 +8,13 @@ import msgspec
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import Header, parse_header
-from quorumcache.core.node import admission, exact
+from quorumcache.core.node.handlers import admission
+from quorumcache.core.node.handlers.exact import rules as exact
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Instance
-from quorumcache.core.node.store.instances import NONE, Instances
+from quorumcache.core.node.store.exact.instances import NONE, Instances
+from quorumcache.core.node.store.records import Instance
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.upkeep import exact_recovery
+from quorumcache.core.node.upkeep.exact import recovery as exact_recovery
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
 from sim.mutants.base import Catalogue, Patches

@@ -7,9 +7,10 @@ from typing import Any
 from quorumcache.core import messages as m
 from quorumcache.core.config import Group
 from quorumcache.core.model import Grant, Malformed, parse_header
-from quorumcache.core.node import exact, exact_batch
+from quorumcache.core.node.handlers.exact import batch as exact_batch
+from quorumcache.core.node.handlers.exact import rules as exact
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.store.exact.instances import Instances
 from sim.mutants.base import Catalogue, Patches
 
 catalogue = Catalogue()
@@ -23,7 +24,7 @@ def _aim(scheme: str) -> dict[str, Any]:
 
 
 def _replace_check(patches: Patches, kind: type[m.Request], name: str, check: Any = lambda *_: None) -> None:
-    """Replace the function `name` of exact_batch.py by `check` while a node answers a request of this `kind`."""
+    """Replace the function `name` of handlers/exact/batch.py by `check` while a node answers this `kind` of request."""
 
     def make(answer: Any) -> Any:
         def mutant(*arguments: Any) -> Any:
@@ -45,8 +46,8 @@ def _batch_of_several_writers(patches: Patches) -> None:
         def mutant(node: Node, request: m.VoteAll | m.LockAll) -> Any:
             try:
                 return checked(node, request)
-            except Malformed as fault:
-                if "several writers" not in str(fault):
+            except Malformed as error:
+                if "several writers" not in str(error):
                     raise
             proposals = [exact_batch._proposal_of(request.configuration, request.group, raw) for raw in request.headers]
             return exact.instances_of(node), node.served_group(request.group), proposals

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core import messages as m
-from quorumcache.core.node.store.comparisons import Comparisons
+from quorumcache.core.node.store.exact.comparisons import Comparisons
+from quorumcache.core.node.store.exact.instances import NONE, Instances
+from quorumcache.core.node.store.exact.retained_tombstones import RetainedTombstones
 from quorumcache.core.node.store.floors import NodeFloors
-from quorumcache.core.node.store.held import Shard
-from quorumcache.core.node.store.instances import NONE, Instances
-from quorumcache.core.node.store.kept_ends import KeptEnds
-from quorumcache.core.node.upkeep import disputes
-from quorumcache.core.node.upkeep.disputes import Disputes
-from quorumcache.core.node.upkeep.exact_repair import ExactRepair
+from quorumcache.core.node.store.records import Shard
+from quorumcache.core.node.upkeep.exact import disputes
+from quorumcache.core.node.upkeep.exact.disputes import Disputes
+from quorumcache.core.node.upkeep.exact.repair import ExactRepair
 from quorumcache.core.quorum import reached_by
 from sim.mutants.base import Catalogue, Patches
 
@@ -80,7 +80,7 @@ def _forgets_without_agreement(patches: Patches) -> None:
 
 @add("17, obsolete entries, rule 7: a full cache has a share for ended entries", scenario="ended_in_full_caches")
 def _full_cache_keeps_no_end(patches: Patches) -> None:
-    patches.set(KeptEnds, "admit", lambda self, slot, size, room_bytes: False)
+    patches.set(RetainedTombstones, "admit", lambda self, slot, size, room_bytes: False)
 
 
 @add("17, obsolete entries, rule 7: a node with room waits for all peers", scenario="ended_before_power_cut")

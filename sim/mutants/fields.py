@@ -6,11 +6,11 @@ from typing import Any
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import STAMP_AT, Header, digest_of
-from quorumcache.core.node import fields
+from quorumcache.core.node.handlers.fields import rules as fields
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.field_keys import Key
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.store.promises import Promises
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.types import FieldType, siblings
@@ -30,7 +30,7 @@ TYPED = ("types",)
 
 def _storing(patches: Patches, make: Any) -> None:
     def wrapped(store: Any) -> Any:
-        def mutant(node: Node, kind: FieldType, header: Header, held: Held, now_us: int) -> int:
+        def mutant(node: Node, kind: FieldType, header: Header, held: StoredEntry, now_us: int) -> int:
             code = make(node, header, held, now_us)
             return int(store(node, kind, header, held, now_us)) if code is None else int(code)
 
@@ -39,7 +39,7 @@ def _storing(patches: Patches, make: Any) -> None:
     patches.wrap(fields, "store", wrapped)
 
 
-def _store(node: Node, header: Header, held: Held, now_us: int) -> int:
+def _store(node: Node, header: Header, held: StoredEntry, now_us: int) -> int:
     if not node.slots.store(header.slot, held, now_us):
         return m.COMMIT_FULL
     node.slots.settle_promises(header.slot, header.stamp)
@@ -50,7 +50,7 @@ def _store(node: Node, header: Header, held: Held, now_us: int) -> int:
     "6, commit: a node stores a field only if the field's generation is the current one", fast=True, features_add=TYPED
 )
 def _no_generation_check(patches: Patches) -> None:
-    def make(node: Node, header: Header, held: Held, now_us: int) -> int | None:
+    def make(node: Node, header: Header, held: StoredEntry, now_us: int) -> int | None:
         base = base_slot_of(header.slot)
         key = node.slots.keys.get(base)
         if key is None or header.slot == base or key.generation == generation_of(header.raw):
@@ -66,7 +66,7 @@ def _no_generation_check(patches: Patches) -> None:
     features_add=(*TYPED, "evict", "wipe"),
 )
 def _generation_continued_after_drop(patches: Patches) -> None:
-    def make(node: Node, header: Header, held: Held, now_us: int) -> int | None:
+    def make(node: Node, header: Header, held: StoredEntry, now_us: int) -> int | None:
         base = base_slot_of(header.slot)
         if header.slot != base or base in node.slots.keys or node.configuration.is_revoked(header.writer):
             return None
@@ -77,7 +77,7 @@ def _generation_continued_after_drop(patches: Patches) -> None:
 
 @add("6, rank: bases are ordered by generation first, then by stamp", scenario="deletion_undone")
 def _base_ordered_by_stamp_only(patches: Patches) -> None:
-    def make(node: Node, header: Header, held: Held, now_us: int) -> int | None:
+    def make(node: Node, header: Header, held: StoredEntry, now_us: int) -> int | None:
         key = node.slots.keys.get(header.slot)
         if key is None or node.configuration.is_revoked(header.writer):
             return None
@@ -198,7 +198,7 @@ def _recovery_mixes_generations(patches: Patches) -> None:
             here = [report.entries[slot] for report in reports if slot in report.entries]
             header, entry = max(here, key=lambda pair: pair[0].stamp)
             batch = self.node.verifier.batch_of(entry)
-            held = Held(digest_of(entry.header), header.raw, entry.salted, batch, entry.position, entry.path)
+            held = StoredEntry(digest_of(entry.header), header.raw, entry.salted, batch, entry.position, entry.path)
             if not slots.store(slot, held, now_us):
                 return
 

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.model import TIME_US_MAX
-from quorumcache.core.node.reports import time_at
-from quorumcache.core.node.store.instances import Instances
-from quorumcache.core.node.store.isolation import Isolation
+from quorumcache.core.node.handlers.reports import time_at
+from quorumcache.core.node.store.exact.instances import Instances
+from quorumcache.core.node.store.exact.isolation import Isolation
 from quorumcache.core.node.store.memory import Memory
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import anti_entropy

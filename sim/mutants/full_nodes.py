@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from quorumcache.core.client.unseen_uses import UnseenUses
-from quorumcache.core.node import commit
+from quorumcache.core.client.hit_reports import HitReports
+from quorumcache.core.node.handlers import commit
 from quorumcache.core.node.lifecycle import Lifecycle
 from quorumcache.core.node.store import memory, order
 from quorumcache.core.node.store.evicted import EvictedKeys
@@ -93,7 +93,7 @@ def _peers_refute_used_keys(patches: Patches) -> None:
 
 @add("4, read 1h: the reserve hears of hits")
 def _reserve_sees_no_use(patches: Patches) -> None:
-    patches.set(UnseenUses, "note", lambda self, reserve, slots: None)
+    patches.set(HitReports, "note", lambda self, reserve, slots: None)
 
 
 @add("eviction: the order outlasts a restart")

@@ -6,13 +6,14 @@ from typing import Any
 
 from quorumcache.core.client import full_read
 from quorumcache.core.model import parse_header
-from quorumcache.core.node import read
-from quorumcache.core.node.store.comparisons import Comparisons
+from quorumcache.core.node.handlers import read
+from quorumcache.core.node.store.exact.comparisons import Comparisons
+from quorumcache.core.node.store.exact.instances import Instances
 from quorumcache.core.node.store.index import SlotIndex
-from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.upkeep import epoch_state, exact_recovery
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep import epoch_state
+from quorumcache.core.node.upkeep.exact import recovery as exact_recovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.node.upkeep.recovery import Recovery
 from sim.mutants.base import Catalogue, Patches
 

@@ -8,10 +8,10 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.fields import full_read, generations
 from quorumcache.core.client.pending_write import PendingWrite
 from quorumcache.core.model import DELETE, TIME_US_MAX
-from quorumcache.core.node import fields
-from quorumcache.core.node.reports import time_at
+from quorumcache.core.node.handlers.fields import rules as fields
+from quorumcache.core.node.handlers.reports import time_at
 from quorumcache.core.node.store.floors import NodeFloors
-from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.store.records import Shard
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import adoption, catch_up, leftovers
 from quorumcache.core.node.upkeep.leftovers import Leftovers

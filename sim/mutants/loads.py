@@ -6,18 +6,19 @@ from typing import Any, Final
 
 from quorumcache.core import cross_check, merkle, testimony
 from quorumcache.core import messages as m
-from quorumcache.core.client import draft, room
-from quorumcache.core.client.exact import queue
+from quorumcache.core.client import draft
+from quorumcache.core.client.exact import queue, room
 from quorumcache.core.client.exact.combined import Row
 from quorumcache.core.client.exact.silence import SilenceCheck
 from quorumcache.core.client.watch import Watching
 from quorumcache.core.config import SignedConfiguration, succession
 from quorumcache.core.messages.epochs import read_document
 from quorumcache.core.model import stamp_of
-from quorumcache.core.node import admission, membership
-from quorumcache.core.node.store import tombstones
-from quorumcache.core.node.store.graveyard import Graveyard
-from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.handlers import admission
+from quorumcache.core.node.lifecycle import membership
+from quorumcache.core.node.store.exact import tombstone_batch
+from quorumcache.core.node.store.exact.instances import Instances
+from quorumcache.core.node.store.exact.tombstone_batches import TombstoneBatches
 from quorumcache.core.proofs import evidence, seals
 from sim.mutants.base import Catalogue, Patches
 
@@ -137,18 +138,20 @@ def _fullest_node_decides_the_room(patches: Patches) -> None:
 @add('17, "How a node keeps entries", rule 3: a grave gives back the same proofs', fast=True, features=_EVICTIONS)
 def _grave_loses_a_hash(patches: Patches) -> None:
     patches.wrap(merkle, "siblings_of", lambda siblings_of: lambda paths, count: bytes(len(siblings_of(paths, count))))
-    patches.set(tombstones, "_gives_back", lambda grave, members: True)
+    patches.set(tombstone_batch, "_gives_back", lambda grave, members: True)
 
 
 @add('17, "How a node keeps entries", rule 4: a buried tombstone lives as long as any', fast=True, features=_EVICTIONS)
 def _grave_forgotten_at_once(patches: Patches) -> None:
     def make(may_forget: Any) -> Any:
         def mutant(self: Instances, slot: bytes, now_us: int) -> bool:
-            return isinstance(self._slots.current.get(slot), tombstones.Buried) or may_forget(self, slot, now_us)
+            return isinstance(self._slots.current.get(slot), tombstone_batch.BatchedTombstone) or may_forget(
+                self, slot, now_us
+            )
 
         return mutant
 
-    patches.wrap(Graveyard, "due", lambda due: lambda self, now_us, count_max: due(self, 2 * now_us, count_max))
+    patches.wrap(TombstoneBatches, "due", lambda due: lambda self, now_us, count_max: due(self, 2 * now_us, count_max))
     patches.wrap(Instances, "may_forget", make)
 
 

@@ -8,12 +8,12 @@ from typing import Any
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Certificate, Header, Malformed, header_expires_at, header_is_delete
-from quorumcache.core.node import commit, misbehaviour, prepare
+from quorumcache.core.node.handlers import commit, misbehaviour, prepare
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.eviction import Policy
 from quorumcache.core.node.store.floors import NodeFloors
-from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.promises import Promises
+from quorumcache.core.node.store.records import Promise, StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs import certificate
 from quorumcache.core.proofs.certificate import Verifier, grant_string, intent_string
@@ -40,7 +40,7 @@ def _grant_current_again(patches: Patches) -> None:
 # --- floors ---
 
 
-def _drop_without_floor(patches: Patches, when: Callable[[Held, bool], bool]) -> None:
+def _drop_without_floor(patches: Patches, when: Callable[[StoredEntry, bool], bool]) -> None:
     def make(drop: Any) -> Any:
         def mutant(self: Slots, slot: bytes, *, evicted: bool = False) -> None:
             shard, silent = self.shard(slot), when(self.current[slot], evicted)
@@ -212,7 +212,7 @@ def commit_rules(
     """Replace the commit rules for registers (§3) with rules that are wrong in some way."""
     store = commit.store
 
-    def mutant(node: Node, header: Header, held: Held, now_us: int) -> int:
+    def mutant(node: Node, header: Header, held: StoredEntry, now_us: int) -> int:
         slots = node.slots
         certificate = held.batch.certificate
         if certificate.ballot or not certificate.grants or slots.type_of(header.slot) is not None:

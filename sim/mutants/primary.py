@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.node import admission, primary
 from quorumcache.core.node.forwarding import Forwarding
+from quorumcache.core.node.handlers import admission, primary
 from quorumcache.core.proofs.certificate import Verifier
 from sim.mutants.base import Catalogue, Patches
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.promises import Promises
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.recovery import Recovery
 from sim.mutants.base import Catalogue, Patches
@@ -60,7 +60,7 @@ def _recovery_from_f_plus_1(patches: Patches) -> None:
 def _store(self: Recovery, header: Any, entry: Any, now_us: int) -> None:
     node = self.node
     batch = node.verifier.batch_of(entry)
-    held = Held(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
+    held = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
     if node.slots.store(header.slot, held, now_us):
         node.slots.settle_promises(header.slot, header.stamp)
 

@@ -11,9 +11,10 @@ from quorumcache.core.client.outcome import is_gone
 from quorumcache.core.client.transaction import runner
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_writer
-from quorumcache.core.node import commit, exact
-from quorumcache.core.node.store.held import Instance
-from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.handlers import commit
+from quorumcache.core.node.handlers.exact import rules as exact
+from quorumcache.core.node.store.exact.instances import Instances
+from quorumcache.core.node.store.records import Instance
 from quorumcache.core.node.upkeep import epoch_state
 from quorumcache.core.types.revoked import is_dropped
 from sim.mutants.base import Catalogue, Patches

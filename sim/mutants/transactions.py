@@ -13,7 +13,7 @@ from quorumcache.core.client import coordinator
 from quorumcache.core.client.exact import draft
 from quorumcache.core.client.outcome import Conflict
 from quorumcache.core.client.transaction import commit, resolve
-from quorumcache.core.client.transaction.commit import Commit
+from quorumcache.core.client.transaction.commit import TransactionCommit
 from quorumcache.core.client.transaction.marks import Seen
 from quorumcache.core.client.transaction.steps import Actor
 from sim.mutants.base import Catalogue, Patches
@@ -41,7 +41,7 @@ def _ignoring_the_result(program: Any) -> Any:
 
 @catalogue.add("18, rule 1: a transaction compares the versions that it read", fast=True, **_WITH_TRANSACTIONS)
 def _versions_not_compared(patches: Patches) -> None:
-    patches.set(Commit, "_conflict", lambda self, seen: Conflict({}))
+    patches.set(TransactionCommit, "_conflict", lambda self, seen: Conflict({}))
 
 
 @catalogue.add("18, rule 7: reads do not return a mark", **_WITH_TRANSACTIONS)
@@ -61,36 +61,36 @@ def _any_miss_counts(patches: Patches) -> None:
 
 @searched.add("18, rule 1: a transaction without marks reads its slots again", world="outdated-reads")
 def _recent_entries_replace_every_read(patches: Patches) -> None:
-    def run(self: Commit) -> Any:
+    def run(self: TransactionCommit) -> Any:
         yield from self._actor.read(self._expected)  # The search needs a step, and the mutant ignores its result.
         return (yield from self._attempt(self._actor.recent, 0))
 
-    patches.set(Commit, "run", run)
+    patches.set(TransactionCommit, "run", run)
 
 
 @searched.add("18, rule 6: the caller hears of a commit only after the decision", world="reader")
 def _answers_before_the_decision(patches: Patches) -> None:
     def make(decide: Any) -> Any:
-        def mutant(self: Commit, *arguments: Any) -> Any:
+        def mutant(self: TransactionCommit, *arguments: Any) -> Any:
             self._actor.outcome = self._committed
             yield from self._actor.read(self._marked)
             return (yield from decide(self, *arguments))
 
         return mutant
 
-    patches.wrap(Commit, "_decide", make)
+    patches.wrap(TransactionCommit, "_decide", make)
 
 
 @searched.add("18, rule 2: go on only if all marks are stored", world="unknown-outcomes")
 def _decides_without_all_marks(patches: Patches) -> None:
     def make(mark: Any) -> Any:
-        def mutant(self: Commit, identity: Any, anchor: bytes, *rest: Any) -> Any:
+        def mutant(self: TransactionCommit, identity: Any, anchor: bytes, *rest: Any) -> Any:
             refusal = yield from mark(self, identity, anchor, *rest)
             return None if anchor in self._marked else refusal
 
         return mutant
 
-    patches.wrap(Commit, "_mark", make)
+    patches.wrap(TransactionCommit, "_mark", make)
 
 
 @searched.add("18, rule 2: marks expire no earlier than their contents", world="reader-of-new-keys")
@@ -110,7 +110,7 @@ def _validation_ignores_tombstones(patches: Patches) -> None:
 
 @searched.add("18, rule 3: a transaction without writes reads missing keys twice", world="missing-keys")
 def _missing_keys_read_once(patches: Patches) -> None:
-    patches.set(Commit, "_confirm_reads", _returning(None))
+    patches.set(TransactionCommit, "_confirm_reads", _returning(None))
 
 
 @searched.add("18, rule 4: decide within 2 op_time, or never", world="reader-of-new-keys")
@@ -123,13 +123,13 @@ def _lost_decision_counts(patches: Patches) -> None:
     def make(release: Any) -> Any:
         return lambda *given: (release if given[2] in given[3] else _returning(None))(*given)
 
-    patches.wrap(Commit, "_decide", _ignoring_the_result)
+    patches.wrap(TransactionCommit, "_decide", _ignoring_the_result)
     patches.wrap(commit, "release", make)
 
 
 @searched.add("18, rule 5: an unconfirmed decision may have won", world="unknown-outcomes")
 def _unknown_decision_is_undone(patches: Patches) -> None:
-    patches.set(Commit, "_find_out", _returning(Conflict({})))
+    patches.set(TransactionCommit, "_find_out", _returning(Conflict({})))
 
 
 @searched.add("18, rule 6: release the anchor last", world="reader")

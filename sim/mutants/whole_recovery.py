@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core import messages as m
-from quorumcache.core.node import reports
+from quorumcache.core.node.handlers import reports
 from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.memory import Memory
 from quorumcache.core.node.store.slots import Slots

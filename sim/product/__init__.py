@@ -2,3 +2,8 @@
 
 Call `sim.product.runner.run_seed`, or run `python -m sim.product`.
 """
+
+from quorumcache.moved import install
+from sim.product.moved import MOVED
+
+install(__name__, MOVED)

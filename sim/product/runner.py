@@ -11,16 +11,16 @@ from dataclasses import replace
 from typing import Any, Final
 
 from sim.mutants.base import Patches
-from sim.product.environment import lower_limits, replace_machine
-from sim.product.final_phase import check_writable
-from sim.product.gateways import simulate_gateways
+from sim.product.checkers.final_phase import check_writable
+from sim.product.checkers.pages import forbid_damage
 from sim.product.mutants import PRODUCT_MUTANTS
-from sim.product.operator import Operator
-from sim.product.pages import forbid_damage
 from sim.product.plan import plan_of
 from sim.product.report import Report, Result
-from sim.product.stage import HEALING_S_MAX, Stage
 from sim.product.workloads import PARTS_OF_WHOLE, WITH_REAL_LIMITS, WORKLOADS, workload_of
+from sim.product.world.environment import lower_limits, replace_machine
+from sim.product.world.gateways import simulate_gateways
+from sim.product.world.operator import Operator
+from sim.product.world.stage import HEALING_S_MAX, Stage
 from sim.world.clock import START_US, World
 from sim.world.self_check import SelfCheck
 

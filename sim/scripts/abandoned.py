@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import slot_of, slot_parts
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from sim.checkers.base import describe
 from sim.scripts.catalogue import Script, script
 from sim.scripts.director import LANE, Director

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import header_slot, header_stamp, header_time, header_writer, stamp_of, stamp_time
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.proofs.lineage import successor_of
 from sim.adversary.exact import ExactProposal
 from sim.adversary.scripted_answers import Role

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Committed, Outcome
 from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.model import PUT, SALT_BYTES, slot_of, stamp_of
@@ -224,7 +224,7 @@ def revoked_amid_transaction(director: Director) -> Iterator[int]:
         return
     outcomes: list[Outcome] = []
     versions = {slot: version_of(held.header), second: b""}
-    changes = dict.fromkeys(versions, Change(PUT, proposal.salted[SALT_BYTES:]))
+    changes = dict.fromkeys(versions, Replacement(PUT, proposal.salted[SALT_BYTES:]))
     # The liars spoil the fast read of the second key, and its full read is held back.
     for liar in director.liars:
         liar.role = Role(second)

@@ -7,7 +7,7 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import amend
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from sim.adversary.scripted_answers import Role
 from sim.checkers.base import describe
 from sim.scripts.catalogue import script

@@ -20,7 +20,7 @@ from quorumcache.core.config import Configuration, Group
 from quorumcache.core.messages import Lock, LockAll, Locked, Vote, VoteAll
 from quorumcache.core.model import Entry
 from quorumcache.core.node.store.eviction import Place
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.proofs.certificate import Verifier
 
 _ATOMS: Final = (bytes, int, str, float, bool, type(None), Configuration, Group, Verifier, msgspec.Struct)
@@ -140,7 +140,7 @@ def _describe(thing: Any, parts: list[bytes], seen: dict[int, int]) -> None:
             parts.append(_encode(thing))
         else:
             parts.append(getattr(thing, "digest", None) or _encode(getattr(thing, "header", thing)))
-            if isinstance(thing, Held):
+            if isinstance(thing, StoredEntry):
                 parts.append(thing.ballot)
             elif isinstance(thing, Entry):
                 parts.append(thing.certificate.ballot)

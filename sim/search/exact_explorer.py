@@ -21,7 +21,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.exact.draft import Change, Changer, Creating
+from quorumcache.core.client.exact.draft import Changer, Creating, Replacement
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Unchanged
 from quorumcache.core.config.model import EXACT
@@ -81,7 +81,7 @@ class _ExactState(State):
 
 def _append(number: int) -> Changer:
     """Return a change that appends `number` to the current value."""
-    return Creating(lambda header, salted, _now_us: Change(PUT, salted[16:] + b"%d" % number))
+    return Creating(lambda header, salted, _now_us: Replacement(PUT, salted[16:] + b"%d" % number))
 
 
 def _without_a_look(pause: Any) -> Any:

@@ -332,8 +332,8 @@ def explore(rules: Rules, states_max: int = 2_000_000) -> Outcome:
                 parents[name] = hash(state)
                 try:
                     model.check(after)
-                except Violation as fault:
-                    return Outcome(len(parents), transitions, False, _way(model, parents, name), str(fault))
+                except Violation as error:
+                    return Outcome(len(parents), transitions, False, _way(model, parents, name), str(error))
                 following.append(after)
                 if len(parents) >= states_max:
                     return Outcome(len(parents), transitions, False, (), "")
@@ -357,8 +357,8 @@ def walk(rules: Rules, walks: int, seed: int = 0, steps_max: int = 80) -> Outcom
             way.append(label)
             try:
                 model.check(state)
-            except Violation as fault:
-                return Outcome(transitions, transitions, False, tuple(way), str(fault))
+            except Violation as error:
+                return Outcome(transitions, transitions, False, tuple(way), str(error))
     return Outcome(transitions, transitions, True, (), "")
 
 

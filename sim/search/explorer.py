@@ -242,9 +242,9 @@ class Explorer:
                 transitions += 1
                 try:
                     following = make()
-                except Broken as fault:
+                except Broken as error:
                     steps = (*self._way(came, mark), step)
-                    violation = Violation(str(fault), steps)
+                    violation = Violation(str(error), steps)
                     return Result(self.bounds, len(came), transitions, deepest, level, violation)
                 next_mark = following.mark()
                 if next_mark in came:

@@ -13,11 +13,11 @@ import random
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from quorumcache.core.client.exact.draft import Change, Swap
+from quorumcache.core.client.exact.draft import Replacement, Swap
 from quorumcache.core.client.outcome import UNKNOWN, Committed, Decided, Failed, Found, Missed, Outcome, Unchanged
 from quorumcache.core.client.read import outcome_of
 from quorumcache.core.client.transaction import resolve
-from quorumcache.core.client.transaction.commit import Commit
+from quorumcache.core.client.transaction.commit import TransactionCommit
 from quorumcache.core.client.transaction.marks import Seen, seen_in, version_of
 from quorumcache.core.client.transaction.steps import Actor, Program, Reads, Stop, Swaps
 from quorumcache.core.config.model import EXACT
@@ -110,7 +110,9 @@ class TransactionExplorer:
         self._slots = [self._slot(key) for key in keys]
         self._clients = (*world.clients, tuple(f"get {key}" for key in keys))
         self._initial = {self._slot(key): b"first" for key in world.present}
-        cells = [self._cell(s, Change(PUT, b"first"), 1) if s in self._initial else (b"", b"", 0) for s in self._slots]
+        cells = [
+            self._cell(s, Replacement(PUT, b"first"), 1) if s in self._initial else (b"", b"", 0) for s in self._slots
+        ]
         self._first = _State(tuple(cells), ((0, None, ()),) * len(self._clients), (), frozenset(world.faults))
         self._points: dict[object, _Point] = {}
         self.states = 0
@@ -177,7 +179,7 @@ class TransactionExplorer:
         cell = self._cell(slot, change, count + 1)
         return state._replace(cells=(*state.cells[:at], cell, *state.cells[at + 1 :])), Decided(*cell[:2])
 
-    def _cell(self, slot: bytes, change: Change, count: int) -> _Cell:
+    def _cell(self, slot: bytes, change: Replacement, count: int) -> _Cell:
         salted = (change.salt or bytes(SALT_BYTES)) + change.value
         value_hash = value_hash_of(salted)
         stamp = stamp_of(count, self._writer, int.from_bytes(value_hash[:8], "big") if change.is_mark else 0)
@@ -242,7 +244,7 @@ class TransactionExplorer:
                 cells = dict(zip(self._slots, self._first.cells, strict=True))
                 actor.recent = {slot: seen_in(*cells[slot][:2]) if headers[slot] else Seen(b"") for slot in expected}
                 actor.recent_us = actor.cluster_us - self._first.now_us
-            return (yield from Commit(actor, expected, writes).run())
+            return (yield from TransactionCommit(actor, expected, writes).run())
         slot = self._slot(text[-1])
         if not writes:
             return (yield from resolve.read_value(actor, slot))

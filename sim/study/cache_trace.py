@@ -9,15 +9,15 @@ from os import PathLike
 from pathlib import Path
 from typing import Final
 
-from quorumcache.cli.trace import Operation, read_trace
+from quorumcache.cli.trace import TraceOperation, read_trace
 from quorumcache.errors import Misuse
 from quorumcache.testing.calls import WORKLOAD_CALLS_MAX, Call, CallKind
 from sim.settings import BadSetting
 
-_KIND_OF_REQUEST: Final[dict[Operation, CallKind]] = {
-    Operation.GET: "fetch",
-    Operation.SET: "write",
-    Operation.DELETE: "delete",
+_KIND_OF_REQUEST: Final[dict[TraceOperation, CallKind]] = {
+    TraceOperation.GET: "fetch",
+    TraceOperation.SET: "write",
+    TraceOperation.DELETE: "delete",
 }
 
 

@@ -113,8 +113,8 @@ def _replay(options: argparse.Namespace) -> int:
     if options.out is not None:
         try:
             saved.save_table(table, options.out)
-        except OSError as fault:
-            raise BadSetting(f"{options.out} cannot be written: {fault}") from None
+        except OSError as error:
+            raise BadSetting(f"{options.out} cannot be written: {error}") from None
     return 1 if len(other) else 0
 
 

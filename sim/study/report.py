@@ -132,8 +132,8 @@ def run_report(options: argparse.Namespace) -> int:
         hunted += counted(hunt(names, options.mutant_seeds, jobs=options.jobs), len(names), "mutants")
     try:
         options.out.write_text(page(tally, hunted, sample, options.start, options.out.name), encoding="utf-8")
-    except OSError as fault:
-        raise BadSetting(f"{options.out} cannot be written: {fault}") from None
+    except OSError as error:
+        raise BadSetting(f"{options.out} cannot be written: {error}") from None
     missed = [found.name for found in hunted if not found.checker]
     print(
         f"{tally.seeds} seeds, {len(tally.failed)} failed; {len(hunted)} mutants, {len(missed)} not caught. "

@@ -13,20 +13,20 @@ from typing import Final
 
 from quorumcache.core.model import SALT_BYTES, header_slot
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Held, Instance, Promise
-from quorumcache.core.node.store.instances import NONE
+from quorumcache.core.node.store.exact.instances import NONE
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import Instance, Promise, StoredEntry
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.store.values import Values
+from quorumcache.core.node.store.values import ValueStore
 from quorumcache.errors import DiskFailed
-from quorumcache.storage.progress import Progress
+from quorumcache.storage.progress import DatabaseProgress
 from quorumcache.storage.shard_rows import StoredShard, load_shard, stored_shard
 
 #: A power failure loses at most this many of the last writes.
 LOST_MAX: Final = 32
 _VALUES_SLACK: Final = 1024
 _Before = tuple[
-    dict[bytes, Held | None],
+    dict[bytes, StoredEntry | None],
     dict[bytes, tuple[Promise, ...]],
     dict[int, StoredShard],
     dict[bytes, Instance | None],
@@ -37,9 +37,9 @@ class Disk:
     """The stored state of one node."""
 
     def __init__(self, slots: Slots) -> None:
-        self.entries: dict[bytes, Held | None] = {}
+        self.entries: dict[bytes, StoredEntry | None] = {}
         #: The stored values. A value may leave memory once it is stored here.
-        self.values: dict[Held, bytes] = {}
+        self.values: dict[StoredEntry, bytes] = {}
         self._rows = self._horizon_us = 0
         self.order = b""
         self.promises: dict[bytes, tuple[Promise, ...]] = {}
@@ -126,7 +126,7 @@ class StateOnDisk:
         #: If True, the next move to another epoch fails.
         self.refuses_move = False
         #: The note beside the node's key: the number of its latest disk, and how often it has written to that.
-        self.progress = Progress(0, 0)
+        self.progress = DatabaseProgress(0, 0)
         self._cold = cold
         #: The digest of the configuration that the stored state belongs to.
         self._digest = b""
@@ -146,9 +146,9 @@ class StateOnDisk:
     def write(self, node: Node, journal: Journal) -> None:
         if self.disk is None:
             self.disk, self._digest = Disk(node.slots), node.configuration.digest
-            self.progress = Progress(self.progress.database_id + 1, 0)
+            self.progress = DatabaseProgress(self.progress.database_id + 1, 0)
         self.disk.write(journal, node.slots)
-        self.progress = Progress(self.progress.database_id, self.progress.transaction + 1)
+        self.progress = DatabaseProgress(self.progress.database_id, self.progress.transaction + 1)
         values, draw = node.slots.values, self._cold
         if values is not None and draw is not None and draw.random() < 0.5:
             for pool in node.slots.memory.pools:
@@ -169,7 +169,7 @@ class StateOnDisk:
     def last_order(self) -> bytes:
         return b"" if self.disk is None else self.disk.order
 
-    def fetch(self, values: Values) -> None:
+    def fetch(self, values: ValueStore) -> None:
         """Load the values that the latest answer lacked."""
         assert self.disk is not None
         for held in list(values.missing):

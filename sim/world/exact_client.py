@@ -10,7 +10,7 @@ import random
 from typing import Final
 
 from quorumcache.core.client.coordinator import Coordinator
-from quorumcache.core.client.exact.draft import Change, Changer, Creating, Unconditional
+from quorumcache.core.client.exact.draft import Changer, Creating, Replacement, Unconditional
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged
 from quorumcache.core.model import DELETE, PUT, header_expires_at, header_stamp, header_writer
 from sim.world.record import MISS, OK, Op
@@ -44,15 +44,15 @@ class ExactClient:
         value = op.value
         op.known.update(word=word, expected=expected, ttl_us=ttl_us)  # For the history file.
 
-        def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+        def change(header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
             op.known["told"] = header
             if (word == "add") == bool(header) and word != "set":
                 return None  # "add" needs an absent key, "swap" and "drop" need an entry.
             if word == "swap" and salted[16:] != expected:
                 return None
             if word == "drop":
-                return Change(DELETE)
-            return Change(PUT, value, cluster_us + ttl_us if ttl_us else 0)
+                return Replacement(DELETE)
+            return Replacement(PUT, value, cluster_us + ttl_us if ttl_us else 0)
 
         return Unconditional(Creating(change)) if word == "set" else Creating(change)
 

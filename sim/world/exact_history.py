@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_slot, header_stamp, header_writer, stamp_parts
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import needs_reaping
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
@@ -60,11 +60,11 @@ class ExactHistory:
         """Return whether a write was acknowledged, and no deletion, expiry or revocation can have ended it."""
         return slot not in self.dropped and self._acknowledged.get(slot, b"") > self._ending.get(slot, b"")
 
-    def is_latest(self, slot: bytes, held: Held) -> bool:
+    def is_latest(self, slot: bytes, held: StoredEntry) -> bool:
         """Return whether no correct node has granted a later header."""
         return self._granted.get(slot, b"") <= held.stamp
 
-    def is_settled(self, slot: bytes, held: Held) -> bool:
+    def is_settled(self, slot: bytes, held: StoredEntry) -> bool:
         """Return whether the entry is the latest one, and a client has written or read it."""
         return self._reported.get(slot) == held.stamp and self.is_latest(slot, held)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorumcache.core import messages as m
-from quorumcache.core.node.jobs import Job, Outbox
 from quorumcache.core.node.lifecycle import Lifecycle
+from quorumcache.core.node.lifecycle.jobs import BackgroundJob, Outbox
 from sim.world.addresses import Port
 from sim.world.clock import Clock, World
 
@@ -18,7 +18,12 @@ class JobTimers:
     """
 
     def __init__(
-        self, world: World, clock: Clock, port: Port, runs: Callable[[Job], bool], after_step: Callable[[], None]
+        self,
+        world: World,
+        clock: Clock,
+        port: Port,
+        runs: Callable[[BackgroundJob], bool],
+        after_step: Callable[[], None],
     ) -> None:
         self._runs = runs
         self._world = world
@@ -26,7 +31,7 @@ class JobTimers:
         self._port = port
         self._after_step = after_step
         #: The peers that each job has sessions with. It has none until it begins.
-        self._sessions: dict[Job, list[int]] = {}
+        self._sessions: dict[BackgroundJob, list[int]] = {}
 
     def update(self, lifecycle: Lifecycle) -> None:
         """Schedule each new job, and forget the jobs that have ended."""
@@ -47,13 +52,13 @@ class JobTimers:
             if peers and (peer := self._port.sender_in(job.configuration)) in peers:
                 self._send(job, lifecycle.receive(job, peer, reply, self._clock.read_us()))
 
-    def _begin(self, lifecycle: Lifecycle, job: Job) -> None:
+    def _begin(self, lifecycle: Lifecycle, job: BackgroundJob) -> None:
         if job in self._sessions and self._runs(job):
             self._sessions[job] = job.peers()
             job.on_work = lambda: self._world.at(self._world.now_us, self._wake, lifecycle, job)
             self._wake(lifecycle, job)
 
-    def _wake(self, lifecycle: Lifecycle, job: Job) -> None:
+    def _wake(self, lifecycle: Lifecycle, job: BackgroundJob) -> None:
         if job not in self._sessions:
             return
         now_us = self._clock.read_us()
@@ -62,7 +67,7 @@ class JobTimers:
         if pause_us is not None:
             self._world.at(self._world.now_us + pause_us, self._wake, lifecycle, job)
 
-    def _send(self, job: Job, outbox: Outbox) -> None:
+    def _send(self, job: BackgroundJob, outbox: Outbox) -> None:
         self._after_step()
         for peers, request in outbox:
             for peer in peers:

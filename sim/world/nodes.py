@@ -14,19 +14,19 @@ from typing import Final, Protocol
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import TIME_US_MAX
-from quorumcache.core.node.applicant import Applicant, is_member
+from quorumcache.core.node.handlers.misbehaviour import recall
 from quorumcache.core.node.held_requests import MAY_WAIT, HeldRequests
-from quorumcache.core.node.jobs import TICK_US, AntiEntropyJob, CompactionJob, ForwardingJob, Job
 from quorumcache.core.node.lifecycle import Lifecycle
-from quorumcache.core.node.membership import Membership, Moved
-from quorumcache.core.node.misbehaviour import recall
+from quorumcache.core.node.lifecycle.applicant import Applicant, is_member
+from quorumcache.core.node.lifecycle.jobs import TICK_US, AntiEntropyJob, BackgroundJob, CompactionJob, ForwardingJob
+from quorumcache.core.node.lifecycle.membership import Membership, Moved
+from quorumcache.core.node.lifecycle.stored_state import write_changes
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.pieces import SplitRequest
+from quorumcache.core.node.split_requests import SplitRequest
 from quorumcache.core.node.state import NodeLimits
-from quorumcache.core.node.stored_state import write_changes
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.epoch_state import Joining
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.seals import Step
@@ -493,7 +493,7 @@ class NodeProcess:
         elif self._applicant is not None:
             self._ask_to_join(self._applicant)
 
-    def runs(self, job: Job) -> bool:
+    def runs(self, job: BackgroundJob) -> bool:
         """Return whether the node runs `job`. Anti-entropy and forwarding depend on the run's features."""
         if isinstance(job, AntiEntropyJob | CompactionJob):  # Nodes agree on a checkpoint only by anti-entropy.
             return "repair" in self._features

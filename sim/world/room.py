@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, nullcontext
 from unittest.mock import patch
 
-from quorumcache.core.node import membership
-from quorumcache.core.node.reports import time_at
-from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.handlers.reports import time_at
+from quorumcache.core.node.lifecycle import membership
+from quorumcache.core.node.store.exact.instances import Instances
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import epoch_state
 from sim.world.clock import World

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.core.node import invariants
+from quorumcache.core.node.lifecycle.stored_state import write_changes
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.stored_state import write_changes
 from sim.world.disk import Disk, StateOnDisk
 
 #: Each change is checked. The whole state is checked too, but a node with n times this many entries, promises and

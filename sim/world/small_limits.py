@@ -15,14 +15,20 @@ from typing import Final
 
 from quorumcache.core import messages
 from quorumcache.core.client import read, watch
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.exact import last_entries, queue
 from quorumcache.core.client.fields import difference, generations, last_reads, range_read
 from quorumcache.core.client.fields import full_read as full_read_fields
 from quorumcache.core.client.transaction import steps, streaks
-from quorumcache.core.node import fields, forwarding, held_watches, lifecycle, listing, node, reports
-from quorumcache.core.node.store import bulk, eviction, feed, instances, large_keys, reap_queue, slots, tombstones
-from quorumcache.core.node.upkeep import anti_entropy, compaction, exact_recovery, recovery, shard_reports
+from quorumcache.core.node import forwarding, held_watches, node
+from quorumcache.core.node.handlers import listing, reports
+from quorumcache.core.node.handlers.fields import rules as fields
+from quorumcache.core.node.lifecycle import lifecycle
+from quorumcache.core.node.store import bulk, eviction, feed, reap_queue, slots
+from quorumcache.core.node.store.exact import instances, tombstone_batch
+from quorumcache.core.node.store.fields import large_checkpoints as large_keys
+from quorumcache.core.node.upkeep import anti_entropy, compaction, recovery, shard_reports
+from quorumcache.core.node.upkeep.exact import recovery as exact_recovery
 from quorumcache.core.types import digests
 from quorumcache.core.types.base import FieldType
 
@@ -60,7 +66,7 @@ _TIGHT: Final[tuple[_Limit, ...]] = (
     (generations, "_VACANT_MAX", 1),
     (generations, "_WITH_BASE_MAX", 2),
     (full_read_fields, "WRITE_BACK_MAX", 2),
-    (Context, "ahead_max", 1),
+    (ClientContext, "ahead_max", 1),
     (last_entries, "ENTRIES_MAX", 1),
     (queue, "_APART_MAX", 1),
     (steps, "WAVE_SWAPS_MAX", 1),
@@ -78,7 +84,7 @@ _TIGHT: Final[tuple[_Limit, ...]] = (
     (reap_queue, "CLEANED_EACH", 3),
     (bulk, "_EVICTED_PART", 2),
     (slots, "_ROOM_KEYS", 1),
-    (tombstones, "_BURIED_MIN", 2),
+    (tombstone_batch, "_BURIED_MIN", 2),
     (compaction, "_WAKE_WORK_MAX", 1),
     (recovery, "ENTRIES_AT_ONCE", 2),
     (shard_reports, "STEP_ENTRIES", 1),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorumcache.core.node.reports import time_at
+from quorumcache.core.node.handlers.reports import time_at
 from quorumcache.core.node.store.slots import Slots, needs_reaping
 
 #: For each key. An older time counts as never stored.

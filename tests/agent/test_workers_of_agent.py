@@ -1,4 +1,4 @@
-"""Several workers of one agent, over real sockets. The tests of tests/client/ run through an agent too."""
+"""Several workers of one agent, over real sockets. The client's tests run through an agent too."""
 
 import asyncio
 import random
@@ -12,7 +12,7 @@ import pytest
 from quorumcache import Client, ConfigurationError, ConfigurationMismatch, DataKeys, Misuse, OutcomeUnknown, Unavailable
 from quorumcache.agent.frames import WorkerFrames
 from quorumcache.agent.listening import serving
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.messages import Position
 from quorumcache.core.model import DELETE, PUT, slot_of
@@ -198,7 +198,7 @@ async def test_bad_frames_end_only_their_connection(agent: LocalAgent) -> None:
         write(PLAIN, DELETE, b"value"),
         write(PLAIN, expiry=-1),
         w.Exact(EXACT, [], Increment(b"x", 0)),
-        w.Exact(EXACT, [], InPlaceOf(b"", Change(PUT, salt=b"short"))),
+        w.Exact(EXACT, [], InPlaceOf(b"", Replacement(PUT, salt=b"short"))),
         r.ListKeys(b"default", b"", Position(0), 0, 1),
         w.Beat(0, 0, 0),
     ]

@@ -12,10 +12,10 @@ import pytest
 from quorumcache.cli.exit_codes import EXIT_DENIED, EXIT_MISUSE, EXIT_OTHER
 from quorumcache.client import Client
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.exact.draft import Swap
 from quorumcache.core.client.full_read import commit_of
-from quorumcache.core.client.transaction.marks import Content, Identity, Mark
+from quorumcache.core.client.transaction.marks import Content, Mark, TransactionIdentity
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
 from quorumcache.core.messages.exact import CommitAll
 from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, slot_of
@@ -227,7 +227,7 @@ async def test_setting_a_key_back_does_not_finish_an_untrusted_transaction(leak:
         operations, evil = thief.within("exact")._operations, Content(bytes(SALT_BYTES) + b"evil", 0)
         await thief.map_("map").set_many({"a": b"evil"})
         for anchor in (b"string", b"list", b"map"):
-            identity, other = Identity(operations.writer or b"", anchor, 0, anchor, b""), b"beside-" + anchor
+            identity, other = TransactionIdentity(operations.writer or b"", anchor, 0, anchor, b""), b"beside-" + anchor
             marks = {other: Mark(identity, None, evil), anchor: Mark(identity, None, evil, (other,), is_committed=True)}
             for key, mark in marks.items():
                 await operations.compare_and_set(slot_of(b"exact", key), lambda *_, mark=mark: mark.change(0))
@@ -242,9 +242,9 @@ async def test_setting_a_key_back_does_not_finish_an_untrusted_transaction(leak:
 
 async def lock_mark(leak: Leak, key: bytes, mark: Mark) -> None:
     """Let the nodes lock a mark of alice without storing it. Reads do not see it, and the next write finishes it."""
-    send, is_locked = Context.send, asyncio.Event()
+    send, is_locked = ClientContext.send, asyncio.Event()
 
-    def send_no_commit(context: Context, nodes: tuple[int, ...], request: m.Request) -> None:
+    def send_no_commit(context: ClientContext, nodes: tuple[int, ...], request: m.Request) -> None:
         if isinstance(request, m.Commit | CommitAll):
             is_locked.set()
         else:
@@ -256,7 +256,7 @@ async def lock_mark(leak: Leak, key: bytes, mark: Mark) -> None:
     ):
         stored = await source.reader("exact").read_one(slot_of(b"exact", key))
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(Context, "send", send_no_commit)
+            patch.setattr(ClientContext, "send", send_no_commit)
             swap = Swap(stored.header, mark.change(0))
             task = asyncio.ensure_future(alice.within("exact")._operations.compare_and_set(stored.slot, swap))
             await is_locked.wait()
@@ -266,7 +266,7 @@ async def lock_mark(leak: Leak, key: bytes, mark: Mark) -> None:
 
 @pytest.mark.parametrize("key", [b"list", *(pytest.param(x, marks=pytest.mark.thorough) for x in (b"map", b"marked"))])
 async def test_a_thiefs_transaction_that_is_only_locked_is_not_finished(leak: Leak, key: bytes) -> None:
-    identity = Identity(leak.cluster.founded.writers["alice"].public, b"", 0, key, b"")
+    identity = TransactionIdentity(leak.cluster.founded.writers["alice"].public, b"", 0, key, b"")
     evil = Content(bytes(SALT_BYTES) + b"evil", 0)
 
     async def store(client: Client, key: bytes, mark: Mark) -> None:
@@ -300,7 +300,7 @@ async def test_a_trusted_mark_is_not_ended_if_its_anchor_is_untrusted(leak: Leak
     async def leave_mark(key: bytes, value: bytes) -> None:
         async with leak.client("alice") as alice:
             operations, content = alice.within("exact")._operations, Content(bytes(SALT_BYTES) + value, 0)
-            mark = Mark(Identity(operations.writer or b"", b"", 0, b"anchor", b""), content, content)
+            mark = Mark(TransactionIdentity(operations.writer or b"", b"", 0, b"anchor", b""), content, content)
             await operations.compare_and_set(slot_of(b"exact", key), lambda *_: mark.change(0))
 
     await leave_mark(b"other", b"good")
@@ -319,9 +319,9 @@ async def test_a_transaction_that_the_rotation_interrupts_is_kept_whole(
     leak: Leak, monkeypatch: pytest.MonkeyPatch, commits: int
 ) -> None:
     """The nodes have locked the transaction's next write, so the next writer finishes it for the old key."""
-    send, is_stalled, sent = Context.send, asyncio.Event(), set[int]()
+    send, is_stalled, sent = ClientContext.send, asyncio.Event(), set[int]()
 
-    def send_until_stalled(context: Context, nodes: tuple[int, ...], request: m.Request) -> None:
+    def send_until_stalled(context: ClientContext, nodes: tuple[int, ...], request: m.Request) -> None:
         if isinstance(request, m.Commit | CommitAll):
             sent.add(request.id)
         if len(sent) > commits:
@@ -337,7 +337,7 @@ async def test_a_transaction_that_the_rotation_interrupts_is_kept_whole(
     async with leak.client("alice") as alice:
         await alice.within("exact").set_many({"a": b"1", "b": b"1"})
         with monkeypatch.context() as patch:
-            patch.setattr(Context, "send", send_until_stalled)
+            patch.setattr(ClientContext, "send", send_until_stalled)
             task = asyncio.ensure_future(alice.within("exact").transact(transfer))
             await is_stalled.wait()
             task.cancel()

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from quorumcache.cli.trace import Operation, Request, read_trace
+from quorumcache.cli.trace import TraceOperation, TraceRequest, read_trace
 from quorumcache.errors import Misuse
 
-TWO = [Request("a", 68), Request("b", 7454)]
+TWO = [TraceRequest("a", 68), TraceRequest("b", 7454)]
 
 
 @pytest.mark.parametrize(
@@ -58,18 +58,18 @@ def test_with_columns_key_a_key_may_contain_separators(tmp_path: Path) -> None:
         "cart 12",
     ]
     path.write_text("user|7\n")
-    assert read_trace(path) == [Request("user|7")]
+    assert read_trace(path) == [TraceRequest("user|7")]
     path.write_text("0\n1\n0\n")
-    assert read_trace(path, 2) == [Request("0"), Request("1")]
+    assert read_trace(path, 2) == [TraceRequest("0"), TraceRequest("1")]
 
 
 def test_the_traces_of_twitter_name_an_operation_and_may_have_commas_in_keys(tmp_path: Path) -> None:
     path = tmp_path / "trace"
     path.write_text("0,nz:u:2,6,419,2,get,0\n9,a,b,3,48,2,set,3600\n17,nz:u:2,6,0,2,delete,0\n")
     assert read_trace(path) == [
-        Request("nz:u:2", 419),
-        Request("a,b", 48, Operation.SET),
-        Request("nz:u:2", 0, Operation.DELETE),
+        TraceRequest("nz:u:2", 419),
+        TraceRequest("a,b", 48, TraceOperation.SET),
+        TraceRequest("nz:u:2", 0, TraceOperation.DELETE),
     ]
 
 
@@ -128,5 +128,5 @@ def test_a_bad_file_is_refused_with_the_cause(tmp_path: Path, data: bytes, told:
 def test_the_user_learns_which_columns_are_used(tmp_path: Path, header: str, columns: str, told: str) -> None:
     path, said = tmp_path / "trace", list[str]()
     path.write_text(f"{header}\n1,a,set\n")
-    assert read_trace(path, columns=columns, tell=said.append) == [Request("a", operation=Operation.SET)]
+    assert read_trace(path, columns=columns, tell=said.append) == [TraceRequest("a", operation=TraceOperation.SET)]
     assert said == [told]

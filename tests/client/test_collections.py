@@ -10,7 +10,7 @@ import pytest
 
 from quorumcache.core.client.outcome import Missed
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.core.node import fields
+from quorumcache.core.node.handlers.fields import rules as fields
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.errors import InvalidKey, InvalidValue, Misuse, PermissionDenied, Unavailable
 from quorumcache.testing import LocalCluster

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorumcache.core.node import admission
+from quorumcache.core.node.handlers import admission
 from quorumcache.testing import LocalCluster
 
 

@@ -139,7 +139,7 @@ async def test_a_value_that_the_rule_cannot_take_names_its_writer_and_can_be_rep
 
 
 async def test_update_tries_again_if_others_have_filled_the_key_with_bytes(site, monkeypatch):
-    monkeypatch.setattr("quorumcache.core.node.fields.KEY_SIZE_MAX", 25_000)
+    monkeypatch.setattr("quorumcache.core.node.handlers.fields.rules.KEY_SIZE_MAX", 25_000)
     other, merged = (await site.client("bob")).siblings("page"), []
 
     async def overtaken(values):

@@ -14,7 +14,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.types.siblings import Siblings
 from quorumcache.net.epoch_change import move
 from quorumcache.wire import codec
-from sim.product.cluster import signed_by_admin
+from sim.product.world.cluster import signed_by_admin
 
 
 def union(carts):
@@ -146,7 +146,7 @@ def test_a_keystroke_moves_no_large_text_and_a_merge_hides_none(monkeypatch):
 
 
 def test_update_tries_again_if_many_clients_fill_the_key_with_bytes(monkeypatch):
-    monkeypatch.setattr("quorumcache.core.node.fields.KEY_SIZE_MAX", 160_000)
+    monkeypatch.setattr("quorumcache.core.node.handlers.fields.rules.KEY_SIZE_MAX", 160_000)
 
     async def program(cluster):
         pages = [(await cluster.client()).siblings("page", merge=max) for _ in range(30)]

@@ -5,7 +5,7 @@ import pytest
 from quorumcache import InvalidValue, PermissionDenied
 from quorumcache.core import messages as m
 from quorumcache.core.config import NamespaceInfo, RightInfo
-from quorumcache.core.node.admission import reading_denial
+from quorumcache.core.node.handlers.admission import reading_denial
 from quorumcache.core.types.pages import CLIENT_PAGE_PREFIX
 from quorumcache.driver.listing import scan
 from quorumcache.testing import LocalCluster

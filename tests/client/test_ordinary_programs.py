@@ -14,7 +14,7 @@ import pytest
 import sim
 from quorumcache import DeadlineExceeded, Misuse, Unavailable
 from quorumcache.driver.exact import turn, update
-from quorumcache.driver.runtime import door
+from quorumcache.driver.runtime import handlers
 from quorumcache.testing import LocalCluster
 
 
@@ -70,7 +70,7 @@ def test_slow_transactions_waste_at_most_one_turn_however_long_the_line_is(
 
 def test_work_that_outlasts_its_turn_is_still_stored(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes of 0.3.0 renew no turn."""
-    monkeypatch.setattr(door, "renew", lambda *_: None)
+    monkeypatch.setattr(handlers, "renew", lambda *_: None)
 
     async def program(cluster: Any) -> None:
         clients = await clients_of(cluster, 3)

@@ -7,7 +7,7 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed
 from quorumcache.core.model import stamp_of, stamp_time
-from quorumcache.core.node.store.held import Instance
+from quorumcache.core.node.store.records import Instance
 from quorumcache.core.types import FIELD_TYPES
 from tests.support import fields
 from tests.support.cluster import key_of

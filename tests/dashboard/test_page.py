@@ -10,10 +10,10 @@ from msgspec import structs
 from quorumcache.core.config import Configuration, SignedConfiguration, amend
 from quorumcache.core.testimony import ACCUSATIONS_MAX, TESTIMONY_BYTES_MAX, Accusation, CommandFigures, sign_testimony
 from quorumcache.dashboard.events import Events
-from quorumcache.dashboard.figures import CommandRow, History, client_figures, command_rows
-from quorumcache.dashboard.page import Draft, draft_in, render
+from quorumcache.dashboard.figures import CommandRow, SampleHistory, client_figures, command_rows
+from quorumcache.dashboard.page import ConfigurationDraft, draft_in, render
 from quorumcache.dashboard.server import Dashboard
-from quorumcache.driver.runtime.witness import HOT_NAMESPACES_MAX, REPORTED_COMMANDS_MAX
+from quorumcache.driver.runtime.reporter import HOT_NAMESPACES_MAX, REPORTED_COMMANDS_MAX
 from quorumcache.files.signing import write_draft
 from quorumcache.net.peers import open_http
 from quorumcache.ops.examination import Examination
@@ -31,8 +31,8 @@ def _found(*testimonies: bytes, first: dict[str, Any] | None = WELL, rest: dict[
     return Examination(FOUR, reports, judge(FOUR, reports, testimonies=testimonies), [], None, None)
 
 
-def _page(found: Examination, draft: Draft | None = None) -> str:
-    history = History()
+def _page(found: Examination, draft: ConfigurationDraft | None = None) -> str:
+    history = SampleHistory()
     history.add(_found(), 0)
     history.add(found, 5)
     return render(found, history.samples, draft).encode().decode()
@@ -67,7 +67,7 @@ def test_overloaded_nodes_and_clients_are_shown_with_what_helps() -> None:
 
 
 def test_counts_survive_a_node_restart_and_samples_are_kept_for_an_hour() -> None:
-    history = History()
+    history = SampleHistory()
     for time_s, evicted in ((0, 500), (30, 520), (60, 3), (95, 4)):
         history.add(_found(first=WELL | {"evicted": evicted}), time_s)
     assert [x.most("evicted") for x in history.samples] == [0, 20, 23, 4]
@@ -171,6 +171,6 @@ def test_each_change_is_one_event() -> None:
         (5, 'n0 has left the state "accus'),
         (6, "Epoch 2 began: writer w3"),
     ]
-    history = History()
+    history = SampleHistory()
     history.add(well, 0)
     assert "n0: down (&lt;img" in render(well, history.samples, None, events.latest)

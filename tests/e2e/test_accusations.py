@@ -11,7 +11,7 @@ from quorumcache.client import Client
 from quorumcache.core import testimony as t
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.dashboard.figures import client_figures
-from quorumcache.driver.runtime import engine, witness
+from quorumcache.driver.runtime import engine, reporter
 from quorumcache.errors import Misuse
 from quorumcache.net.peers import open_http
 from quorumcache.net.testimonies import TESTIMONIES_PATH, post_testimony
@@ -43,7 +43,7 @@ async def _until(cluster: LocalCluster, client: Client, is_there: Callable[[Exam
 async def test_a_forger_is_accused_and_logged(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(witness, "TESTIFY_US", 500_000)
+    monkeypatch.setattr(reporter, "TESTIFY_US", 500_000)
 
     def is_known(found: Examination) -> bool:
         is_logged = found.reports[0].status["accused"]
@@ -78,7 +78,7 @@ async def test_writers_and_junk_accuse_nobody() -> None:
 
 
 async def test_a_closing_client_reports_the_lies_that_it_has_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(witness, "LAST_POST_S_MAX", 10)
+    monkeypatch.setattr(reporter, "LAST_POST_S_MAX", 10)
     monkeypatch.setattr(peer_checks.PeerChecks, "round", lambda _self: None)  # Or the peers catch the liar too.
     async with LocalCluster(byzantine={0: "equivocating-grants"}, tls=False) as cluster:
         async with await cluster.client() as client:

@@ -1,6 +1,6 @@
 """§9 over real sockets: a cluster moves from epoch to epoch under load, and clients follow by themselves.
 
-For the single rules, see `tests/core/node/test_membership.py`. For the same with processes, see
+For the single rules, see `tests/core/node/lifecycle/test_membership.py`. For the same with processes, see
 `test_epochs_of_processes.py`.
 """
 
@@ -414,8 +414,8 @@ async def test_locks_and_counts_survive_a_change_of_epoch(tmp_path: Path, storag
                 for _ in range(15):
                     try:
                         results.append(await client.incr("n"))
-                    except (OutcomeUnknown, Unavailable) as fault:
-                        unknown += isinstance(fault, OutcomeUnknown)
+                    except (OutcomeUnknown, Unavailable) as error:
+                        unknown += isinstance(error, OutcomeUnknown)
 
             counting = asyncio.create_task(count(alice))
             async with alice.lock("held", ttl=30.0) as mine:
@@ -454,8 +454,8 @@ async def test_nodes_are_replaced_under_locks_and_counts(tmp_path: Path, storage
             for _ in range(30):
                 try:
                     results.append(await client.incr("n"))
-                except (OutcomeUnknown, Unavailable) as fault:
-                    unknown += isinstance(fault, OutcomeUnknown)
+                except (OutcomeUnknown, Unavailable) as error:
+                    unknown += isinstance(error, OutcomeUnknown)
 
         async with await Client.connect(founded.signed, key=founded.writers["alice"]) as alice:
             await all_vote()

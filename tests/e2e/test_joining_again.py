@@ -14,7 +14,7 @@ from quorumcache.client import Client
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, SignedConfiguration, amend
 from quorumcache.core.messages.epochs import signed_of
-from quorumcache.core.node.applicant import is_member
+from quorumcache.core.node.lifecycle.applicant import is_member
 from quorumcache.core.proofs.seals import Seal, Step, seal_string
 from quorumcache.errors import ConfigurationError
 from quorumcache.files import sealrecord

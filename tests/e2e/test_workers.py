@@ -137,8 +137,8 @@ def _request_jobs(directory: Path, command_for: Callable[[str], list[Any]], stop
             try:
                 with opener.open(f"http://{address}/{number}", timeout=90) as response:
                     return json.load(response)
-            except urllib.error.URLError as fault:
-                if not isinstance(fault.reason, ConnectionRefusedError) or server.poll() is not None:
+            except urllib.error.URLError as error:
+                if not isinstance(error.reason, ConnectionRefusedError) or server.poll() is not None:
                     raise
                 time.sleep(0.1)
 

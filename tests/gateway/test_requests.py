@@ -22,7 +22,7 @@ from quorumcache.client import Client
 from quorumcache.gateway import http, requests
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.net import http_server, slow_clients
-from quorumcache.net.http_server import Connection
+from quorumcache.net.http_server import HttpConnection
 from quorumcache.testing import LocalCluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -223,9 +223,9 @@ async def test_an_upload_that_breaks_off_is_one_line_in_the_log(port: int, caplo
 @pytest.mark.attack
 async def test_unread_answers_share_one_memory_limit(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """If unread answers need too much memory, the gateway closes their connections, and still serves others."""
-    ended = asyncio.Queue[Connection]()
-    abort = Connection.abort
-    monkeypatch.setattr(Connection, "abort", lambda connection: (ended.put_nowait(connection), abort(connection)))
+    ended = asyncio.Queue[HttpConnection]()
+    abort = HttpConnection.abort
+    monkeypatch.setattr(HttpConnection, "abort", lambda connection: (ended.put_nowait(connection), abort(connection)))
     monkeypatch.setattr(http_server, "REPLIES_BYTES_MAX", 2 * MIB)
     monkeypatch.setattr(slow_clients, "GRACE_S", 0.0)
     await client.set("large", bytes(MIB))

@@ -16,13 +16,13 @@ import aiohttp
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.node import pieces
+from quorumcache.core.node import split_requests
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.pieces import SplitRequest, cut
+from quorumcache.core.node.split_requests import SplitRequest, cut
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.net import answers
-from quorumcache.net.fair_turns import SLICE_NS, Turns
+from quorumcache.net.fair_scheduler import SLICE_NS, FairScheduler
 from quorumcache.net.server import NodeServer
 from quorumcache.wire import codec
 from quorumcache.wire.keys import verify
@@ -135,12 +135,12 @@ class Session:
 
 def server_of(handler: Handler) -> NodeServer:
     server = NodeServer(CONFIGURATION, KEY, handler, host="127.0.0.1", port=0)
-    # A client that uses much of the node's time normally has to pause (see test_fair_turns.py). Turn that off here.
-    server.turns = Turns(is_exempt=lambda _: True, clock_ns=lambda: handler.now_ns)
+    # A client that uses much of the node's time normally has to pause (see test_fair_scheduler.py). Turn that off here.
+    server.turns = FairScheduler(is_exempt=lambda _: True, clock_ns=lambda: handler.now_ns)
     return server
 
 
-def large(count: int = 40 * pieces.PIECE_COUNT, *, nonce: int = 0) -> Draft:
+def large(count: int = 40 * split_requests.PIECE_COUNT, *, nonce: int = 0) -> Draft:
     draft = Draft(CONFIGURATION, nonce=nonce)
     group = CONFIGURATION.group_of(slot("key 0"))
     number = 0
@@ -164,7 +164,7 @@ def test_a_small_request_waits_for_at_most_one_slice_of_a_large_one(handler: Han
     asyncio.run(both())
     assert [type(reply) for reply in heavy.replies] == [m.PrepareReply, m.CommitReply]
     assert len(light.replies) == 20
-    assert handler.pieces_count > 3 * len(draft.headers) // pieces.PIECE_COUNT
+    assert handler.pieces_count > 3 * len(draft.headers) // split_requests.PIECE_COUNT
     assert max(light.began) > 10 * PIECES_A_SLICE, "the small requests must arrive during the large one"
     assert max(light.waited) <= PIECES_A_SLICE
 
@@ -186,7 +186,9 @@ def test_all_sessions_of_one_key_share_that_keys_time(handler: Handler) -> None:
 
 def test_a_small_request_is_handled_at_once(handler: Handler) -> None:
     """A small request is not divided into pieces."""
-    session = Session(server_of(handler), b"", [[large(pieces.PIECE_COUNT).prepare()], [large(3).prepare()]], handler)
+    session = Session(
+        server_of(handler), b"", [[large(split_requests.PIECE_COUNT).prepare()], [large(3).prepare()]], handler
+    )
     asyncio.run(session.serve())
     assert (handler.pieces_count, handler.whole_count, len(session.replies)) == (0, 2, 2)
 
@@ -195,7 +197,7 @@ def test_a_small_request_is_handled_at_once(handler: Handler) -> None:
 def test_a_piece_that_storage_refused_is_not_granted(fails_at: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """§3: if storage refuses a piece, its promises are undone, and the whole request is handled again."""
     handler = timed(Handler(*[True] * fails_at, False), monkeypatch)
-    draft = large(20 * pieces.PIECE_COUNT)
+    draft = large(20 * split_requests.PIECE_COUNT)
     session = Session(server_of(handler), b"", [[draft.prepare()], [draft.commit()]], handler)
     asyncio.run(session.serve())
     prepared, committed = session.replies
@@ -212,7 +214,7 @@ def test_a_grant_names_only_promises_that_are_there(monkeypatch: pytest.MonkeyPa
     """After such a failure the node really has every promise that its reply grants."""
     for fails_at in range(12):
         handler = timed(Handler(*[True] * fails_at, False), monkeypatch)
-        draft = large(20 * pieces.PIECE_COUNT)
+        draft = large(20 * split_requests.PIECE_COUNT)
         session = Session(server_of(handler), b"", [[draft.prepare()]], handler)
         asyncio.run(session.serve())
         assert isinstance(session.replies[0], m.PrepareReply)

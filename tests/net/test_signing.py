@@ -17,7 +17,7 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.node.ballot_signer import BallotSigner
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.pieces import SplitRequest, cut
+from quorumcache.core.node.split_requests import SplitRequest, cut
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.proofs.certificate import Verifier, vote_string
 from quorumcache.net import answers

@@ -14,7 +14,7 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.dashboard.figures import History
+from quorumcache.dashboard.figures import SampleHistory
 from quorumcache.dashboard.page import render
 from quorumcache.errors import Misuse, OutcomeUnknown, Unavailable
 from quorumcache.files.founding import found_cluster, node_key_path
@@ -57,7 +57,10 @@ class Machine:
         """Return the dashboard's page and the node's metrics."""
         configuration = self.founded.configuration
         reports = await survey(configuration, timeout_s=20)
-        found, history = Examination(configuration, reports, judge(configuration, reports), [], None, None), History()
+        found, history = (
+            Examination(configuration, reports, judge(configuration, reports), [], None, None),
+            SampleHistory(),
+        )
         history.add(found, 0)
         page = render(found, history.samples, None)
         return page + node_metrics(reports[0].status, Timings()).page().decode()

@@ -17,9 +17,9 @@ import pytest
 from aiohttp import WSMsgType
 
 from quorumcache.core import messages as m
-from quorumcache.core.node.pieces import PIECE_COUNT
+from quorumcache.core.node.split_requests import PIECE_COUNT
 from quorumcache.net import answers, group_commit
-from quorumcache.net.fair_turns import Turns
+from quorumcache.net.fair_scheduler import FairScheduler
 from quorumcache.net.group_commit import GroupCommit
 from quorumcache.node import RunningNode
 from quorumcache.storage import NotStored, SqliteStorage
@@ -40,7 +40,7 @@ class Site:
         self.patch = monkeypatch.setattr
         self.storage = SqliteStorage(path, durability="process")
         self.node = RunningNode(CONFIGURATION, key_of("node 0"), storage=self.storage, is_unused=True)
-        self.node.server.turns = Turns(0, is_exempt=lambda _: True)
+        self.node.server.turns = FairScheduler(0, is_exempt=lambda _: True)
         self.patch(self.node, "_run", AsyncMock())
         self.patch(self.node.server, "start", AsyncMock())
         self.patch(group_commit, "GROUP_S_MAX", 3600)

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from quorumcache.core.client.transaction.marks import Content, Identity, Mark, Seen, seen_in
+from quorumcache.core.client.transaction.marks import Content, Mark, Seen, TransactionIdentity, seen_in
 from quorumcache.core.model import PUT, SALT_BYTES, encode_header, header_is_mark, slot_of, stamp_of, value_hash_of
 from quorumcache.core.proofs.lineage import successor_of
 from quorumcache.ops import cut
-from quorumcache.ops.cut import Copy, CutSearch, content_of, decision_in
+from quorumcache.ops.cut import CutSearch, ReadSummary, content_of, decision_in
 
 WRITER = bytes(32)
 BALANCE = 100
@@ -46,7 +46,7 @@ class Bank:
     def transfers(self) -> Iterator[None]:
         while True:
             keys = self.random.sample(self.keys, min(len(self.keys), self.random.choice((2, 3))))
-            identity = Identity(WRITER, self.random.randbytes(16), 0, keys[0], b"")
+            identity = TransactionIdentity(WRITER, self.random.randbytes(16), 0, keys[0], b"")
             amounts = dict(zip(keys, (1 - len(keys), 1, 1), strict=False))
             marks: dict[bytes, Mark] = {}
             for key in self.random.sample(keys, len(keys)):
@@ -84,7 +84,7 @@ class Bank:
             for slot in self.random.sample(wanted, len(wanted)):
                 yield
                 read[slot] = self.slots[slot]
-            if search.take({slot: Copy.of(seen) for slot, seen in read.items()}, began_s, self.now_s):
+            if search.take({slot: ReadSummary.of(seen) for slot, seen in read.items()}, began_s, self.now_s):
                 sums.append(sum_of(copies))
             copies |= read
 
@@ -126,7 +126,7 @@ def test_every_cut_keeps_the_sum_of_all_accounts(seeds: range) -> None:
     ("owner", "name", "broken"),
     [
         (CutSearch, "_is_cut", lambda _: True),
-        (Copy, "is_like", lambda *_: True),
+        (ReadSummary, "is_like", lambda *_: True),
         (cut, "_identities", lambda marks: {header: x.identity for header, x in marks.items() if x.identity}),
         (cut, "_identities", lambda marks: {header: x.identity or header for header, x in marks.items()}),
     ],

@@ -5,9 +5,9 @@ from collections.abc import Callable
 import pytest
 
 import sim
-from quorumcache.core.node.store.field_keys import Key
+from quorumcache.core.node.store.exact.instances import Instances
+from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.store.floors import NodeFloors
-from quorumcache.core.node.store.instances import Instances
 from quorumcache.core.node.store.memory import Memory
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.slots import Slots

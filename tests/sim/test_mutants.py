@@ -18,7 +18,7 @@ LIKELY_SEEDS = LISTINGS["protocol"].read()
 
 
 def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    from quorumcache.core.node.store.instances import Instances
+    from quorumcache.core.node.store.exact.instances import Instances
 
     real = Instances.is_silent
 

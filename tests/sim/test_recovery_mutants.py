@@ -11,18 +11,18 @@ import pytest
 from quorumcache.ops import health
 from sim.mutants import TESTED, applied
 from tests.core.client.exact import test_forgotten_ends as ends
-from tests.core.node import test_commit as commits
+from tests.core.node.handlers import test_commit as commits
 from tests.core.node.store import test_paths as paths
 from tests.core.node.store import test_reap_queue as reaping
 from tests.core.node.upkeep import test_catch_up as catch_up
 from tests.core.node.upkeep import test_forgetting as forgetting
 from tests.core.node.upkeep import test_full_nodes as full
 from tests.core.node.upkeep import test_late_reports as late
-from tests.core.node.upkeep import test_obsolete_entries as exact
 from tests.core.node.upkeep import test_quotas as quotas
 from tests.core.node.upkeep import test_recovery as plain
 from tests.core.node.upkeep import test_reported_floors as floors
 from tests.core.node.upkeep import test_stranded_keys as stranded
+from tests.core.node.upkeep.exact import test_obsolete_entries as exact
 from tests.e2e import test_former_keys as former
 from tests.e2e import test_full_cache as cache
 from tests.e2e import test_lasting_data as lasting

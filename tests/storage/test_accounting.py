@@ -28,10 +28,10 @@ from quorumcache.core.model import (
     stamp_of,
     value_hash_of,
 )
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.store.values import Values
+from quorumcache.core.node.store.values import ValueStore
 from quorumcache.core.proofs.batch import Batch
 from quorumcache.storage import Identity, SqliteStorage
 from tests.support.cluster import START_US, configuration_of
@@ -45,7 +45,7 @@ _random = random.Random(5)
 def new_slots(*, values_leave: bool = False) -> Slots:
     slots = Slots(CONFIGURATION, floor_us=0, recovering=False, bytes_max=1 << 40, promises_max=1000)
     if values_leave:
-        slots.values = Values(slots, 1 << 40)
+        slots.values = ValueStore(slots, 1 << 40)
     return slots
 
 
@@ -64,7 +64,9 @@ def put(slots: Slots, number: int, size: int, *, alone: bool, value_bytes: int =
     batch = Batch.of(certificate, b"" if alone else leaves, b"")
     for position, (header, salted) in enumerate(headers):
         path = merkle.path_of(leaves, position) if alone else None
-        assert slots.store(header_slot(header), Held(digest_of(header), header, salted, batch, position, path), 0)
+        assert slots.store(
+            header_slot(header), StoredEntry(digest_of(header), header, salted, batch, position, path), 0
+        )
 
 
 def grown_of(make: Callable[[], Slots]) -> tuple[float, float]:
@@ -141,7 +143,7 @@ def test_a_start_does_not_load_all_values_at_once(tmp_path: Path) -> None:
 
     def opened(bytes_max: int) -> tuple[SqliteStorage, Slots]:
         slots = Slots(configuration, floor_us=0, recovering=False, bytes_max=bytes_max, promises_max=1000)
-        slots.values = Values(slots, 1 << 40)
+        slots.values = ValueStore(slots, 1 << 40)
         (storage := SqliteStorage(tmp_path, boot="boot 1")).open(IDENTITY, slots)
         return storage, slots
 

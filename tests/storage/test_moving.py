@@ -17,14 +17,14 @@ from hypothesis import strategies as st
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, Limits, NamespaceInfo, WriterInfo, amend
 from quorumcache.core.model import header_slot
+from quorumcache.core.node.lifecycle.stored_state import Resumed, carry_with, drop_left, resume
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.allowance import Allowances
-from quorumcache.core.node.store.held import Instance
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import Instance
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.store.values import Values
-from quorumcache.core.node.stored_state import Resumed, carry_with, drop_left, resume
+from quorumcache.core.node.store.values import ValueStore
 from quorumcache.core.node.upkeep import epoch_state
 from quorumcache.core.node.upkeep.epoch_state import Carried, carry
 from quorumcache.core.proofs.certificate import Verifier
@@ -69,7 +69,7 @@ CHANGES: dict[str, Callable[[Configuration], Configuration]] = {
 def slots_of(configuration: Configuration, *, on_disk: bool = False, bytes_max: int = 6000) -> Slots:
     slots = Slots(configuration, floor_us=0, recovering=False, bytes_max=bytes_max, promises_max=100)
     if on_disk:
-        slots.values = Values(slots, 1 << 20, kept_bytes_max=16)
+        slots.values = ValueStore(slots, 1 << 20, kept_bytes_max=16)
     return slots
 
 

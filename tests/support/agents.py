@@ -18,6 +18,7 @@ from quorumcache.testing import LocalCluster
 #: The beginnings of the ids of the tests that also run through an agent.
 THROUGH_AGENT = (
     "tests/client/",
+    "tests/driver/",
     "tests/e2e/test_epochs.py",
     "tests/e2e/test_proofs.py",
     "tests/e2e/test_rights.py",
@@ -27,7 +28,7 @@ THROUGH_AGENT = (
 #: These look into the client's core, links or counts, which are the agent's.
 OWN_SESSIONS_ONLY = (
     "tests/client/backing/",
-    "tests/client/runtime/",
+    "tests/driver/runtime/",
     "tests/client/sync/",
     "tests/client/test_bugs_in_core.py",
     "test_batches_are_as_large_as_the_protocol_of_the_nodes_allows",

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from quorumcache.core.node.handlers.reports import sum_of
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.reports import sum_of
 
 
 def agree(one: Node, other: Node) -> bool:

@@ -19,7 +19,7 @@ from typing import Any, Final
 from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.gateway.redis.lua import process as lua_process
 from quorumcache.net.background import Background
-from quorumcache.net.fair_turns import Turns
+from quorumcache.net.fair_scheduler import FairScheduler
 from quorumcache.storage.syncing import Syncer
 from tests.support.virtual_time import CLOCK, REAL
 
@@ -37,7 +37,7 @@ def install() -> None:
     """Put this process on the virtual clock."""
     CLOCK.install()
     Background.__init__.__defaults__ = (time.perf_counter,)
-    Turns.__init__.__kwdefaults__["clock_ns"] = time.perf_counter_ns
+    FairScheduler.__init__.__kwdefaults__["clock_ns"] = time.perf_counter_ns
     # The loop stands still while a Lua worker runs, so only the limits of scripts need real time.
     lua_process.time = REAL
     _wrap(threading.Thread, "start", _start_thread)

@@ -26,11 +26,12 @@ SHORT = ("get", "get_many", "exists", "ttl", "read", "set", "delete", "delete_ma
 SHORT += ("add", "cas", "incr", "append")
 #: The beginnings of the ids of the tests that run on both drivers.
 BOTH = (
-    "tests/client/namespace/",
-    "tests/client/values/",
-    "tests/client/exact/",
-    "tests/client/runtime/test_outage.py",
-    "tests/client/runtime/test_reconnecting.py",
+    "tests/driver/namespace/",
+    "tests/driver/values/",
+    "tests/driver/exact/",
+    "tests/driver/runtime/test_outage.py",
+    "tests/driver/runtime/test_reconnecting.py",
+    "tests/client/large_values/",
     "tests/client/test_metrics.py",
     "tests/e2e/test_accusations.py",
     "tests/e2e/test_attacks.py",

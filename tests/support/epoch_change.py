@@ -10,7 +10,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration, amend
-from quorumcache.core.node.ended_epoch import EndedEpoch
+from quorumcache.core.node.lifecycle.ended_epoch import EndedEpoch
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.epoch_state import carry, stays_in
 from quorumcache.core.node.upkeep.recovery import Recovery

@@ -7,7 +7,7 @@ import random
 
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
-from quorumcache.core.client.exact.draft import Change, Changer
+from quorumcache.core.client.exact.draft import Changer, Replacement
 from quorumcache.core.config import Configuration, NamespaceInfo
 from quorumcache.core.model import (
     DELETE,
@@ -22,7 +22,7 @@ from quorumcache.core.model import (
     value_hash_of,
 )
 from quorumcache.core.node.state import NodeLimits
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.proofs.certificate import Verifier, exact_grant_string, intent_string, vote_string
 from quorumcache.core.proofs.lineage import successor_of
 from quorumcache.wire.keys import verify
@@ -47,27 +47,27 @@ def lock_slot(key: str = "k") -> bytes:
 
 def plus(by: int = 1) -> Changer:
     """Return a change that adds `by` to the stored number. A missing number counts as 0."""
-    return lambda header, salted, _now_us: Change(PUT, str(int(salted[16:] or b"0") + by).encode())
+    return lambda header, salted, _now_us: Replacement(PUT, str(int(salted[16:] or b"0") + by).encode())
 
 
 def put(value: bytes, ttl_us: int = 0) -> Changer:
     """Return a change that always writes `value`."""
-    return lambda header, salted, now_us: Change(PUT, value, now_us + ttl_us if ttl_us else 0)
+    return lambda header, salted, now_us: Replacement(PUT, value, now_us + ttl_us if ttl_us else 0)
 
 
 def add(value: bytes, ttl_us: int = 0) -> Changer:
     """Return a change that writes `value` if the key does not exist."""
-    return lambda header, salted, now_us: None if header else Change(PUT, value, now_us + ttl_us if ttl_us else 0)
+    return lambda header, salted, now_us: None if header else Replacement(PUT, value, now_us + ttl_us if ttl_us else 0)
 
 
 def swap(expected: bytes, value: bytes) -> Changer:
     """Return a change that writes `value` if the stored value is `expected`."""
-    return lambda header, salted, _now_us: Change(PUT, value) if header and salted[16:] == expected else None
+    return lambda header, salted, _now_us: Replacement(PUT, value) if header and salted[16:] == expected else None
 
 
 def delete() -> Changer:
     """Return a change that deletes the key if it exists."""
-    return lambda header, salted, _now_us: Change(DELETE) if header else None
+    return lambda header, salted, _now_us: Replacement(DELETE) if header else None
 
 
 def refused(request: m.Request, now_us: int, code: int, detail: str = "") -> m.Reply:

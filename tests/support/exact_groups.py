@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.succession import valid_configurations
-from quorumcache.core.node.membership import Membership
+from quorumcache.core.node.lifecycle.membership import Membership
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.epoch_state import carry
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.wire.keys import verify
 from tests.support.cluster import key_of

@@ -112,8 +112,8 @@ class FakeClient:
     async def read(self, key: Key) -> Outcome:
         try:
             await self._turn()
-        except Unavailable as fault:
-            return Failed(UNAVAILABLE, str(fault))
+        except Unavailable as error:
+            return Failed(UNAVAILABLE, str(error))
         return self.cache.outcome(key_bytes(key))
 
     def data_of(self, key: Key, found: Found) -> bytes:
@@ -143,7 +143,7 @@ class FakeClient:
 
 
 class FakeOperations:
-    """The part of `Operations` that `Copies` and `Lease` use. A slot is the key's bytes, and nothing expires."""
+    """The part of `Operations` that `CachedRows` and `Lease` use. A slot is the key's bytes, and nothing expires."""
 
     is_exact = False
     knows_cluster = True

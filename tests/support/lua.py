@@ -5,12 +5,12 @@ from __future__ import annotations
 import atexit
 from typing import Any
 
-from quorumcache.gateway.redis.lua.runner import Runner
+from quorumcache.gateway.redis.lua.runner import ScriptRunner
 
 
-def runner(script_s_max: float = 20.0) -> Runner:
+def runner(script_s_max: float = 20.0) -> ScriptRunner:
     """Return a runner for which each script has a turn of the event loop to itself."""
-    return Runner(script_s_max, lambda call: call())
+    return ScriptRunner(script_s_max, lambda call: call())
 
 
 _SHARED = runner()
@@ -18,6 +18,6 @@ atexit.register(_SHARED.close)
 run = _SHARED.run
 
 
-def plainly(source: str, *argv: bytes, on: Runner = _SHARED) -> Any:
+def plainly(source: str, *argv: bytes, on: ScriptRunner = _SHARED) -> Any:
     """Return the result of a script whose commands all reply with null."""
     return on.run(source.encode(), [], list(argv), lambda words: None)

@@ -13,7 +13,7 @@ from quorumcache.core.config import Configuration, SignedConfiguration, amend
 from quorumcache.core.config.succession import valid_configurations
 from quorumcache.core.messages.epochs import signed_of
 from quorumcache.core.model import DELETE, PUT
-from quorumcache.core.node.membership import Membership
+from quorumcache.core.node.lifecycle.membership import Membership
 from quorumcache.core.node.node import Node
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.seals import Step

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.proofs.batch import Batch
 from tests.support import craft
 from tests.support.cluster import configuration_of
@@ -17,6 +17,6 @@ NAMESPACES = (
 CONFIGURATION = configuration_of(shards=1, namespaces=NAMESPACES)
 
 
-def held_of(crafted: craft.Crafted, batch: Batch | None = None, position: int = 0) -> Held:
+def held_of(crafted: craft.Crafted, batch: Batch | None = None, position: int = 0) -> StoredEntry:
     made = batch or Batch.of(craft.certificate(CONFIGURATION, [crafted]), b"", b"")
-    return Held(crafted.digest, crafted.raw, crafted.salted, made, position, b"")
+    return StoredEntry(crafted.digest, crafted.raw, crafted.salted, made, position, b"")

@@ -62,8 +62,8 @@ def _install(package: str) -> str:
 def _run(command: list[str], **options: Any) -> str:
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False, **options)
-    except (OSError, subprocess.TimeoutExpired) as fault:
-        return f"{command[0]}: {fault}"
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return f"{command[0]}: {error}"
     return f"{' '.join(command)}: {done.stderr.strip()[-300:]}" if done.returncode else ""
 
 

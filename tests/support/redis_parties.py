@@ -13,12 +13,12 @@ from quorumcache.client import Client
 from quorumcache.core import messages as m
 from quorumcache.gateway.redis import commands
 from quorumcache.gateway.redis.execution.jobs import run_inside
-from quorumcache.gateway.redis.execution.table import COMMANDS, Call
+from quorumcache.gateway.redis.execution.table import COMMANDS, CommandCall
 from quorumcache.redis_store.database import DatabaseNames, databases_of
 from quorumcache.redis_store.executor import commits, moves
 from quorumcache.redis_store.executor.checks import pages_below
 from quorumcache.redis_store.executor.executor import Executor
-from quorumcache.redis_store.executor.job import Job
+from quorumcache.redis_store.executor.job import CommandJob
 from quorumcache.redis_store.executor.memory import ReplyBudget, ReplyMemory
 from quorumcache.redis_store.executor.store import end_generation, read_record, read_records
 from quorumcache.redis_store.keyspace.keys import Keys
@@ -44,12 +44,12 @@ class Party:
         arguments = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         command, replies = COMMANDS[arguments[0]], asyncio.Queue[Any](1)
         session: Any = SimpleNamespace(resp3=False, id=1)
-        call, names = Call(command, arguments, session, self.database), command.keys_of(arguments)
+        call, names = CommandCall(command, arguments, session, self.database), command.keys_of(arguments)
 
         def run(view: Any) -> Any:
             return run_inside(call, Keys(view, self.database, 1, 0))
 
-        self.executor.submit(Job(names_of(self.database, names), run, replies.put_nowait, command.is_write))
+        self.executor.submit(CommandJob(names_of(self.database, names), run, replies.put_nowait, command.is_write))
         if isinstance(reply := await replies.get(), Exception):
             raise reply
         return reply

@@ -7,8 +7,8 @@ from typing import Any, Final
 from hypothesis import strategies as st
 
 from quorumcache.core.model import STAMP_AT, Certificate, Grant, encode_header, parse_header, stamp_of, value_hash_of
-from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import Promise, StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs.batch import Batch
 from tests.support.cluster import configuration_of, slot
@@ -52,7 +52,7 @@ def apply(slots: Slots, steps: list[tuple[str, int, int]]) -> None:
         if operation == "store":
             if number % 2:
                 batch = _batch()
-            held = Held(parse_header(raw).digest, raw, bytes(20), batch, 0, None)
+            held = StoredEntry(parse_header(raw).digest, raw, bytes(20), batch, 0, None)
             slots.store(key, held, 40 * SECOND_US)
         elif operation == "drop" and key in slots.current:
             slots.drop(key)

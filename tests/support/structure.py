@@ -11,7 +11,10 @@ SOURCE = Path(__file__).parents[2] / "quorumcache"
 LONG_CONDITIONS_MAX = 6.7
 FOLDERS = ("core/client", "core/node")
 #: The engine, its two parts, and the driver that takes its place in a blocking caller's thread.
-OWNERS_OF_CORE = {*(f"driver/runtime/{name}.py" for name in ("engine", "door", "knowledge")), "client/sync/driver.py"}
+OWNERS_OF_CORE = {
+    *(f"driver/runtime/{name}.py" for name in ("engine", "handlers", "knowledge")),
+    "client/sync/driver.py",
+}
 
 
 def terms_count(node: ast.AST) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.model import DELETE, PUT, header_is_mark
 from tests.support.cluster import Client, Cluster
@@ -15,7 +15,10 @@ from tests.support.exact import lock_slot
 def begin(client: Client, writes: dict[str, bytes | None], expected: dict[bytes, bytes] | None = None) -> object:
     """Queue a commit, and return its token. The value None deletes its key."""
     token = object()
-    changes = {lock_slot(key): Change(DELETE) if value is None else Change(PUT, value) for key, value in writes.items()}
+    changes = {
+        lock_slot(key): Replacement(DELETE) if value is None else Replacement(PUT, value)
+        for key, value in writes.items()
+    }
     client.core.transactions.commit(expected or {}, changes, token)
     return token
 

@@ -11,8 +11,8 @@ import redis.asyncio as redis
 
 from quorumcache.cli import importing
 from quorumcache.ops.transfer.address import Address
-from quorumcache.ops.transfer.pair import Pair, Selection
-from quorumcache.ops.transfer.report import Report
+from quorumcache.ops.transfer.pair import DatabaseSelection, Pair
+from quorumcache.ops.transfer.report import TransferReport
 from quorumcache.ops.transfer.server import Server
 
 #: The year 2100.
@@ -120,8 +120,8 @@ def _dict(words: list[Any]) -> dict[bytes, Any]:
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
-def report_to(lines: list[str]) -> Report:
-    return Report(lines.append, lambda _: None)
+def report_to(lines: list[str]) -> TransferReport:
+    return TransferReport(lines.append, lambda _: None)
 
 
 @contextlib.asynccontextmanager
@@ -133,7 +133,7 @@ async def paired(
     kind: type[Server] = Server,
 ) -> AsyncIterator[Pair]:
     """Yield both sides of an import that prints into `lines`. `kind` is the class of the target's connection."""
-    selection, report = Selection(DATABASES, chosen or {}), report_to(lines)
+    selection, report = DatabaseSelection(DATABASES, chosen or {}), report_to(lines)
     async with importing.opened(source, None, selection, report) as server:
         with kind(target, "the cluster") as gateway:
             yield Pair(server, await gateway.open(), selection, report)

@@ -13,13 +13,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from quorumcache.client.backing.flusher import Flusher, Pending
+from quorumcache.client.backing.flusher import Flusher, QueuedWrite
 from quorumcache.client.backing.queue import DeadLetter, Durability, DurableQueue, Queued, QueueFiles
 from quorumcache.client.backing.repairs import Repairs
 from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.backing.through import ReadThrough, check_store
 from quorumcache.client.client import Client
-from quorumcache.client.home import Home, drop_task
+from quorumcache.client.loop_binding import LoopBinding, drop_task
 from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.process import leave_to_parent
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, key_bytes, limit_of, seconds_of
@@ -299,7 +299,7 @@ class WriteBehind(ReadThrough):
         elif self._home is None or self._home.is_copied:
             raise Misuse("this write-behind queue is closed")
 
-    def _begin(self, before: Home | None) -> None:
+    def _begin(self, before: LoopBinding | None) -> None:
         """Claim a file, and build all state from it."""
         super()._begin(before)
         if before is not None and before.is_copied:
@@ -315,7 +315,7 @@ class WriteBehind(ReadThrough):
         # Writes in the queue, and on their way into it.
         self._count = self._bytes = 0
         # The last write of each key that is not in the database yet.
-        self._overlay: dict[bytes, Pending] = {}
+        self._overlay: dict[bytes, QueuedWrite] = {}
         # The versions of the writes that are on their way into the file.
         self._appending: dict[bytes, int] = {}
         self._flusher = self._new_flusher(self._queue, self._repairs, overlay=self._overlay, on_left=self._on_left)
@@ -346,8 +346,8 @@ class WriteBehind(ReadThrough):
         problem = ""
         try:
             paths = self._files.others(self._queue)
-        except OSError as fault:
-            paths, problem = [], f"the files of other processes cannot be listed: {fault}"
+        except OSError as error:
+            paths, problem = [], f"the files of other processes cannot be listed: {error}"
         for path in paths:
             try:
                 other = self._files.open_if_free(path) if self._has_room(1, 0) else None
@@ -356,8 +356,8 @@ class WriteBehind(ReadThrough):
                         await self._take_over(other)
                     finally:
                         await other.close()
-            except (Misuse, Unavailable) as fault:
-                problem = f"the writes of another process cannot be saved: {fault}"
+            except (Misuse, Unavailable) as error:
+                problem = f"the writes of another process cannot be saved: {error}"
         if problem and problem != self._left_problem:
             _log.warning("%s", problem)
         self._left_problem = problem
@@ -412,7 +412,7 @@ class WriteBehind(ReadThrough):
                 self._client.check(key, value, ttl=self._ttl)
             self._store.check(Change(key, value, deleted, 0))
             queued = Queued(0, key_bytes(key), isinstance(key, str), None if deleted else dumps(value), 0)
-            pending.append(Pending(queued, in_cache=None))
+            pending.append(QueuedWrite(queued, in_cache=None))
         size = sum(one.queued.size for one in pending)
         await self._admit(len(pending), size)
         # Do not await between numbering and appending, or the file could get the writes out of order.
@@ -479,9 +479,9 @@ class WriteBehind(ReadThrough):
         """Do `_accept` for writes that came from a file, and count them."""
         self._count += len(writes)
         self._bytes += sum(one.size for one in writes)
-        self._accept([Pending(one, in_cache=False) for one in writes])
+        self._accept([QueuedWrite(one, in_cache=False) for one in writes])
 
-    def _accept(self, pending: Sequence[Pending]) -> None:
+    def _accept(self, pending: Sequence[QueuedWrite]) -> None:
         """Show writes that are in the file to readers, and give them to the flusher."""
         for one in pending:
             self._overlay[one.queued.key] = one
@@ -496,14 +496,14 @@ class WriteBehind(ReadThrough):
     async def _on_repaired(self, keys: list[bytes]) -> None:
         try:
             await self._queue.remove((), settled=keys)
-        except QuorumCacheError as fault:
-            self._note_failure(fault)  # Harmless: the next start deletes the keys from the cache again.
+        except QuorumCacheError as error:
+            self._note_failure(error)  # Harmless: the next start deletes the keys from the cache again.
         self._flusher.wake()
 
     def _is_suspect(self, key: Key) -> bool:
         return key in self._repairs
 
-    async def _update_cache(self, pending: Sequence[Pending]) -> bool:
+    async def _update_cache(self, pending: Sequence[QueuedWrite]) -> bool:
         """Apply the writes to the cache. Return False if that failed."""
         # If the queue has a later write of the key already, that one updates the cache.
         last: dict[Key, bytes | None] = {
@@ -514,8 +514,8 @@ class WriteBehind(ReadThrough):
         try:
             async with asyncio.timeout(self._cache_timeout):
                 await self._copies.show(last)
-        except (Unavailable, OutcomeUnknown, TimeoutError) as fault:
-            self._note_failure(fault)
+        except (Unavailable, OutcomeUnknown, TimeoutError) as error:
+            self._note_failure(error)
             return False
         return True
 

@@ -14,7 +14,7 @@ from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import Duration, Key
 
 
-class Copy(NamedTuple):
+class CachedRow(NamedTuple):
     """The result of a read from the cache. `value` is None if the cache has none that can be used."""
 
     value: Any = None
@@ -26,14 +26,14 @@ class Copy(NamedTuple):
     fault: Exception | None = None
 
 
-class Copies:
+class CachedRows:
     """The copies in one namespace. Each lives for `ttl`."""
 
     def __init__(self, operations: Operations, ttl: Duration | None) -> None:
         self._operations = operations
         self._ttl = ttl
 
-    async def read(self, keys: Sequence[Key]) -> list[Copy]:
+    async def read(self, keys: Sequence[Key]) -> list[CachedRow]:
         """Return the copy of each key. Raises as `Client.get` does, except for values that cannot be decoded."""
         operations = self._operations
         slots = [operations.slot(key) for key in keys]
@@ -44,7 +44,7 @@ class Copies:
         )
         return [self._copy_of(slot, outcome) for slot, outcome in zip(slots, outcomes, strict=True)]
 
-    def lease(self, copies: Mapping[Key, Copy]) -> Lease:
+    def lease(self, copies: Mapping[Key, CachedRow]) -> Lease:
         """Return the lease for loading these keys."""
         return Lease(self._operations, {self._operations.slot(key): copy.header for key, copy in copies.items()})
 
@@ -68,14 +68,14 @@ class Copies:
         ]
         check_all_written(list(writes), await operations.write_values(stored, PUT, operations.expiry(self._ttl)))
 
-    def _copy_of(self, slot: bytes, outcome: Outcome) -> Copy:
+    def _copy_of(self, slot: bytes, outcome: Outcome) -> CachedRow:
         operations = self._operations
         if type(outcome) is not Found:
             operations.check_miss(outcome)
-            return Copy(header=header_of(outcome))
+            return CachedRow(header=header_of(outcome))
         try:
             data = operations.bytes_of(slot, outcome)
             value = operations.value_of(data)
-        except Exception as fault:  # noqa: BLE001 - the application's serializer may raise anything
-            return Copy(header=outcome.header, fault=fault)
-        return Copy(None if value is envelope.STALE_VALUE else value, outcome.header, data == envelope.DELETED)
+        except Exception as error:  # noqa: BLE001 - the application's serializer may raise anything
+            return CachedRow(header=outcome.header, fault=error)
+        return CachedRow(None if value is envelope.STALE_VALUE else value, outcome.header, data == envelope.DELETED)

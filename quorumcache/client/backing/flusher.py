@@ -16,10 +16,10 @@ from quorumcache.client.backing.queue import DurableQueue, Queued
 from quorumcache.client.backing.repairs import Repairs
 from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.client import Client
-from quorumcache.client.home import drop_task
+from quorumcache.client.loop_binding import drop_task
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.driver.runtime.backoff import backoff_s
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.values.arguments import key_bytes
 from quorumcache.errors import CannotOpen, ChangesFailed, InvalidKey, InvalidValue, QuorumCacheError
 
@@ -32,7 +32,7 @@ ALONE_MAX: Final = 2
 _log = logging.getLogger("quorumcache.database")
 
 
-class Pending:
+class QueuedWrite:
     """A queued write. `in_cache` is whether the cache has it, or None while the cache is being updated."""
 
     __slots__ = ("attempts", "in_cache", "not_before_s", "queued", "saved_before", "since_s")
@@ -57,9 +57,9 @@ class _Batch:
     """The writes of a batch, by their outcome."""
 
     def __init__(self) -> None:
-        self.saved: list[Pending] = []
+        self.saved: list[QueuedWrite] = []
         self.overtaken: set[bytes] = set()
-        self.dead: list[tuple[Pending, str]] = []
+        self.dead: list[tuple[QueuedWrite, str]] = []
         #: Keys of the writes that failed alone and are tried again.
         self.held: set[bytes] = set()
 
@@ -78,7 +78,7 @@ class Flusher:
         queue: DurableQueue,
         repairs: Repairs,
         *,
-        overlay: dict[bytes, Pending],
+        overlay: dict[bytes, QueuedWrite],
         on_left: Callable[[int, int], None],
         delay: float,
         batch_max: int,
@@ -96,7 +96,7 @@ class Flusher:
         self._attempts_max = attempts_max
         self._save_timeout = save_timeout
         self._loop = asyncio.get_running_loop()
-        self.pending: OrderedDict[int, Pending] = OrderedDict()
+        self.pending: OrderedDict[int, QueuedWrite] = OrderedDict()
         #: How many writes have been saved.
         self.saved = 0
         self._outage = ""
@@ -119,7 +119,7 @@ class Flusher:
         first = next(iter(self.pending.values()), None)
         return 0.0 if first is None else self._loop.time() - first.since_s
 
-    def add(self, pending: Iterable[Pending]) -> None:
+    def add(self, pending: Iterable[QueuedWrite]) -> None:
         """Save these writes, too."""
         now_s = self._loop.time()
         for one in pending:
@@ -188,9 +188,9 @@ class Flusher:
                     failures = 0
                     if done.saved or done.dead:
                         self._outage = ""
-                except _Outage as fault:
+                except _Outage as error:
                     failures += 1
-                    self._outage = str(fault)
+                    self._outage = str(error)
                     await self._pause(backoff_s(failures, SAVE_RETRY_S_MIN, SAVE_RETRY_S_MAX))
         finally:
             self.wake()
@@ -204,7 +204,7 @@ class Flusher:
         except TimeoutError:
             pass  # The pause is over.
 
-    async def _next(self, again: bool) -> list[Pending]:
+    async def _next(self, again: bool) -> list[QueuedWrite]:
         """Return the writes of the next batch when it is time for it."""
         while True:
             self._changed.clear()
@@ -222,12 +222,12 @@ class Flusher:
             except TimeoutError:
                 pass  # It is time to look again.
 
-    def _take(self, now_s: float, again: bool) -> tuple[list[Pending], float | None]:
+    def _take(self, now_s: float, again: bool) -> tuple[list[QueuedWrite], float | None]:
         """Return the oldest writes that may be saved now, and the time of the next retry, if any.
 
         The writes of each key stay in order.
         """
-        batch: list[Pending] = []
+        batch: list[QueuedWrite] = []
         waiting: set[bytes] = set()
         again_s: float | None = None
         for one in [self.pending[number] for number in self._failing] if again else self.pending.values():
@@ -245,7 +245,7 @@ class Flusher:
                     break
         return batch, again_s
 
-    async def _save(self, batch: Sequence[Pending], done: _Batch) -> None:
+    async def _save(self, batch: Sequence[QueuedWrite], done: _Batch) -> None:
         """Save the batch. If that fails, split it to find the writes that fail alone. Raises _Outage."""
         batch = [one for one in batch if one.queued.key not in done.held]
         if not batch:
@@ -255,15 +255,15 @@ class Flusher:
             changes = [self._change(one.queued) for one in batch]
             async with asyncio.timeout(self._save_timeout):
                 overtaken = await self._store.save(changes) or ()
-        except (InvalidKey, InvalidValue) as fault:
+        except (InvalidKey, InvalidValue) as error:
             if len(batch) == 1:
-                done.dead.append((batch[0], _words(fault)))
+                done.dead.append((batch[0], _words(error)))
                 return
-        except Exception as fault:  # noqa: BLE001 - a store may raise anything; the operator reads what it was
-            if isinstance(fault, TimeoutError) and not str(fault):
-                fault = TimeoutError(f"the store took longer than {self._save_timeout:g} s")
+        except Exception as error:  # noqa: BLE001 - a store may raise anything; the operator reads what it was
+            if isinstance(error, TimeoutError) and not str(error):
+                error = TimeoutError(f"the store took longer than {self._save_timeout:g} s")
             if len(batch) == 1:
-                await self._try_again(batch[0], fault, done)
+                await self._try_again(batch[0], error, done)
                 return
             if not done.saved:
                 middle = 1  # Try one write alone, to learn soon whether the database takes any.
@@ -274,13 +274,13 @@ class Flusher:
         await self._save(batch[:middle], done)
         await self._save(batch[middle:], done)
 
-    async def _try_again(self, one: Pending, fault: Exception, done: _Batch) -> None:
+    async def _try_again(self, one: QueuedWrite, error: Exception, done: _Batch) -> None:
         """Note that the write failed alone. Raises _Outage."""
-        words, saved = _words(fault), self.saved + len(done.saved)
+        words, saved = _words(error), self.saved + len(done.saved)
         has_saved_others = saved > one.saved_before
         one.attempts += 1
         one.saved_before = saved
-        if one.attempts >= self._attempts_max and await self._is_at_fault(one, fault, has_saved_others):
+        if one.attempts >= self._attempts_max and await self._is_at_fault(one, error, has_saved_others):
             done.dead.append((one, f"{one.attempts} attempts failed, the last with: {words}"))
             return
         self._failing[one.queued.seq] = words
@@ -288,13 +288,13 @@ class Flusher:
         done.held.add(one.queued.key)
         self._changed.set()
         if len(done.held) >= ALONE_MAX and not done.saved:
-            raise _Outage(words) from fault
+            raise _Outage(words) from error
 
-    async def _is_at_fault(self, one: Pending, fault: Exception, has_saved_others: bool) -> bool:
-        """Return whether `fault` is about this write, and not about the database."""
-        if isinstance(fault, ChangesFailed):
+    async def _is_at_fault(self, one: QueuedWrite, error: Exception, has_saved_others: bool) -> bool:
+        """Return whether `error` is about this write, and not about the database."""
+        if isinstance(error, ChangesFailed):
             return has_saved_others
-        if isinstance(fault, (QuorumCacheError, OSError)):
+        if isinstance(error, (QuorumCacheError, OSError)):
             return False
         # Database drivers have errors of their own for a lost connection, so see whether the database answers.
         try:
@@ -323,9 +323,9 @@ class Flusher:
                 unsettled=suspect,
                 settled=settled,
             )
-        except QuorumCacheError as fault:
+        except QuorumCacheError as error:
             # The writes will be saved again. If the store has no versions, that can undo another process's write.
-            raise _Outage(_words(fault)) from fault
+            raise _Outage(_words(error)) from error
         for one in left:
             del self.pending[one.queued.seq]
             self._failing.pop(one.queued.seq, None)
@@ -338,7 +338,7 @@ class Flusher:
         self._on_left(len(left), sum(one.queued.size for one in left))
         self.wake()
 
-    async def _suspects(self, left: list[Pending], done: _Batch) -> set[bytes]:
+    async def _suspects(self, left: list[QueuedWrite], done: _Batch) -> set[bytes]:
         """Return the keys for which the cache may show another value than the database.
 
         If two processes write the same key, the cache and the database may get the writes in different orders. The
@@ -348,7 +348,7 @@ class Flusher:
         refused = {one.queued.key for one, _ in done.dead}
         last = {one.queued.key: one for one in left}
         suspect: set[bytes] = set()
-        asked: list[Pending] = []
+        asked: list[QueuedWrite] = []
         for key, one in last.items():
             if self._overlay.get(key) is not one:
                 continue  # The key is checked after its later write.
@@ -373,5 +373,5 @@ class Flusher:
             return False
 
 
-def _words(fault: BaseException) -> str:
-    return (str(fault) or type(fault).__name__)[:MESSAGE_MAX]
+def _words(error: BaseException) -> str:
+    return (str(error) or type(error).__name__)[:MESSAGE_MAX]

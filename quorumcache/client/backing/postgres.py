@@ -15,7 +15,7 @@ from weakref import WeakSet
 from quorumcache.client.backing.dsn import dsn_of
 from quorumcache.client.backing.sqlstate import error_of
 from quorumcache.client.backing.store import Change, Columns, Store, TableNames, key_text, latest, quoted
-from quorumcache.client.home import Home, spare_in_forks
+from quorumcache.client.loop_binding import LoopBinding, spare_in_forks
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values.arguments import Duration, Key, key_bytes, limit_of, seconds_of
 from quorumcache.driver.values.serializers import Serializer, serializer_of
@@ -75,7 +75,7 @@ class PostgresStore(Store):
         self._pool: asyncpg.Pool[Any] | None = database if self._dsn is None else None
         self._release: Callable[[], object] = lambda: None
         self._process = this_process()
-        self._home: Home | None = None
+        self._home: LoopBinding | None = None
         self._connections: WeakSet[Any] = WeakSet()
         self._names = TableNames(table, key_column, value_column, version_column, length_max=_NAME_CHARS_MAX)
         self._serializer = serializer_of(serializer)
@@ -159,7 +159,7 @@ class PostgresStore(Store):
 
     def _enter(self) -> None:
         """Drop the connections of the parent process, or of the previous event loop. Raises Misuse."""
-        home, before = Home.here(), self._home
+        home, before = LoopBinding.here(), self._home
         if home == before:
             return
         self._check_pool()
@@ -259,8 +259,8 @@ class PostgresStore(Store):
             return data
         try:
             text = data.decode()
-        except UnicodeDecodeError as fault:
-            raise InvalidValue(f"a value that a column of {self._value_type} cannot hold: {fault}") from None
+        except UnicodeDecodeError as error:
+            raise InvalidValue(f"a value that a column of {self._value_type} cannot hold: {error}") from None
         if "\0" in text:
             raise InvalidValue(f"a value with a NUL, which a column of {self._value_type} cannot hold")
         if self._value_type == "bpchar" and text.endswith(" "):
@@ -360,17 +360,17 @@ class PostgresStore(Store):
                 return await work(connection)
         except QuorumCacheError:
             raise
-        except self._asyncpg.PostgresError as fault:
+        except self._asyncpg.PostgresError as cause:
             # Only the statement with the rows can be about them. A bad setting in the DSN has the code of a bad value.
-            error = error_of(fault.sqlstate or "XX000", fault.server_source_filename) if has_connected else StoreFailed
+            error = error_of(cause.sqlstate or "XX000", cause.server_source_filename) if has_connected else StoreFailed
             if error is InvalidValue:
-                raise InvalidValue(f"the database refuses it: {fault}") from fault
+                raise InvalidValue(f"the database refuses it: {cause}") from cause
             if error is ChangesFailed and is_save:
-                raise ChangesFailed(f"the database fails to save it: {fault}") from fault
-            raise StoreFailed(f"the database cannot be used: {fault}") from fault
-        except Exception as fault:
+                raise ChangesFailed(f"the database fails to save it: {cause}") from cause
+            raise StoreFailed(f"the database cannot be used: {cause}") from cause
+        except Exception as cause:
             # Errors of TLS and of the DSN have many types, and some of them are a ValueError.
-            raise StoreFailed(f"the database cannot be reached: {str(fault) or type(fault).__name__}") from fault
+            raise StoreFailed(f"the database cannot be reached: {str(cause) or type(cause).__name__}") from cause
 
 
 async def _learn_types(connection: Any) -> None:

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final, Literal, NamedTuple
 from weakref import WeakValueDictionary
 
-from quorumcache.client.home import drop_task, spare_in_forks
+from quorumcache.client.loop_binding import drop_task, spare_in_forks
 from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values.arguments import Key
@@ -150,10 +150,10 @@ class DurableQueue:
             create_private(self.path)
         try:
             self._connection = connect(self.path, timeout=0.0, check_same_thread=False)
-        except sqlite3.Error as fault:
-            if "locked" in str(fault):
+        except sqlite3.Error as error:
+            if "locked" in str(error):
                 raise _InUse from None
-            raise Misuse(f"the queue {self.path} cannot be opened: {fault}") from fault
+            raise Misuse(f"the queue {self.path} cannot be opened: {error}") from error
         try:
             self._prepare(durability, owner)
             rows = self._connection.execute("SELECT seq, key, is_text, value, version FROM pending ORDER BY seq")
@@ -169,17 +169,17 @@ class DurableQueue:
             #: The highest sequence number and version that the file has recorded.
             self.last_seq = max(int(last[2]), *(one.seq for one in self.found[-1:]), 0)
             self.last_version = max([int(last[3]), *(one.version for one in self.found)])
-        except sqlite3.OperationalError as fault:
+        except sqlite3.OperationalError as error:
             self._connection.close()
-            if "locked" in str(fault):
+            if "locked" in str(error):
                 raise _InUse from None
-            raise Misuse(f"the queue {self.path} cannot be used: {fault}") from fault
-        except sqlite3.DatabaseError as fault:
+            raise Misuse(f"the queue {self.path} cannot be used: {error}") from error
+        except sqlite3.DatabaseError as error:
             self._connection.close()
             raise Misuse(
-                f"{self.path} is damaged, or not a queue ({fault}). It may hold writes that the database lacks: set it "
+                f"{self.path} is damaged, or not a queue ({error}). It may hold writes that the database lacks: set it "
                 "aside, and inspect it"
-            ) from fault
+            ) from error
         except BaseException:
             self._connection.close()
             raise
@@ -363,11 +363,11 @@ class DurableQueue:
             jobs, self._jobs = self._jobs[:JOBS_MAX], self._jobs[JOBS_MAX:]
             try:
                 await self._thread.run(partial(self._execute, jobs))
-            except sqlite3.Error as fault:
+            except sqlite3.Error as error:
                 for job in jobs:
                     job.failed()
                     if not job.future.done():
-                        job.future.set_exception(Unavailable(f"the queue {self.path} cannot be written: {fault}"))
+                        job.future.set_exception(Unavailable(f"the queue {self.path} cannot be written: {error}"))
             else:
                 for job in jobs:
                     job.done()

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from quorumcache.client.client import Client
-from quorumcache.client.home import Home, drop_task
+from quorumcache.client.loop_binding import LoopBinding, drop_task
 from quorumcache.driver.namespace.scope import context_without_scope
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.values.arguments import Key, key_bytes
@@ -79,12 +79,12 @@ class Repairs:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    def leave(self, home: Home) -> None:
+    def leave(self, home: LoopBinding) -> None:
         """Stop working in `home`, which is the parent process or an event loop that does not run."""
         if not home.is_copied:
             drop_task(self._task)
 
-    def moved(self, home: Home) -> Repairs:
+    def moved(self, home: LoopBinding) -> Repairs:
         """Do `leave`, and return repairs of the same keys in the caller's event loop."""
         self.leave(home)
         repairs = Repairs(self._client, on_done=self._on_done, keys_max=self.keys_max)
@@ -98,12 +98,12 @@ class Repairs:
             failed: set[bytes] = set()
             try:
                 await self._client.delete_many(part)
-            except (Unavailable, OutcomeUnknown) as fault:
-                self.problem = str(fault)
-                failed = {key_bytes(key) for key in fault.failed} or set(part)
-            except QuorumCacheError as fault:
+            except (Unavailable, OutcomeUnknown) as error:
+                self.problem = str(error)
+                failed = {key_bytes(key) for key in error.failed} or set(part)
+            except QuorumCacheError as error:
                 # The delete is not allowed, or the client is closed. Another attempt would fail too.
-                self.problem, self._fault = str(fault), fault
+                self.problem, self._fault = str(error), error
                 return
             done = [name for name in part if name not in failed and self._keys.get(name) == part[name]]
             for name in done:

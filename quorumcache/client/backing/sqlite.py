@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from quorumcache.client.backing.store import Change, Columns, Store, TableNames, key_text, latest, quoted
-from quorumcache.client.home import spare_in_forks
+from quorumcache.client.loop_binding import spare_in_forks
 from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values.arguments import Key, key_bytes, limit_of
@@ -224,9 +224,9 @@ class SqliteStore(Store):
         try:
             if os.path.exists(log) and os.path.getsize(log) > CHECKPOINT_BYTES:
                 checkpoint(self._path)
-        except (OSError, sqlite3.Error) as fault:
+        except (OSError, sqlite3.Error) as error:
             # The changes are saved. The next save tries again.
-            _log.warning("%s could not be moved into the database: %s", log, fault)
+            _log.warning("%s could not be moved into the database: %s", log, error)
 
     def _put(self, connection: sqlite3.Connection, key: str | bytes, value: str | bytes | None, version: int) -> bool:
         """Update, delete or insert the key's row. Return False if the row has a newer version."""
@@ -276,16 +276,16 @@ class SqliteStore(Store):
         def guarded() -> T:
             try:
                 return work()
-            except UnicodeDecodeError as fault:
-                raise InvalidValue(f"a value that a column of text cannot hold: {fault}") from None
-            except sqlite3.Error as fault:
-                code = getattr(fault, "sqlite_errorcode", 0)
+            except UnicodeDecodeError as error:
+                raise InvalidValue(f"a value that a column of text cannot hold: {error}") from None
+            except sqlite3.Error as error:
+                code = getattr(error, "sqlite_errorcode", 0)
                 # Python itself refuses some values, without a code.
-                if isinstance(fault, sqlite3.DataError) or code & 0xFF in _REFUSED_CODES:
-                    raise InvalidValue(f"the database {self._path} refuses it: {fault}") from fault
+                if isinstance(error, sqlite3.DataError) or code & 0xFF in _REFUSED_CODES:
+                    raise InvalidValue(f"the database {self._path} refuses it: {error}") from error
                 if code & 0xFF in _TABLE_FAULT_CODES and is_save:
-                    raise ChangesFailed(f"the database {self._path} fails to save it: {fault}") from fault
-                raise StoreFailed(f"the database {self._path} cannot be used: {fault}") from fault
+                    raise ChangesFailed(f"the database {self._path} fails to save it: {error}") from error
+                raise StoreFailed(f"the database {self._path} cannot be used: {error}") from error
 
         return await self._thread.run(guarded)
 
@@ -297,7 +297,7 @@ def _use_wal(connection: sqlite3.Connection) -> None:
         try:
             connection.execute("PRAGMA journal_mode=WAL")
             return
-        except sqlite3.OperationalError as fault:
-            if fault.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY or time.monotonic() > end_s:
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY or time.monotonic() > end_s:
                 raise
         time.sleep(0.01)

@@ -186,8 +186,8 @@ class SyncWriteBehind(SyncReadThrough):
         if self._twin._has_work_here:
             try:
                 self.flush(EXIT_FLUSH_S)
-            except QuorumCacheError as fault:
-                _log.warning("writes stay in the queue, for another process or the next start: %s", fault)
+            except QuorumCacheError as error:
+                _log.warning("writes stay in the queue, for another process or the next start: %s", error)
 
     @property
     def status(self) -> QueueStatus:

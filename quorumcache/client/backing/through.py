@@ -13,11 +13,11 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self, TypeVar, overload
 
-from quorumcache.client.backing.copies import Copies, Copy
+from quorumcache.client.backing.copies import CachedRow, CachedRows
 from quorumcache.client.backing.repairs import Repairs
 from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.client import Client
-from quorumcache.client.home import Home
+from quorumcache.client.loop_binding import LoopBinding
 from quorumcache.driver.namespace.lease import Lease, time_of
 from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
@@ -83,8 +83,8 @@ class ReadThrough:
         self._operations = client._operations
         self._source = source
         self._ttl = ttl
-        self._copies = Copies(client._operations, ttl)
-        self._home: Home | None = None
+        self._copies = CachedRows(client._operations, ttl)
+        self._home: LoopBinding | None = None
         self._missing_ttl_s = seconds_of(missing_ttl, "missing_ttl", or_zero=True)
         # Keys that the database lacks, each with the time until which it is not asked again. The oldest come first.
         self._missing: dict[bytes, float] = {}
@@ -137,7 +137,7 @@ class ReadThrough:
             return cached.value
         if cached is not None and self._has_no_value(key, cached):
             return default
-        data = await self._load_once(key, cached or Copy())
+        data = await self._load_once(key, cached or CachedRow())
         return default if data is None else self._value_in(data)
 
     @as_barrier
@@ -152,7 +152,7 @@ class ReadThrough:
         found = {key: one.value for key, one in cached.items() if one.value is not None}
         self._counts["hits"] += len(found)
         missing = {
-            key: cached.get(key, Copy())
+            key: cached.get(key, CachedRow())
             for key in wanted
             if key not in found and not (key in cached and self._has_no_value(key, cached[key]))
         }
@@ -178,14 +178,14 @@ class ReadThrough:
 
     def _enter(self) -> None:
         """Start afresh in a forked process, or in the next event loop. Raises Misuse if the last loop still runs."""
-        home = Home.here()
+        home = LoopBinding.here()
         if home != self._home:
             if self._home is not None:
                 self._home.check_left(self)
             self._begin(self._home)
             self._home = home
 
-    def _begin(self, before: Home | None) -> None:
+    def _begin(self, before: LoopBinding | None) -> None:
         """Replace all state that belongs to the home `before`."""
         self._forget_loads()
 
@@ -212,7 +212,7 @@ class ReadThrough:
         # The keys that each running `get_many` loads, without those that were written since.
         self._asked: list[set[bytes]] = []
 
-    def _has_no_value(self, key: Key, cached: Copy) -> bool:
+    def _has_no_value(self, key: Key, cached: CachedRow) -> bool:
         """Return whether a delete of the key waits, or the database had no value for it within `missing_ttl`."""
         if cached.is_deleted or not self._missing or cached.fault is not None:
             return cached.is_deleted
@@ -228,14 +228,14 @@ class ReadThrough:
         while len(self._missing) > MISSING_MAX:
             del self._missing[next(iter(self._missing))]
 
-    async def _read(self, keys: Sequence[Key]) -> dict[Key, Copy]:
+    async def _read(self, keys: Sequence[Key]) -> dict[Key, CachedRow]:
         """Return the cache's copy of each key, except for suspect keys. The result is empty if it did not answer."""
         asked = [key for key in keys if not self._is_suspect(key)]
         try:
             async with asyncio.timeout(self._cache_timeout):
                 copies = await self._copies.read(asked)
-        except (Unavailable, TimeoutError) as fault:
-            self._note_failure(fault)
+        except (Unavailable, TimeoutError) as error:
+            self._note_failure(error)
             self._limit.note_outage()
             return {}
         for one in copies:
@@ -247,8 +247,8 @@ class ReadThrough:
         """Return a loaded value in the form that several callers can share."""
         try:
             return self._client.serializer.dumps(value)
-        except InvalidValue as fault:
-            return _Unserializable(value, fault)
+        except InvalidValue as error:
+            return _Unserializable(value, error)
 
     def _value_in(self, data: bytes | _Unserializable) -> Any:
         """Return a separate copy of the value for each caller."""
@@ -259,13 +259,13 @@ class ReadThrough:
         except TypeError:
             return data.value  # It cannot be copied, for example an open connection.
 
-    async def _load_once(self, key: Key, cached: Copy) -> bytes | _Unserializable | None:
+    async def _load_once(self, key: Key, cached: CachedRow) -> bytes | _Unserializable | None:
         """Join the running load of the key, unless it began before the write that `cached` shows."""
         self._calls.overtake_older(key_bytes(key), time_of(cached.header))
         return await self._calls.run(key_bytes(key), partial(self._load, key, cached))
 
     async def _load(
-        self, key: Key, cached: Copy, call: SharedCall[bytes | _Unserializable | None]
+        self, key: Key, cached: CachedRow, call: SharedCall[bytes | _Unserializable | None]
     ) -> bytes | _Unserializable | None:
         self._counts["loads"] += 1
         call.seen_us = time_of(cached.header)
@@ -293,7 +293,7 @@ class ReadThrough:
             )
         return await loading
 
-    async def _load_many(self, store: Store, missing: Mapping[Key, Copy]) -> dict[Key, Any]:
+    async def _load_many(self, store: Store, missing: Mapping[Key, CachedRow]) -> dict[Key, Any]:
         """Load the `missing` keys in one query, store their values in the cache, and return these values."""
         # If this object writes a key during the query, its loaded value may be old, and stays out of the cache.
         fresh = {key_bytes(key) for key in missing}
@@ -318,21 +318,21 @@ class ReadThrough:
             try:
                 self._client.check(key, value, ttl=self._ttl)
                 fitting[key] = value
-            except InvalidValue as fault:
-                self._note_failure(fault)  # For example, too large. The database continues to serve it.
+            except InvalidValue as error:
+                self._note_failure(error)  # For example, too large. The database continues to serve it.
         try:
             async with asyncio.timeout(self._cache_timeout + longer_s):
                 await self._copies.store(lease, fitting)
-        except (QuorumCacheError, TimeoutError) as fault:
-            self._note_failure(fault)
+        except (QuorumCacheError, TimeoutError) as error:
+            self._note_failure(error)
 
     @property
     def _limit(self) -> LoaderLimit:
         return self._client._operations.connection.loader_limit
 
-    def _note_failure(self, fault: Exception) -> None:
+    def _note_failure(self, error: Exception) -> None:
         self._counts["cache_failures"] += 1
-        self.problem = str(fault) or f"the cache took longer than {self._cache_timeout:g} s"
+        self.problem = str(error) or f"the cache took longer than {self._cache_timeout:g} s"
 
 
 class WriteThrough(ReadThrough):
@@ -412,7 +412,7 @@ class WriteThrough(ReadThrough):
 
     # --- internals ---
 
-    def _begin(self, before: Home | None) -> None:
+    def _begin(self, before: LoopBinding | None) -> None:
         super()._begin(before)
         self._key_locks = {}
         if before is not None:
@@ -461,8 +461,8 @@ class WriteThrough(ReadThrough):
             except (InvalidKey, InvalidValue):
                 in_cache = True  # Refused, so nothing changed.
                 raise
-            except OSError as fault:
-                raise StoreFailed(f"the store failed: {str(fault) or type(fault).__name__}") from fault
+            except OSError as error:
+                raise StoreFailed(f"the store failed: {str(error) or type(error).__name__}") from error
             self._overtake(keys)
             in_cache = await self._update_cache(
                 [change for change in changes if key_bytes(change.key) not in overtaken]
@@ -483,9 +483,9 @@ class WriteThrough(ReadThrough):
             async with asyncio.timeout(self._cache_timeout):
                 await self._client.set_many(puts, ttl=self._ttl)
                 await self._client.delete_many(gone)
-        except (Unavailable, OutcomeUnknown, TimeoutError) as fault:
+        except (Unavailable, OutcomeUnknown, TimeoutError) as error:
             # The database has the write, so the call succeeds. The cache is repaired later.
-            self._note_failure(fault)
+            self._note_failure(error)
             return False
         return True
 

@@ -29,9 +29,9 @@ from quorumcache.core.types.ranges import COUNT, Range
 from quorumcache.driver.listing import NO_FIELD
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.scope import as_barrier
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.clock import now_us
-from quorumcache.driver.runtime.late import late
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.lazy_attributes import late
 from quorumcache.driver.runtime.outcomes import check_all_written, check_written
 from quorumcache.driver.values.arguments import Duration, Key, integer_of, seconds_of
 from quorumcache.errors import InvalidKey, Misuse, Unavailable
@@ -272,8 +272,8 @@ def name_bytes(name: Name, kind: str) -> bytes:
     if isinstance(name, str):
         try:
             name = name.encode("utf-8", "surrogateescape")
-        except UnicodeEncodeError as fault:
-            raise InvalidKey(f"a name that UTF-8 cannot encode: {fault}") from None
+        except UnicodeEncodeError as error:
+            raise InvalidKey(f"a name that UTF-8 cannot encode: {error}") from None
     elif type(name) is not bytes:
         raise InvalidKey(f"a name of type {type(name).__name__} in a {kind}; names are str or bytes")
     if len(name) > NAME_BYTES_MAX:

@@ -1,4 +1,4 @@
-"""Lists and deletes keys by their prefix. For maps and sets, the moved keys follow after the others (homes.py)."""
+"""Lists and deletes keys by their prefix. For maps and sets, the moved keys follow after the others (location.py)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumcache.client.collections.any_type import handle_of
-from quorumcache.client.collections.homes import moved_among, second_home
+from quorumcache.client.collections.location import moved_among, second_home
 from quorumcache.driver import listing
 from quorumcache.driver.cursor import prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
@@ -44,7 +44,7 @@ async def _living(operations: Operations, keys: list[Key], *, in_roots: bool) ->
     return [key for key in keys if (prefix_bytes(key) in moved) == in_roots]
 
 
-class Pages(listing.Pages):
+class FieldPages(listing.Pages):
     """Goes through all pages of `scan`."""
 
     async def _page(self) -> listing.Page:

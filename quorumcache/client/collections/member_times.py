@@ -1,10 +1,10 @@
-"""Reads the expiry times of members for a watch (`MemberTimes` in expiries.py), in each home of a key (homes.py)."""
+"""Reads the expiry times of members for a watch (`MemberTimes` in expiries.py), in each home of a key (location.py)."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from quorumcache.client.collections.homes import REDIS_KINDS, moved_among
+from quorumcache.client.collections.location import REDIS_KINDS, moved_among
 from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.model import header_expires_at, header_is_delete, header_slot, slot_parts
 from quorumcache.core.types.base import NAME_BYTES_MAX, base_slot_of, field_name, field_of, field_slot, name_field

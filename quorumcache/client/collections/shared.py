@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
 from quorumcache.client.collections.handle import FieldChange, Handle, live_field
-from quorumcache.client.collections.homes import REDIS_KINDS, is_root, root_slot_of
+from quorumcache.client.collections.location import REDIS_KINDS, is_root, root_slot_of
 from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.outcome import Failed, Found, Missed, Outcome, Written
 from quorumcache.core.model import (
@@ -30,13 +30,13 @@ from quorumcache.core.model import (
     stamp_time,
 )
 from quorumcache.core.types.base import FieldEntry, field_name, field_of, field_slot, generation_of, name_field
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.clock import now_us
-from quorumcache.driver.runtime.line import unrefused
 from quorumcache.driver.values.arguments import integer_of
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.redis_store.collection import Member, RedisCollection
 from quorumcache.redis_store.executor.store import record_of
-from quorumcache.redis_store.homes import is_empty, stage_in
+from quorumcache.redis_store.location import is_empty, stage_in
 from quorumcache.redis_store.records import Record
 from quorumcache.redis_store.salts import MERGED, NEW, names_generation
 
@@ -249,7 +249,7 @@ class SharedHandle(Handle):
                 break
             if await collection.renew(root):
                 await collection.finish_move()
-                # A new root hides fields that may not move (`may_move_fields` in homes.py).
+                # A new root hides fields that may not move (`may_move_fields` in location.py).
                 return items if not is_empty(root) and await self._stand(outcomes) else None
             again = await self._read_root(self._root_slot() or b"")
             if not isinstance(again, Found) or not self._is_root(again):

@@ -237,10 +237,10 @@ class SiblingsHandle(Handle):
             if random.random() < chance_to_look(len(data), refusals):
                 try:
                     merged = await self._merged_with(data, refusals)
-                except Exception as fault:  # The rule may raise anything. While there is room, the write needs no rule.
-                    if refusals or isinstance(fault, DeadlineExceeded) or is_interrupt(fault):
+                except Exception as error:  # The rule may raise anything. While there is room, the write needs no rule.
+                    if refusals or isinstance(error, DeadlineExceeded) or is_interrupt(error):
                         raise
-                    _log.warning("a write could not merge the values of its key: %s", type(fault).__name__)
+                    _log.warning("a write could not merge the values of its key: %s", type(error).__name__)
             try:
                 if merged is None or not await self._add_merged(*merged):
                     await self._add(data, None)
@@ -285,12 +285,12 @@ class SiblingsHandle(Handle):
             writer = operations.configuration.rights_table.name_of(header_writer(raw))
             try:
                 value = operations.serializer.loads(data := operations.decrypt(header_slot(raw), raw, by_header[raw]))
-            except Exception as fault:  # A user's serializer may raise anything.
+            except Exception as error:  # A user's serializer may raise anything.
                 if not skip_unreadable:
                     raise InvalidValue(
-                        f"{self._key!r} has a value from the writer {writer} that cannot be read: {fault}. "
+                        f"{self._key!r} has a value from the writer {writer} that cannot be read: {error}. "
                         "resolve(skip_unreadable=True) replaces it by the merge of the others"
-                    ) from fault
+                    ) from error
             else:
                 siblings.append(Sibling(value, writer, header_time(raw)))
                 stored.append(data)
@@ -325,9 +325,9 @@ async def _merged(merge: Merge, values: Values) -> Any:
     """Return the merged value. An error of the rule keeps its class, and gets a note that names the writers."""
     try:
         return await _apply(merge, values)
-    except Exception as fault:
-        if _may_be_of_value(fault):
-            fault.add_note(await _blame(merge, values))
+    except Exception as error:
+        if _may_be_of_value(error):
+            error.add_note(await _blame(merge, values))
         raise
 
 
@@ -350,16 +350,16 @@ async def _takes(merge: Merge, sibling: Sibling) -> bool:
         twice = [sibling, sibling]
     try:
         await _apply(merge, Values(twice))
-    except Exception as fault:
-        if not _may_be_of_value(fault):
+    except Exception as error:
+        if not _may_be_of_value(error):
             raise
         return False
     return True
 
 
-def _may_be_of_value(fault: Exception) -> bool:
+def _may_be_of_value(error: Exception) -> bool:
     """Return whether a value may have caused an error. A value must not be dropped for a fault that passes."""
-    return not isinstance(fault, Unavailable | ConnectionError | TimeoutError | MemoryError) and not is_interrupt(fault)
+    return not isinstance(error, Unavailable | ConnectionError | TimeoutError | MemoryError) and not is_interrupt(error)
 
 
 async def _apply(merge: Merge, values: Values) -> Any:

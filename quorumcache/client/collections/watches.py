@@ -1,4 +1,4 @@
-"""Watches of keys with fields: their values, and the second home of maps and sets (homes.py)."""
+"""Watches of keys with fields: their values, and the second home of maps and sets (location.py)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorumcache.client.collections.any_type import handle_of, with_names
-from quorumcache.client.collections.homes import is_root, moved_among, second_home
+from quorumcache.client.collections.location import is_root, moved_among, second_home
 from quorumcache.client.collections.member_times import TimesInFields, TimesInRoots
 from quorumcache.client.watch import Change, Gap, Watch
 from quorumcache.core.client.outcome import Found, Outcome
@@ -19,7 +19,7 @@ from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slo
 from quorumcache.core.types.siblings import has_seen
 from quorumcache.driver.cursor import prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.values.arguments import Key
 from quorumcache.errors import Unavailable
 

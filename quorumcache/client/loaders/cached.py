@@ -9,8 +9,8 @@ from collections.abc import Callable, Coroutine
 from types import MethodType
 from typing import Any, Generic, Literal, ParamSpec, TypedDict, TypeVar, overload
 
-from quorumcache.client.loaders.function_keys import KeyMaker, Keys, Known, check_maker
-from quorumcache.client.loaders.get_or_set import Policy, get_or_set
+from quorumcache.client.loaders.function_keys import FunctionKeys, KeyMaker, Known, check_maker
+from quorumcache.client.loaders.get_or_set import LoaderPolicy, get_or_set
 from quorumcache.client.loaders.results import ResultConverter
 from quorumcache.client.loaders.run import BlockingLoader
 from quorumcache.core.model import DELETE
@@ -48,8 +48,8 @@ class CachedOptions(TypedDict, total=False):
     background_timeout: Duration | None
 
 
-def keys_of(function: object, maker: KeyMaker | None, known: Known) -> Keys:
-    """Return the keys of a function's results; see `Keys`. Raises Misuse if its results cannot be cached."""
+def keys_of(function: object, maker: KeyMaker | None, known: Known) -> FunctionKeys:
+    """Return the keys of a function's results; see `FunctionKeys`. Raises Misuse if its results cannot be cached."""
     if isinstance(function, (staticmethod, property)):
         raise Misuse(f"cached(...) must be below @{type(function).__name__}, next to the function")
     if isinstance(function, classmethod):
@@ -58,7 +58,7 @@ def keys_of(function: object, maker: KeyMaker | None, known: Known) -> Keys:
         raise Misuse(
             f"cached(...) is for functions, not for a {type(function).__name__}; options go by name, as cached(ttl=60)"
         )
-    keys = Keys(function, maker, known)
+    keys = FunctionKeys(function, maker, known)
     if inspect.isgeneratorfunction(keys.function) or inspect.isasyncgenfunction(keys.function):
         raise Misuse(
             f"{keys.function.__qualname__} is a generator: its items can be used only once, so they cannot be "
@@ -77,8 +77,8 @@ class CachedFunction(Generic[P, R]):
         self,
         operations: Operations,
         function: Any,
-        policy: Policy,
-        keys: Keys,
+        policy: LoaderPolicy,
+        keys: FunctionKeys,
         bound: tuple[Any, ...] = (),
         results: ResultConverter | None = None,
     ) -> None:
@@ -163,7 +163,7 @@ class CachedFunction(Generic[P, R]):
         return await delete_listed(self._operations, begin, pattern.fullmatch)
 
 
-def _lacks_class(keys: Keys, args: tuple[Any, ...]) -> bool:
+def _lacks_class(keys: FunctionKeys, args: tuple[Any, ...]) -> bool:
     """Return whether `args` are meant for a function below `@classmethod`, and do not begin with its class."""
     *path, name = keys.function.__qualname__.split(".")
     if _CLASS_METHODS_BIND or not path or path[-1] == "<locals>":
@@ -184,7 +184,7 @@ class Decorator:
     def __init__(
         self,
         operations: Operations,
-        policy: Policy,
+        policy: LoaderPolicy,
         key: KeyMaker | None,
         known: Known,
         serializer: ResultSource = None,

@@ -44,12 +44,13 @@ _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
 
 #: How many nested functions a client remembers, to detect two functions with the same keys.
 KNOWN_FUNCTIONS_MAX: Final = 10_000
-#: The nested functions that a client has seen, for `Keys._check_unique`:
-#: (name, hash of `Keys._origin`) -> (hash of the code, references to captured variables that cannot be part of a key).
+#: The nested functions that a client has seen, for `FunctionKeys._check_unique`:
+#: (name, hash of `FunctionKeys._origin`) -> (hash of the code, references to captured variables that cannot be part of
+#: a key).
 Known = OrderedDict[tuple[str, str], tuple[str, dict[str, Callable[[], Any]]]]
 
 
-class Keys:
+class FunctionKeys:
     """Makes the keys of one function's results."""
 
     def __init__(self, function: Callable[..., Any], maker: KeyMaker | None, known: Known) -> None:
@@ -105,10 +106,10 @@ class Keys:
         for name, value in bound.arguments.items():
             try:
                 plain.append(_plain(value, _NESTING_MAX))
-            except TypeError as fault:
+            except TypeError as error:
                 if name in given:
                     raise Misuse(
-                        f"the argument {name} of {self.name} cannot be part of a key ({fault}): give cached(...) a "
+                        f"the argument {name} of {self.name} cannot be part of a key ({error}): give cached(...) a "
                         f'key, as key="name:{{{name}...}}" or a function of the arguments'
                     ) from None
                 plain.append(["default"])
@@ -241,7 +242,7 @@ class _Template:
         return key if len(texts) < 2 or _splits_one_way(shapes, self._literals[1:-1]) else f"{key}#{_hash(texts)}"
 
     def all_keys(self) -> tuple[str, re.Pattern[bytes]]:
-        """See `Keys.all_keys`."""
+        """See `FunctionKeys.all_keys`."""
         if not self._literals[0]:
             raise Misuse(
                 f"the keys {self._text!r} of {self._name} begin with an argument, so keys of others may look the same: "

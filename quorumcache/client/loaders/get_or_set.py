@@ -45,7 +45,7 @@ CACHE_TIMEOUT_S: Final = 2.0
 LATE_RUNS_MAX: Final = 4
 
 
-class Policy(NamedTuple):
+class LoaderPolicy(NamedTuple):
     """The options of `Client.get_or_set`, with times in seconds."""
 
     ttl: float | None
@@ -68,7 +68,7 @@ class Policy(NamedTuple):
     #: Called instead of `Lease.store`, if the write needs more than the lease.
     store: Callable[[Lease, dict[bytes, tuple[bytes, int]]], Awaitable[object]] | None = None
 
-    def with_background_timeout(self, limit: Duration | None) -> Policy:
+    def with_background_timeout(self, limit: Duration | None) -> LoaderPolicy:
         """Return the policy with `limit` as its `background_timeout`. Raises Misuse."""
         if limit is None:
             return self
@@ -76,7 +76,7 @@ class Policy(NamedTuple):
             raise Misuse("background_timeout needs background=True, because only then may a loader outlive its caller")
         return self._replace(background_timeout=seconds_of(limit, "background_timeout"))
 
-    def checked(self, operations: Operations) -> Policy:
+    def checked(self, operations: Operations) -> LoaderPolicy:
         """Return the policy with the default time to live filled in. Raises Misuse if it does not fit the client."""
         ttl = self.ttl
         if ttl is None and operations.settings.ttl is not None:
@@ -103,14 +103,14 @@ def policy_of(
     lock_ttl: Duration,
     keep_none: bool,
     background: bool = False,
-) -> Policy:
+) -> LoaderPolicy:
     """Return the policy for these arguments of `Client.get_or_set`. Raises Misuse for an invalid argument."""
     given: object = eagerness
     if not isinstance(given, Real) or not eagerness >= 0:
         raise Misuse(f"eagerness is {eagerness!r}; it has to be a number of 0 or more")
     if on_unavailable not in ("load", "raise"):
         raise Misuse(f"on_unavailable is {on_unavailable!r}; it has to be 'load' or 'raise'")
-    return Policy(
+    return LoaderPolicy(
         ttl=None if ttl is None else seconds_of(ttl, "ttl"),
         eagerness=eagerness,
         stale=seconds_of(stale, "stale", or_zero=True),
@@ -135,7 +135,7 @@ class Cached(NamedTuple):
     is_due: bool
 
 
-class Read(NamedTuple):
+class CachedRead(NamedTuple):
     """The result of `read_cached`. `cached` is None for a miss, and `header` is that of the entry, if there is one."""
 
     cached: Cached | None
@@ -144,7 +144,7 @@ class Read(NamedTuple):
     is_answered: bool = True
 
 
-UNANSWERED: Final = Read(None, b"", is_answered=False)
+UNANSWERED: Final = CachedRead(None, b"", is_answered=False)
 
 
 class _Unstorable(Exception):
@@ -158,10 +158,10 @@ async def get_or_set(
     operations: Operations,
     key: Key,
     loader: Loader | BlockingLoader,
-    policy: Policy,
-    read: Read | None = None,
+    policy: LoaderPolicy,
+    read: CachedRead | None = None,
 ) -> Any:
-    """Do the work of `Client.get_or_set`. `policy` comes from `Policy.checked`.
+    """Do the work of `Client.get_or_set`. `policy` comes from `LoaderPolicy.checked`.
 
     `read`: the result of `read_cached`, if the caller has just called that.
     """
@@ -195,7 +195,7 @@ async def get_or_set(
         raise DeadlineExceeded(f"no value of {key!r} within {policy.timeout:g} s: {why}") from None
 
 
-def _needs_connection(operations: Operations, read: Read) -> bool:
+def _needs_connection(operations: Operations, read: CachedRead) -> bool:
     """A blocking driver can read before the event loop has connected, but a run needs that connection."""
     return read.is_answered and not operations.engine.is_ready
 
@@ -207,13 +207,15 @@ def _may_hide(error: Exception) -> bool:
 class _Caller:
     """One call of `get_or_set`. It begins a run of its loader, or joins that of another caller."""
 
-    def __init__(self, operations: Operations, slot: bytes, loader: Loader | BlockingLoader, policy: Policy) -> None:
+    def __init__(
+        self, operations: Operations, slot: bytes, loader: Loader | BlockingLoader, policy: LoaderPolicy
+    ) -> None:
         self._operations, self._slot, self._loader, self._policy = operations, slot, loader, policy
         #: The last run that this caller has begun or joined.
         self.call: SharedCall[bytes | None] | None = None
         self.awaits_late_runs = False
 
-    def has_to_wait(self, due: Cached, read: Read) -> bool:
+    def has_to_wait(self, due: Cached, read: CachedRead) -> bool:
         """Return whether the caller needs a fresher value than `due`. If not, see to it that a run renews the value."""
         is_running, limit = self._running(read) is not None, self._operations.connection.loader_limit
         may_begin = not is_running and self._has_late_room
@@ -225,7 +227,7 @@ class _Caller:
             limit.run_counts["refreshes_skipped"] += 1
         return False
 
-    async def fresh_value(self, read: Read) -> Any:
+    async def fresh_value(self, read: CachedRead) -> Any:
         """Return the result of a run. If another caller's run is abandoned, go on with the next one."""
         operations = self._operations
         loads, is_shared = operations.engine.loads, True
@@ -260,7 +262,7 @@ class _Caller:
     def _has_late_room(self) -> bool:
         return len(self._operations.engine.loads.late(self._slot)) < LATE_RUNS_MAX
 
-    def _running(self, read: Read) -> SharedCall[bytes | None] | None:
+    def _running(self, read: CachedRead) -> SharedCall[bytes | None] | None:
         loads = self._operations.engine.loads
         loads.overtake_older(self._slot, time_of(read.header))
         return loads.running(self._slot)
@@ -274,11 +276,11 @@ class _Caller:
                 run.call.hold()
         return run
 
-    def _work(self, read: Read, run: LoaderRun) -> Awaitable[bytes | None]:
+    def _work(self, read: CachedRead, run: LoaderRun) -> Awaitable[bytes | None]:
         load = _load_and_store if self._policy.lock is None else _load_with_lock
         return load(self._operations, self._slot, read, run, self._policy)
 
-    async def _refresh(self, read: Read, run: LoaderRun) -> bytes | None:
+    async def _refresh(self, read: CachedRead, run: LoaderRun) -> bytes | None:
         try:
             return await self._work(read, run)
         except Exception as error:
@@ -301,7 +303,7 @@ def check_loader(loader: object) -> None:
     raise Misuse(f"a loader of type {type(loader).__name__}: give a function that returns the value, as lambda: value")
 
 
-async def read_cached(operations: Operations, slot: bytes, policy: Policy) -> Read:
+async def read_cached(operations: Operations, slot: bytes, policy: LoaderPolicy) -> CachedRead:
     """Return the cached value of `slot`, and the header that the read found."""
     try:
         async with operations.limit(policy.cache_timeout):
@@ -312,24 +314,24 @@ async def read_cached(operations: Operations, slot: bytes, policy: Policy) -> Re
         outcome = await operations.whole(slot, outcome)
         if type(outcome) is not Found:
             operations.check_miss(outcome)
-            return Read(None, header_of(outcome))
-    except (Unavailable, TimeoutError) as fault:
+            return CachedRead(None, header_of(outcome))
+    except (Unavailable, TimeoutError) as error:
         operations.connection.loader_limit.note_outage()
         if policy.on_unavailable == "raise":
-            if isinstance(fault, TimeoutError):
+            if isinstance(error, TimeoutError):
                 raise DeadlineExceeded(f"the cache did not answer within {policy.cache_timeout:g} s") from None
             raise
         return UNANSWERED
-    return Read(_cached_in(operations, slot, outcome, policy), outcome.header)
+    return CachedRead(_cached_in(operations, slot, outcome, policy), outcome.header)
 
 
-def _cached_in(operations: Operations, slot: bytes, outcome: Found, policy: Policy) -> Cached | None:
+def _cached_in(operations: Operations, slot: bytes, outcome: Found, policy: LoaderPolicy) -> Cached | None:
     """Return the value that a read found. Return None if it cannot be used, so that the loader's value replaces it."""
     held = None
     try:
         value = _value_of(operations, (held := operations.present(slot, outcome)).value())
-    except Exception as fault:  # The application's serializer may raise anything.
-        if is_interrupt(fault) or (held and held.kind is envelope.Kind.COLLECTION):
+    except Exception as error:  # The application's serializer may raise anything.
+        if is_interrupt(error) or (held and held.kind is envelope.Kind.COLLECTION):
             raise
         return None
     if held.kind is envelope.Kind.DELETING or (held.data is None and not policy.keep_none):
@@ -351,7 +353,7 @@ def _serialized(operations: Operations, run: LoaderRun, result: Any) -> bytes | 
 
 
 async def _load_with_lock(
-    operations: Operations, slot: bytes, read: Read, run: LoaderRun, policy: Policy
+    operations: Operations, slot: bytes, read: CachedRead, run: LoaderRun, policy: LoaderPolicy
 ) -> bytes | None:
     """Do `_load_and_store` under the lock between processes, unless another process stores the value first."""
     assert policy.lock is not None
@@ -374,7 +376,7 @@ async def _load_with_lock(
 
 
 async def _load_and_store(
-    operations: Operations, slot: bytes, read: Read, run: LoaderRun, policy: Policy
+    operations: Operations, slot: bytes, read: CachedRead, run: LoaderRun, policy: LoaderPolicy
 ) -> bytes | None:
     """Run the loader, store its value, and return the serialized value. Raises InvalidValue if the serializer refuses
     it.
@@ -404,7 +406,9 @@ async def _load_and_store(
 class _ResultStore:
     """Stores the result of one run under its `lease`, or counts why it cannot."""
 
-    def __init__(self, operations: Operations, slot: bytes, read: Read, lease: Lease, policy: Policy) -> None:
+    def __init__(
+        self, operations: Operations, slot: bytes, read: CachedRead, lease: Lease, policy: LoaderPolicy
+    ) -> None:
         self._operations, self._slot, self._read, self._lease, self._policy = operations, slot, read, lease, policy
         self._limit_s = policy.cache_timeout + lease.floor_wait_s
 

@@ -41,7 +41,7 @@ class Send(msgspec.Struct, frozen=True, array_like=True):
     time_s: float
 
 
-class Run(NamedTuple):
+class CounterRun(NamedTuple):
     """The field that takes one life's adds to one counter, and its confirmed totals. An ended run is empty."""
 
     #: The field's name after the writer's key.

@@ -12,7 +12,7 @@ from collections import OrderedDict
 from copy import copy
 from typing import Final
 
-from quorumcache.client.home import drop_task
+from quorumcache.client.loop_binding import drop_task
 from quorumcache.client.outbox.attendance import Attendance
 from quorumcache.client.outbox.changes import OutboxStatus, Target
 from quorumcache.client.outbox.delivery import KEY_PAUSE_S_MAX, Delivery

@@ -14,7 +14,7 @@ from io import FileIO
 from pathlib import Path
 from typing import Final, TypeVar
 
-from quorumcache.client.outbox.lives import home_of
+from quorumcache.client.outbox.incarnations import home_of
 from quorumcache.client.outbox.presence import DATABASE_RANGE, INDEX_RANGE, set_presence
 from quorumcache.client.outbox.tables import OUTBOX_FORMAT, OUTBOX_SCHEMA, Tables
 from quorumcache.client.sqlite_thread import SqliteThread
@@ -93,10 +93,10 @@ class OutboxFile:
                     if not self._is_open():
                         self._open(progress)
                     result, tables = self._transact(work, progress, syncs)
-            except (sqlite3.Error, OSError) as fault:
-                if is_interrupt(fault):  # A TimeoutError is an OSError.
+            except (sqlite3.Error, OSError) as error:
+                if is_interrupt(error):  # A TimeoutError is an OSError.
                     raise
-                raise self._error_of(fault) from fault
+                raise self._error_of(error) from error
             finally:
                 self.is_in_transaction = False
         self._tell(tables)
@@ -112,8 +112,8 @@ class OutboxFile:
         """Yield whether this process is the one that delivers. The system ends the turn of a dead process."""
         try:
             self._turn = turn = FileIO(os.path.join(self.directory, "delivery"), "r+", opener=_open_private)
-        except OSError as fault:
-            raise self._error_of(fault) from fault
+        except OSError as error:
+            raise self._error_of(error) from error
         with turn:
             is_own = _try_lock(turn)
             try:
@@ -233,25 +233,25 @@ class OutboxFile:
         if database.total_changes != changes_count:
             try:
                 progress.write(reached)
-            except OSError as fault:  # The transaction counts, so its caller must get no error.
-                if is_interrupt(fault):
+            except OSError as error:  # The transaction counts, so its caller must get no error.
+                if is_interrupt(error):
                     raise
-                _log.warning("%s cannot be written: %s", self._progress_path, fault)
+                _log.warning("%s cannot be written: %s", self._progress_path, error)
         return result, tables
 
     def _tell(self, tables: Tables) -> None:
         for cause, message in tables.buried.items():
             _log.warning("an outbox has dead letters (%s): %s", cause, message, extra={"outbox": self.directory})
 
-    def _error_of(self, fault: sqlite3.Error | OSError) -> QuorumCacheError:
-        text, name = f"the outbox {self.directory} cannot be used: {fault}", getattr(fault, "sqlite_errorname", "")
+    def _error_of(self, error: sqlite3.Error | OSError) -> QuorumCacheError:
+        text, name = f"the outbox {self.directory} cannot be used: {error}", getattr(error, "sqlite_errorname", "")
         if name == "SQLITE_FULL":
             return QueueFull(f"{text}. Make room on its disk")
         if name == "SQLITE_IOERR_FSYNC":
             return OutcomeUnknown(f"{text}. The change may be stored or not")
-        if type(fault) is sqlite3.DatabaseError:
+        if type(error) is sqlite3.DatabaseError:
             return Misuse(f"{text}. It is damaged, and may hold changes that the cluster lacks: set it aside")
-        return Misuse(text) if isinstance(fault, PermissionError | NotADirectoryError) else Unavailable(text)
+        return Misuse(text) if isinstance(error, PermissionError | NotADirectoryError) else Unavailable(text)
 
 
 def _compare(tables: Tables, inode: int, last: int, sends: int) -> None:

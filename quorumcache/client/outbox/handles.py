@@ -12,7 +12,7 @@ from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.collections.handle import FIELDS_IN_CALL_MAX, Name, name_bytes
 from quorumcache.client.collections.siblings import Merge, Sibling, Values
 from quorumcache.client.outbox.changes import Pending, Target
-from quorumcache.client.outbox.lives import salted
+from quorumcache.client.outbox.incarnations import salted
 from quorumcache.client.outbox.tables import Combine
 from quorumcache.driver.namespace.encoding import checked_key
 from quorumcache.driver.namespace.operations import Operations

@@ -26,6 +26,6 @@ def set_presence(file: FileIO, span: tuple[int, int] | None) -> None:
         try:
             # A Python that was built with old headers lacks the name.
             fcntl.fcntl(file, getattr(fcntl, "F_OFD_SETLK", 37), request)
-        except OSError as fault:
-            if fault.errno != errno.EINVAL:
+        except OSError as error:
+            if error.errno != errno.EINVAL:
                 raise

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from quorumcache.client.outbox.changes import (
     EARLY_PLACE,
     Cause,
+    CounterRun,
     OutboxLetter,
     OutboxStatus,
     Pending,
-    Run,
     Send,
     Target,
     body_of,
@@ -23,7 +23,7 @@ from quorumcache.client.outbox.changes import (
     digest_of,
 )
 from quorumcache.client.outbox.early import placed
-from quorumcache.client.outbox.lives import LIVES_MAX, PERIOD_S, fresh_bytes
+from quorumcache.client.outbox.incarnations import LIVES_MAX, PERIOD_S, fresh_bytes
 from quorumcache.core.config import Configuration
 from quorumcache.core.types.counter import TOTAL_MAX
 from quorumcache.errors import Misuse, QueueFull
@@ -260,12 +260,12 @@ class Tables:
 
     # --- the fields of counters ---
 
-    def run_of(self, change: Pending) -> Run | None:
+    def run_of(self, change: Pending) -> CounterRun | None:
         """Return the run of a counter's row, if the file remembers one."""
         row = self.execute("SELECT * FROM runs WHERE place = ?", (change.place,)).fetchone()
-        return None if row is None else Run(*row[2:])
+        return None if row is None else CounterRun(*row[2:])
 
-    def remember(self, change: Pending, run: Run) -> None:
+    def remember(self, change: Pending, run: CounterRun) -> None:
         """Store the run of a counter's row."""
         self.execute("INSERT OR REPLACE INTO runs VALUES (NULL, ?, ?, ?, ?, ?, ?)", (change.place, *run))
 
@@ -300,7 +300,7 @@ class Tables:
         if change.send is not None:
             change = replace(change, amounts=change.send.amounts, count=change.send.count, send=None)
         if change.life:
-            self.remember(change, Run())  # These amounts may still reach the field, from a send or from a clone.
+            self.remember(change, CounterRun())  # These amounts may still reach the field, from a send or from a clone.
         change, place = replace(change, life=b""), None
         if change.target.type in ("set", "map"):
             self._outdate_letter(change.place)

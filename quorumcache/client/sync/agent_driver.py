@@ -11,8 +11,8 @@ import select
 from collections.abc import Sequence
 from typing import Any, Final
 
-from quorumcache.client.sync.runner import Keeper, LimitReached
-from quorumcache.client.sync.wrappers import Run
+from quorumcache.client.sync.runner import DriverKeeper, LimitReached
+from quorumcache.client.sync.wrappers import CoroutineRunner
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.bulk import NOT_BEGUN, run_many
 from quorumcache.driver.runtime.clock import now_us
@@ -21,7 +21,7 @@ from quorumcache.driver.runtime.outcomes import failure_of
 from quorumcache.driver.runtime.recent import new_copies
 from quorumcache.driver.runtime.requests import Request
 from quorumcache.driver.worker import messages as w
-from quorumcache.driver.worker.blocking import BlockingLine, LineFailed
+from quorumcache.driver.worker.blocking import BlockingSocket, SocketFailed
 from quorumcache.driver.worker.channel import SETTLE_S_MAX
 from quorumcache.driver.worker.engine import WorkerEngine
 from quorumcache.driver.worker.translation import message_of, outcome_of
@@ -31,7 +31,7 @@ from quorumcache.errors import Unavailable
 _GREETING_US_MAX: Final = 500_000
 
 
-class AgentKeeper(Keeper):
+class AgentKeeper(DriverKeeper):
     """Keeps the driver of one client in one process."""
 
     driver: AgentDriver | None
@@ -68,7 +68,7 @@ class AgentDriver:
         self.is_in_use = self.is_retired = False
         self.is_orderly = True
         self.limit_us = math.inf
-        self._line: BlockingLine | None = None
+        self._line: BlockingSocket | None = None
 
     def is_ready(self) -> bool:
         return not self.is_retired
@@ -77,7 +77,9 @@ class AgentDriver:
         if self.is_retired or not self.is_orderly:
             self._hang_up()
 
-    def run(self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any], in_loop: Run) -> None:
+    def run(
+        self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any], in_loop: CoroutineRunner
+    ) -> None:
         # No request of an earlier call is open, so the numbers can begin again.
         left = {i + 1: message_of(requests[i]) for i in indexes}
         self.is_orderly = False
@@ -105,7 +107,7 @@ class AgentDriver:
                     self.engine.statistics.ended(((None, outcome),))
             if left:
                 self._withdraw(line, left, outcomes)
-        except LineFailed:
+        except SocketFailed:
             self._hang_up()
             if now_us() >= self.limit_us:
                 raise LimitReached from None
@@ -115,7 +117,7 @@ class AgentDriver:
                 outcomes[number - 1] = self.engine.knowledge.address.lost(message)
         return True
 
-    def _withdraw(self, line: BlockingLine, left: dict[int, object], outcomes: list[Any]) -> None:
+    def _withdraw(self, line: BlockingSocket, left: dict[int, object], outcomes: list[Any]) -> None:
         """Find out which writes the agent has not sent, and raise LimitReached."""
         self.limit_us = min(self.limit_us, now_us())
         if any(isinstance(message, w.WRITES) for message in left.values()):
@@ -128,11 +130,11 @@ class AgentDriver:
         self._hang_up()
         raise LimitReached
 
-    def _connect(self) -> BlockingLine | None:
+    def _connect(self) -> BlockingSocket | None:
         try:
-            self._line = BlockingLine(self.engine.knowledge)
+            self._line = BlockingSocket(self.engine.knowledge)
             self._line.greet(min(self.limit_us, now_us() + _GREETING_US_MAX))
-        except LineFailed:
+        except SocketFailed:
             self._hang_up()  # The event loop tries again, and reports the reason.
         return self._line
 

@@ -68,25 +68,25 @@ def _work(requested: _Job, loader: Callable[..., Any]) -> None:
         return
     try:
         value = context.run(loader, *arguments)
-    except Exception as fault:
-        if is_time_limit(fault):  # Like KeyboardInterrupt, it is meant only for this thread.
+    except Exception as error:
+        if is_time_limit(error):  # Like KeyboardInterrupt, it is meant only for this thread.
             raise
-        _report(job, None, fault)
+        _report(job, None, error)
     else:
         _report(job, value, None)
 
 
-def _report(job: asyncio.Future[Any], value: Any, fault: Exception | None) -> None:
+def _report(job: asyncio.Future[Any], value: Any, error: Exception | None) -> None:
     with contextlib.suppress(RuntimeError):  # The client was closed meanwhile: nobody waits for it.
-        job.get_loop().call_soon_threadsafe(_settle, job, value, fault)
+        job.get_loop().call_soon_threadsafe(_settle, job, value, error)
 
 
-def _settle(job: asyncio.Future[Any], value: Any, fault: Exception | None) -> None:
+def _settle(job: asyncio.Future[Any], value: Any, error: Exception | None) -> None:
     if job.done():
         return
-    if isinstance(fault, StopIteration):
-        fault = RuntimeError("the loader raised StopIteration")  # A future refuses StopIteration.
-    if fault is not None:
-        job.set_exception(fault)
+    if isinstance(error, StopIteration):
+        error = RuntimeError("the loader raised StopIteration")  # A future refuses StopIteration.
+    if error is not None:
+        job.set_exception(error)
     else:
         job.set_result(value)

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorumcache.client.client import Client, K
-from quorumcache.client.collections.listing import Pages
+from quorumcache.client.collections.listing import FieldPages
 from quorumcache.client.collections.siblings import Merge
 from quorumcache.client.loaders.cached import CachedOptions, ResultSource
 from quorumcache.client.loaders.function_keys import KeyMaker
@@ -273,7 +273,7 @@ class SyncClient(Generic[V]):
 
     def keys(self, prefix: Key = "", *, pattern: Key | None = None) -> Iterator[Key]:
         selection = Selection(prefix, pattern)
-        pages = Pages(self._twin._operations, selection.prefix)
+        pages = FieldPages(self._twin._operations, selection.prefix)
         while (keys := self._run(pages.next())) is not None:
             yield from selection.among(keys)
         selection.warn_if_mistaken()

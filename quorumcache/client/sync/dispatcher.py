@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 from quorumcache.client.client import Client
 from quorumcache.client.sync.agent_driver import AgentKeeper
 from quorumcache.client.sync.loop_thread import LoopThread
-from quorumcache.client.sync.runner import Driver, Interrupted, Keeper, NeedsNodes, client_in_memory, client_on
-from quorumcache.client.sync.wrappers import Run
+from quorumcache.client.sync.runner import Driver, DriverKeeper, Interrupted, NeedsNodes, client_in_memory, client_on
+from quorumcache.client.sync.wrappers import CoroutineRunner
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.scope import SCOPE, scope_of
 from quorumcache.driver.runtime.base import BaseEngine
@@ -29,12 +29,12 @@ T = TypeVar("T")
 class Dispatcher:
     """Runs the calls of one `SyncClient`. The clients from its `namespace` method share the drivers."""
 
-    def __init__(self, client: Client, thread: LoopThread, keepers: dict[int, Keeper] | None = None) -> None:
+    def __init__(self, client: Client, thread: LoopThread, keepers: dict[int, DriverKeeper] | None = None) -> None:
         self._client = client
         self._connection = client._operations.connection
         self.thread = thread
         #: Does `thread.run`. The simulator replaces that method later, and a bound one would not follow.
-        self.in_loop: Run = lambda coroutine: thread.run(coroutine)
+        self.in_loop: CoroutineRunner = lambda coroutine: thread.run(coroutine)
         self._keepers = {this_process(): self._new_keeper()} if keepers is None else keepers  # By process.
         self._on_driver: tuple[Driver, Client] | None = None
         self._in_memory: tuple[BaseEngine, Client] | None = None
@@ -51,7 +51,7 @@ class Dispatcher:
         return self.of(other)
 
     @property
-    def keeper(self) -> Keeper:
+    def keeper(self) -> DriverKeeper:
         """The keeper of this process."""
         process = this_process()
         return self._keepers.get(process) or self._keepers.setdefault(process, self._new_keeper())
@@ -61,7 +61,7 @@ class Dispatcher:
         if (keeper := self._keepers.pop(this_process(), None)) is not None:
             keeper.close()
 
-    def _new_keeper(self) -> Keeper:
+    def _new_keeper(self) -> DriverKeeper:
         if isinstance(self._connection.engine, WorkerEngine):
             return AgentKeeper(self._connection)
         from quorumcache.client.sync.keeper import NodeKeeper  # A worker must not load the network code.

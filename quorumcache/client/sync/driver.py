@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from quorumcache.client.sync.loop_thread import closed_meanwhile
 from quorumcache.client.sync.runner import LimitReached
-from quorumcache.client.sync.wrappers import Run
+from quorumcache.client.sync.wrappers import CoroutineRunner
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.driver.runtime.bulk import Many, Part
@@ -128,7 +128,9 @@ class BlockingDriver:
             self.is_orderly = True
         return not self.is_retired
 
-    def run(self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any], in_loop: Run) -> None:
+    def run(
+        self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any], in_loop: CoroutineRunner
+    ) -> None:
         """Do the same as `run_many`, in this thread. Raises LimitReached at `limit_us`."""
         wait = _Wait()
         many = Many(self.engine, wait, len(indexes), outcomes)
@@ -216,8 +218,8 @@ class BlockingDriver:
             return
         try:
             session.send(*encoded)
-        except OSError as fault:
-            self._lose(session, fault)
+        except OSError as error:
+            self._lose(session, error)
             return
         if len(session.unsent) > UNSENT_BYTES_MAX:
             self._lose(session)
@@ -233,8 +235,8 @@ class BlockingDriver:
                 if events == select.POLLOUT:
                     return
             replies = [reply for payload in session.receive() for reply in codec.decode_replies(payload)]
-        except SESSION_FAULTS as fault:
-            self._lose(session, fault)
+        except SESSION_FAULTS as error:
+            self._lose(session, error)
             return
         node, at_us = session.node.index, now_us()
         for reply in replies:
@@ -242,10 +244,10 @@ class BlockingDriver:
             if self._unanswered.pop((node, reply.id), None) is not None:
                 self.engine._core.receive(node, reply, at_us)
 
-    def _lose(self, session: BlockingSession, fault: Exception | None = None) -> None:
+    def _lose(self, session: BlockingSession, error: Exception | None = None) -> None:
         """Go on without a session until the call ends."""
-        if isinstance(fault, OSError) and fault.errno is None:
-            raise fault  # No socket raises this. It is from a signal's handler, such as TimeoutError().
+        if isinstance(error, OSError) and error.errno is None:
+            raise error  # No socket raises this. It is from a signal's handler, such as TimeoutError().
         self.is_retired = True
         del self._sessions[session.node.index]
         self._poll.unregister(session.socket)
@@ -255,7 +257,7 @@ class BlockingDriver:
         away = {node.index for node in configuration.nodes} - self._sessions.keys()
         self._has_quorum = quorum_margin(configuration, away) >= 0
 
-    def _hand_over(self, wait: _Wait, start: Callable[[], None], in_loop: Run) -> None:
+    def _hand_over(self, wait: _Wait, start: Callable[[], None], in_loop: CoroutineRunner) -> None:
         left_s = (self.limit_us - now_us()) / 1e6
         if left_s <= 0 and not wait.is_done:
             raise LimitReached
@@ -286,11 +288,11 @@ class BlockingDriver:
         try:
             async with asyncio.timeout(limit_s):
                 await wait.future
-        except BaseException as fault:
+        except BaseException as error:
             # The caller has left. Its write must not be tried again, because it could undo the caller's next one.
             wait.is_left = True
             engine.abandon_operations()
-            if isinstance(fault, TimeoutError):
+            if isinstance(error, TimeoutError):
                 raise LimitReached from None
             raise
         if engine.configuration.epoch > main.configuration.epoch:

@@ -16,7 +16,7 @@ from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import SiblingsHandle
 from quorumcache.client.near_cache import NearCache
 from quorumcache.client.sync.dispatcher import Dispatcher
-from quorumcache.client.sync.wrappers import SHORT_KEYS_MAX, Run, blocking, documented_as
+from quorumcache.client.sync.wrappers import SHORT_KEYS_MAX, CoroutineRunner, blocking, documented_as
 from quorumcache.client.watch import Change, Gap, Watch
 from quorumcache.driver.exact.locks import Hold, Lock
 from quorumcache.driver.exact.transaction import Retries, Transaction
@@ -26,7 +26,7 @@ from quorumcache.errors import Misuse, QuorumCacheError, TransactionConflict
 
 @documented_as(Handle)
 class SyncHandle:
-    def __init__(self, handle: Handle, run: Run) -> None:
+    def __init__(self, handle: Handle, run: CoroutineRunner) -> None:
         """Internal: use `SyncClient.counter`, `set_`, `map_` or `siblings`."""
         self._twin: Any = handle
         self._run = run
@@ -130,7 +130,7 @@ T = TypeVar("T")
 
 @documented_as(Lock)
 class SyncLock:
-    def __init__(self, lock: Lock, run: Run) -> None:
+    def __init__(self, lock: Lock, run: CoroutineRunner) -> None:
         """Internal: use `SyncClient.lock`."""
         self._twin = lock
         self._run = run
@@ -243,7 +243,7 @@ class SyncNearCache:
 
 @documented_as(Transaction)
 class SyncTransaction:
-    def __init__(self, transaction: Transaction, run: Run) -> None:
+    def __init__(self, transaction: Transaction, run: CoroutineRunner) -> None:
         """Internal: use `SyncClient.transaction`."""
         self._twin = transaction
         self._run = run
@@ -295,7 +295,7 @@ def blocking_transact(
 class SyncWatch:
     """A `Watch` without asyncio: an iterator that blocks until something changes."""
 
-    def __init__(self, watch: Watch, run: Run) -> None:
+    def __init__(self, watch: Watch, run: CoroutineRunner) -> None:
         """Internal: use `SyncClient.watch`."""
         self._twin = watch
         self._run = run

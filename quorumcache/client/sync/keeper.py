@@ -12,7 +12,7 @@ from contextvars import Context
 from typing import Final
 
 from quorumcache.client.sync.driver import BlockingDriver
-from quorumcache.client.sync.runner import Keeper
+from quorumcache.client.sync.runner import DriverKeeper
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.engine import Engine
 from quorumcache.net.blocking_session import SESSION_FAULTS
@@ -34,7 +34,7 @@ STEADY_S: Final = 5.0
 _log: Final = logging.getLogger("quorumcache.client")
 
 
-class NodeKeeper(Keeper):
+class NodeKeeper(DriverKeeper):
     """Opens and closes the blocking driver of one client in one process, with a task in the client's loop."""
 
     driver: BlockingDriver | None

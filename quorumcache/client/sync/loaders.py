@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from quorumcache.client.loaders.cached import CachedFunction, Decorator
-from quorumcache.client.loaders.get_or_set import Policy, Read, check_loader, get_or_set, read_cached
+from quorumcache.client.loaders.get_or_set import CachedRead, LoaderPolicy, check_loader, get_or_set, read_cached
 from quorumcache.client.loaders.run import BlockingLoader
 from quorumcache.client.sync.caller_thread import run_with_blocking_loader
 from quorumcache.client.sync.dispatcher import Dispatcher
@@ -26,8 +26,8 @@ def blocking_get_or_set(
     dispatcher: Dispatcher,
     key: Key,
     loader: Callable[[], Any],
-    policy: Policy,
-    read: Read | None = None,
+    policy: LoaderPolicy,
+    read: CachedRead | None = None,
 ) -> Any:
     """Run `get_or_set` in the client's loop, and its `loader` in the caller's thread or a background thread."""
     check_loader(loader)

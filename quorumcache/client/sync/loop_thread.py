@@ -58,14 +58,14 @@ class _Own:
             self.thread = threading.Thread(target=_serve, args=(loop, is_green), name="quorumcache client", daemon=True)
             try:
                 self.thread.start()
-            except BaseException as fault:
+            except BaseException as error:
                 # The thread may have begun or not. The next call begins another one.
                 self.stop(loop)
-                if isinstance(fault, RuntimeError):
+                if isinstance(error, RuntimeError):
                     raise Misuse(
-                        f"the client cannot start its thread ({fault}): if the program is ending, call the client once "
+                        f"the client cannot start its thread ({error}): if the program is ending, call the client once "
                         "before that"
-                    ) from fault
+                    ) from error
                 raise
             self.loop = loop
         return self.loop
@@ -226,8 +226,8 @@ class _Call(Generic[T]):
     async def _run(self) -> None:
         try:
             self._value = await self._coroutine
-        except BaseException as fault:  # noqa: BLE001 - the caller raises it. SystemExit would end the loop here
-            self.fault = fault
+        except BaseException as error:  # noqa: BLE001 - the caller raises it. SystemExit would end the loop here
+            self.fault = error
 
     def _end(self, task: asyncio.Task[None]) -> None:
         if task.cancelled():  # It has never begun.
@@ -251,8 +251,8 @@ class _Executor(ThreadPoolExecutor):
             if future.set_running_or_notify_cancel():
                 try:
                     future.set_result(function(*args, **kwargs))
-                except BaseException as fault:  # noqa: BLE001 - the future's caller raises it
-                    future.set_exception(fault)
+                except BaseException as error:  # noqa: BLE001 - the future's caller raises it
+                    future.set_exception(error)
 
         try:
             threading.Thread(target=work, name="quorumcache at exit", daemon=True).start()

@@ -10,7 +10,7 @@ from quorumcache.client.outbox.outbox import Outbox, OutboxKeys
 from quorumcache.client.outbox.tables import Combine
 from quorumcache.client.sync.forks import follow_uwsgi
 from quorumcache.client.sync.uwsgi import is_uwsgi_master
-from quorumcache.client.sync.wrappers import Run, blocking, documented_as
+from quorumcache.client.sync.wrappers import CoroutineRunner, blocking, documented_as
 
 if TYPE_CHECKING:
     from quorumcache.client.outbox.courier import Courier
@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 @documented_as(Outbox)
 class SyncOutbox(OutboxKeys[None]):
-    def __init__(self, outbox: Outbox, run: Run) -> None:
+    def __init__(self, outbox: Outbox, run: CoroutineRunner) -> None:
         """Internal: use `SyncClient.outbox`."""
         self._twin, self._run_in_loop = outbox, run
         super().__init__(outbox._operations, outbox._couriers, outbox._max_age_s)

@@ -12,7 +12,7 @@ from typing import Any, NoReturn, Protocol, TypeVar
 
 from quorumcache.client.client import Client
 from quorumcache.client.sync.loop_thread import LoopThread
-from quorumcache.client.sync.wrappers import Run
+from quorumcache.client.sync.wrappers import CoroutineRunner
 from quorumcache.core.client.copies import Copies
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.driver.namespace.runners import DirectRunner, Spawned
@@ -42,11 +42,13 @@ class Driver(Protocol):
     @property
     def engine(self) -> BaseEngine: ...
     def is_ready(self) -> bool: ...
-    def run(self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any], in_loop: Run) -> None: ...
+    def run(
+        self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any], in_loop: CoroutineRunner
+    ) -> None: ...
     def end_call(self) -> None: ...
 
 
-class Keeper(ABC):
+class DriverKeeper(ABC):
     """Has the driver of one client in one process."""
 
     def __init__(self) -> None:
@@ -69,8 +71,8 @@ class Keeper(ABC):
 class Interrupted(BaseException):
     """Carries an exception from the driver past the client's own handlers, which would take it for an outage."""
 
-    def __init__(self, fault: Exception) -> None:
-        self.fault = fault
+    def __init__(self, error: Exception) -> None:
+        self.fault = error
 
 
 def client_on(driver: Driver, client: Client, thread: LoopThread) -> Client:
@@ -173,8 +175,8 @@ class BlockingRunner(DirectRunner):
             function(*arguments)
         except LimitReached:
             raise
-        except Exception as fault:  # noqa: BLE001 - the dispatcher raises it
-            raise Interrupted(fault) from None
+        except Exception as error:  # noqa: BLE001 - the dispatcher raises it
+            raise Interrupted(error) from None
 
 
 class _Limit:

@@ -20,7 +20,7 @@ _ASYNC: Final = re.compile(r"\bawait |\basync (?=with |for |def )")
 SHORT_KEYS_MAX: Final = 64
 
 
-class Run(Protocol):
+class CoroutineRunner(Protocol):
     """Runs a coroutine to its end on the client's loop."""
 
     def __call__(self, coroutine: Coroutine[Any, Any, R], /) -> R:
@@ -33,8 +33,8 @@ def blocking(
 ) -> Callable[Concatenate[Any, P], R]:
     """Return the blocking form of an asynchronous method.
 
-    The objects of its class need `_twin`, the asynchronous object, and `_run`, a `Run`. `note`: how the method differs,
-    for its documentation.
+    The objects of its class need `_twin`, the asynchronous object, and `_run`, a `CoroutineRunner`. `note`: how the
+    method differs, for its documentation.
     """
     name = method.__name__
 

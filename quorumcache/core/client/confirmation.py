@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import Confirmed, Outcome
@@ -28,7 +28,7 @@ _expiry: Final = attrgetter("expires_at_us")
 ReadAtOnce = Callable[[list[bytes], list[list[Any]], int, int], None]
 
 
-class Claim(msgspec.Struct, eq=False):
+class CopyClaim(msgspec.Struct, eq=False):
     """The copies that one token waits for. They are of one group, and at most READ_SLOTS_MAX.
 
     With `is_read`, there is one copy, and the token gets the copy's data or the outcome of a read. Otherwise the token
@@ -41,10 +41,10 @@ class Claim(msgspec.Struct, eq=False):
     is_read: bool = False
 
 
-def confirmations_of(context: Context, read: ReadAtOnce, claims: list[Claim], now_us: int) -> list[Operation]:
+def confirmations_of(context: ClientContext, read: ReadAtOnce, claims: list[CopyClaim], now_us: int) -> list[Operation]:
     """Start as few confirmations as `claims` need, and return them."""
     group_of, has_groups = context.configuration.group_of, len(context.configuration.groups) > 1
-    batches: dict[tuple[Copies, bytes], list[list[Claim]]] = {}
+    batches: dict[tuple[Copies, bytes], list[list[CopyClaim]]] = {}
     counts: dict[tuple[Copies, bytes], int] = {}
     for claim in claims:
         place = claim.copies, group_of(claim.wanted[0].slot).id if has_groups else b""
@@ -79,7 +79,7 @@ class Confirmation(Operation):
         "_wanted",
     )
 
-    def __init__(self, context: Context, read: ReadAtOnce, claims: list[Claim], now_us: int) -> None:
+    def __init__(self, context: ClientContext, read: ReadAtOnce, claims: list[CopyClaim], now_us: int) -> None:
         configuration = context.configuration
         super().__init__(now_us, now_us + configuration.op_time_us)
         self._context = context
@@ -213,7 +213,7 @@ class Confirmation(Operation):
 
     # --- the end ---
 
-    def _end(self, claims: list[Claim], unconfirmed: set[Copy], now_us: int) -> None:
+    def _end(self, claims: list[CopyClaim], unconfirmed: set[Copy], now_us: int) -> None:
         """Give each claim its outcome, or start its read (copy rule 9)."""
         done, count = self._context.done, 0
         reads: dict[bytes, list[Any]] = {}

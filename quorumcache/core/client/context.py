@@ -1,7 +1,7 @@
 """The state that all operations of a client share: keys, clock, outbox, timers, and what is known about the nodes.
 
-`Coordinator` extends `Context` and starts the operations. Operations import `Context` and not `Coordinator`, which
-avoids an import cycle.
+`Coordinator` extends `ClientContext` and starts the operations. Operations import `ClientContext` and not
+`Coordinator`, which avoids an import cycle.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import Final
 from quorumcache.core import messages as m
 from quorumcache.core.client.clock import ClusterClock
 from quorumcache.core.client.fields.last_reads import LastReads
+from quorumcache.core.client.hit_reports import HitReports
 from quorumcache.core.client.operation import NEVER_US, Operation
-from quorumcache.core.client.patience import Patience
 from quorumcache.core.client.ranking import LIE_WEIGHT, WITHHELD_WEIGHT, Ranking
+from quorumcache.core.client.stragglers import StragglerWait
 from quorumcache.core.client.tickets import Tickets
-from quorumcache.core.client.unseen_uses import UnseenUses
 from quorumcache.core.client.write_queue import WriteQueue
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
@@ -33,7 +33,7 @@ _EVIDENCE_MAX: Final = 1000
 _FIGHT_ROUNDS: Final = 40
 
 
-class Context(WriteQueue):
+class ClientContext(WriteQueue):
     """The part of a client that its operations use. `Coordinator` explains the arguments."""
 
     #: The client remembers stamp times ahead of cluster time for at most this many slots.
@@ -70,7 +70,7 @@ class Context(WriteQueue):
         #: Whether all slots were absent in the last batch of `Creating` changes. The next one then votes early.
         self.expects_absent = True
         self.last_reads = LastReads()
-        self.unseen_uses = UnseenUses(configuration)
+        self.unseen_uses = HitReports(configuration)
         self.tickets = Tickets(configuration.op_time_us)
         self._next_id = first_id
         self._routes: dict[int, Operation] = {}
@@ -85,7 +85,7 @@ class Context(WriteQueue):
         self.outvoted: dict[int, bytes] = {}
         self.trips = RoundTrips(len(configuration.nodes), configuration.f, configuration.op_time_us)
         self.ranking = Ranking(len(configuration.nodes), self.trips)
-        self.patience = Patience(self.trips, configuration.grace_us, configuration.op_time_us)
+        self.patience = StragglerWait(self.trips, configuration.grace_us, configuration.op_time_us)
         self._hedges = HedgeBudget(first_id)
         self.counts = {
             "reads_fast": 0,

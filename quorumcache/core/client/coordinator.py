@@ -17,11 +17,11 @@ from itertools import islice
 from typing import Any, Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.confirmation import Claim, confirmations_of
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.confirmation import CopyClaim, confirmations_of
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.copies import Copies, Copy
 from quorumcache.core.client.epoch_watcher import EpochWatcher
-from quorumcache.core.client.exact.draft import Changer, Item, Swap
+from quorumcache.core.client.exact.draft import Changer, ExactItem, Swap
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.queue import ExactQueue
 from quorumcache.core.client.failures import CLOSED, CLOSED_AFTER_SENDING, NO_KEY
@@ -58,7 +58,7 @@ _OWN_TOKENS: Final = (Callback, RangeToken)
 _BESIDE_FIELDS_MAX: Final = 16
 
 
-class Coordinator(Context):
+class Coordinator(ClientContext):
     """Runs a client's operations against the nodes of `configuration`.
 
     - `writer`, `sign`: the writer's public key and signing function. Both are None if the client only reads.
@@ -89,7 +89,7 @@ class Coordinator(Context):
         super().__init__(configuration, verifier, writer, sign, nonce, random_bytes, first_id, guess_us)
         self._reads: dict[bytes, list[Token]] = {}
         self._full_reads: dict[bytes, list[Token]] = {}
-        self._claims: list[Claim] = []
+        self._claims: list[CopyClaim] = []
         self._scans: list[tuple[bytes, bytes, m.Position, int, Token]] = []
         self.generations = Generations(self, self._propose_units)
         self._primary = PrimaryRouter(self)
@@ -126,14 +126,14 @@ class Coordinator(Context):
         if self._drop_revoked(copies, wanted):
             self.finish([token], Confirmed(0, wanted))
         else:
-            self._claims.append(Claim(copies, wanted, token))
+            self._claims.append(CopyClaim(copies, wanted, token))
 
     def read_copy(self, copies: Copies, copy: Copy, token: Token) -> None:
         """Queue a read of the slot of `copy`, whose data is an outcome. The read ends with that if it is current."""
         rights = self.configuration.rights_table
         may_read = rights.reading_is_open or rights.may_read(self.writer or b"", copy.slot)
         if may_read and not self._drop_revoked(copies, [copy]):
-            self._claims.append(Claim(copies, [copy], token, True))
+            self._claims.append(CopyClaim(copies, [copy], token, True))
         else:
             self.read(copy.slot, token)  # The copy is from an earlier epoch. Without the right, this denies the read.
 
@@ -429,7 +429,7 @@ class Coordinator(Context):
         queues = ((self._reads, False), (self._full_reads, True))
         return [(slot, tokens, full) for queue, full in queues for slot, tokens in queue.items()]
 
-    def resume_exact(self, items: list[Item], now_us: int) -> None:
+    def resume_exact(self, items: list[ExactItem], now_us: int) -> None:
         """Continue compare-and-sets that one operation has proposed in an earlier epoch."""
         (self._swaps if type(items[0].change) is Swap else self._exact).resume(items, now_us)
 

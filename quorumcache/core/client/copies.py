@@ -15,7 +15,7 @@ from zlib import crc32
 import msgspec
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.client.write_queue import WriteQueue
 from quorumcache.core.model import (
@@ -101,7 +101,7 @@ class Copies:
         #: How many more entries are kept at their first read, and the checksums of others that were read once.
         self._free_count = self._count_max
         self._seen: set[int] = set()
-        self._context: Context | None = None
+        self._context: ClientContext | None = None
         self._cursors: dict[int, Cursor] = {}
 
     def __len__(self) -> int:
@@ -178,13 +178,15 @@ class Copies:
 
     # --- for confirmations ---
 
-    def cursor_of(self, context: Context, node: int) -> Cursor:
+    def cursor_of(self, context: ClientContext, node: int) -> Cursor:
         """Return the cursor for a node. Cursors begin again with each coordinator: in the next epoch, after a fork."""
         if context is not self._context:
             self._context, self._cursors = context, {}
         return self._cursors.get(node) or self._cursors.setdefault(node, Cursor())
 
-    def follow(self, context: Context, node: int, request: m.Confirm, reply: m.ConfirmReply, equal: list[Copy]) -> None:
+    def follow(
+        self, context: ClientContext, node: int, request: m.Confirm, reply: m.ConfirmReply, equal: list[Copy]
+    ) -> None:
         """Move the node's cursor to that of `reply`, which has the digests of the copies `equal` (copy rule 6)."""
         cursor = self.cursor_of(context, node)
         if not cursor.is_continued_by(request, reply):

@@ -6,7 +6,7 @@ import msgspec
 
 from quorumcache.core import merkle
 from quorumcache.core.client.clock import STAMP_STEP_US
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.expiry import expiry_at
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite, StampRange
 from quorumcache.core.config import Group
@@ -40,7 +40,7 @@ class Draft(msgspec.Struct, frozen=True, eq=False):
     signature: bytes
 
 
-def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: int) -> Draft:
+def draft(context: ClientContext, group: Group, writes: list[PendingWrite], now_us: int) -> Draft:
     """Give each write a stamp above all known stamps of its slot, and sign the batch."""
     time_us = context.clock.next_us(now_us)
     salts = context.random_bytes(SALT_BYTES * len(writes))
@@ -108,13 +108,13 @@ def draft(context: Context, group: Group, writes: list[PendingWrite], now_us: in
     return Draft(writer, headers, all_salted, stamps, leaves, root, signature)
 
 
-def _timed_by(context: Context, write: PendingWrite) -> bytes:
+def _timed_by(context: ClientContext, write: PendingWrite) -> bytes:
     """Return the slot in which the client's times have to rise. All siblings of a key share one (§6, writer 2)."""
     is_sibling = isinstance(write, FieldWrite) and context.type_of(write.slot).replaces
     return base_slot_of(write.slot) if is_sibling else write.slot
 
 
-def _fill_stamp(context: Context, write: PendingWrite, stamp_range: StampRange, now_us: int) -> bytes:
+def _fill_stamp(context: ClientContext, write: PendingWrite, stamp_range: StampRange, now_us: int) -> bytes:
     """Return the lowest stamp that the next attempt of a fill may have (§4, write 7a)."""
     assert context.writer is not None
     time_us = min(max(stamp_range.earliest_us, write.time_min_us), TIME_US_MAX)

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.exact.batch import ExactBatch
-from quorumcache.core.client.exact.draft import Changer, Item, Swap
+from quorumcache.core.client.exact.draft import Changer, ExactItem, Swap
 from quorumcache.core.client.exact.silence import SilenceCheck
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.full_read import commit_of
@@ -77,7 +77,7 @@ def keeps_entries(before: Configuration, after: Configuration) -> bool:
     return not drops_exact_entries(after, before) and after.loss_accepted_epoch == before.loss_accepted_epoch
 
 
-def _move_exact(old: Coordinator, new: Coordinator, items: list[Item], may_resume: bool, now_us: int) -> None:
+def _move_exact(old: Coordinator, new: Coordinator, items: list[ExactItem], may_resume: bool, now_us: int) -> None:
     """Give the `items` of one operation to `new`, or end them as unknown (§17, epoch rule 13)."""
     before, after, resumed = old.configuration, new.configuration, []
     for item in items:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.succession import lacks_history, valid_configurations
 from quorumcache.core.epoch_search import EpochSearch
@@ -25,7 +25,7 @@ class EpochWatcher:
     `move_to_epoch`.
     """
 
-    def __init__(self, context: Context, known: Sequence[Configuration], verify: Verify, moved_us: int) -> None:
+    def __init__(self, context: ClientContext, known: Sequence[Configuration], verify: Verify, moved_us: int) -> None:
         self.known = list(known)
         self.chain: tuple[Configuration, ...] = ()
         #: The signed steps that prove `chain`.

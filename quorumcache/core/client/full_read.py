@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.failures import rejection, too_few
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, is_gone
@@ -20,7 +20,7 @@ from quorumcache.core.model import Entry, header_slot
 from quorumcache.core.round_trips import VALUE_COST
 
 
-def wait_before_miss_us(context: Context, grace_us: int, vouchers: int, silent: Iterable[int]) -> int:
+def wait_before_miss_us(context: ClientContext, grace_us: int, vouchers: int, silent: Iterable[int]) -> int:
     """Return how long a read waits for the `silent` nodes before it is a miss (§4, read 2e).
 
     `vouchers` nodes say that the key is absent. If they are more than f, or no silent node is reachable, the wait is
@@ -32,7 +32,7 @@ def wait_before_miss_us(context: Context, grace_us: int, vouchers: int, silent: 
     return max(grace_us, context.patience.before_uncertain_miss_us(silent))
 
 
-def confirms(context: Context, code: int, header: bytes, now_us: int) -> bool:
+def confirms(context: ClientContext, code: int, header: bytes, now_us: int) -> bool:
     """Return whether a node's answer `code` to the commit of `header` counts as a confirmation.
 
     EVICTED means that the node has nothing, and takes nothing older. That is not enough for a live entry of an exact
@@ -131,7 +131,7 @@ class FullRead(Operation):
 
     def __init__(
         self,
-        context: Context,
+        context: ClientContext,
         group: Group,
         slots: list[bytes],
         tokens: list[list[Any]],

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.cross_check import cross_check
 from quorumcache.core.testimony import OFFENCES
@@ -14,7 +14,7 @@ class Inquiry(Operation):
 
     __slots__ = ("_context", "_id", "_node", "_steps")
 
-    def __init__(self, context: Context, node: int, slot: bytes, now_us: int) -> None:
+    def __init__(self, context: ClientContext, node: int, slot: bytes, now_us: int) -> None:
         super().__init__(now_us, now_us + context.configuration.op_time_us)
         self.deadline_us = self.end_us
         self._context = context

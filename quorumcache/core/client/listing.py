@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.failures import rejection, too_few
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Listed, Outcome
@@ -41,7 +41,7 @@ class ScanPart(Operation):
 
     def __init__(
         self,
-        context: Context,
+        context: ClientContext,
         namespace: bytes,
         prefix: bytes,
         start: m.Position,

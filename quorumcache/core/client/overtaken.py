@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.tally import LOST, Tally
@@ -41,7 +41,7 @@ class Overtaken(Operation):
 
     def __init__(
         self,
-        context: Context,
+        context: ClientContext,
         group: Group,
         slot: bytes,
         above: bytes,

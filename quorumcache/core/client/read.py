@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.failures import rejection, too_few
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, is_gone
@@ -101,7 +101,7 @@ class ReadBatch(Operation):
 
     def __init__(
         self,
-        context: Context,
+        context: ClientContext,
         settle: Callable[[Group, list[bytes], list[list[Any]], int, int], None],
         group: Group,
         slots: list[bytes],

@@ -1,7 +1,7 @@
 """Counts the replies of a group to one request (§4, all operations).
 
 An operation judges what an answer says. Its tally knows who has answered, whether a quorum is reached or out of reach,
-who gets the request again, and when the grace time ends. patience.py decides how long that time is.
+who gets the request again, and when the grace time ends. stragglers.py decides how long that time is.
 """
 
 from __future__ import annotations

@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.failures import rejection, too_few
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Heard, Outcome
-from quorumcache.core.client.patience import TRIP_US_MIN
+from quorumcache.core.client.stragglers import TRIP_US_MIN
 from quorumcache.core.client.tally import LOST, WON, Tally
 from quorumcache.core.client.watch import Watching
 
@@ -32,7 +32,7 @@ class ChangesRound(Operation):
         "_watching",
     )
 
-    def __init__(self, context: Context, watching: Watching, token: Any, now_us: int) -> None:
+    def __init__(self, context: ClientContext, watching: Watching, token: Any, now_us: int) -> None:
         configuration = context.configuration
         super().__init__(now_us, now_us + configuration.op_time_us)
         self._context = context

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.failures import rejection
 from quorumcache.core.client.operation import NEVER_US, Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Heard, Outcome
@@ -28,7 +28,7 @@ class WatchStream(Operation):
 
     __slots__ = ("_asked", "_asked_us", "_check_at_us", "_context", "_is_cut_off", "_rejects", "_tell", "_watching")
 
-    def __init__(self, context: Context, watching: Watching) -> None:
+    def __init__(self, context: ClientContext, watching: Watching) -> None:
         super().__init__(NEVER_US, NEVER_US)
         self._context = context
         self._watching = watching

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.blame import blamed_in, without_blame
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.draft import draft
 from quorumcache.core.client.failures import commit_refusal_text, denial, rejection, summary_of, too_few
 from quorumcache.core.client.operation import NEVER_US, Operation
@@ -61,7 +61,7 @@ class CommitPart:
         self.partial: dict[int, set[int]] = {}  # node -> the places that it confirmed, if not all
 
 
-class Refused(NamedTuple):
+class RefusedHeader(NamedTuple):
     """The answers to a header that did not get q grants. `refusals` are by node."""
 
     position: int
@@ -93,7 +93,7 @@ class WriteBatch(Operation):
         "_writes",
     )
 
-    def __init__(self, context: Context, group: Group, writes: list[PendingWrite], now_us: int) -> None:
+    def __init__(self, context: ClientContext, group: Group, writes: list[PendingWrite], now_us: int) -> None:
         configuration = context.configuration
         for write in writes:
             write.begin_attempt(now_us + configuration.op_time_us)
@@ -243,13 +243,13 @@ class WriteBatch(Operation):
         judgement = judge(self._context.verifier, write.slot, stamp, refusals, granted)
         for node in judgement.liars:
             self._context.note_lie(node)
-        self._handle(Refused(i, write, stamp, refusals, granted, judgement), may_wait, now_us)
+        self._handle(RefusedHeader(i, write, stamp, refusals, granted, judgement), may_wait, now_us)
 
-    def _handle(self, refused: Refused, may_wait: bool, now_us: int) -> None:
+    def _handle(self, refused: RefusedHeader, may_wait: bool, now_us: int) -> None:
         if not self._fails_or_waits(refused, now_us):
             self._outbid(refused, refused.judgement.proved, may_wait, now_us)
 
-    def _fails_or_waits(self, refused: Refused, now_us: int, *, is_busy: bool = False) -> bool:
+    def _fails_or_waits(self, refused: RefusedHeader, now_us: int, *, is_busy: bool = False) -> bool:
         """Handle the cases that a higher stamp would not mend, and return whether there was one.
 
         With `is_busy`, the header is sent again later in any case.
@@ -288,7 +288,7 @@ class WriteBatch(Operation):
         self._leave(i)
         self._context.retry(self._writes[i], now_us, now_us)
 
-    def _outbid(self, refused: Refused, rivals: list[bytes], may_wait: bool, now_us: int) -> None:
+    def _outbid(self, refused: RefusedHeader, rivals: list[bytes], may_wait: bool, now_us: int) -> None:
         """Retry with a higher stamp, or let the highest of the certified stamps `rivals` overtake the write."""
         i, write, stamp, _, _, judgement = refused
         if write.first_bound_us is None:

@@ -1,7 +1,7 @@
 """The messages that move a cluster to its next epoch, and the encoding of configurations in them (§9).
 
-Anybody may send a configuration, so its signatures are checked before it is parsed. core/node/membership.py has the
-node's side, and core/epoch_search.py the client's.
+Anybody may send a configuration, so its signatures are checked before it is parsed. core/node/lifecycle/membership.py
+has the node's side, and core/epoch_search.py the client's.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import header_slot, header_writer
-from quorumcache.core.node.read import digests_without
+from quorumcache.core.node.handlers.read import digests_without
 from quorumcache.core.node.state import NodeState
 
 #: Clients of this protocol and later take a revoked field for a tombstone.

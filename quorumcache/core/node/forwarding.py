@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from quorumcache.core import messages as m
 from quorumcache.core.config.model import Configuration
 from quorumcache.core.model import header_slot
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.round_trips import VALUE_COST, RoundTrips
 
@@ -121,7 +121,7 @@ class Forwarding:
 
     def _send(self, peer: int, queue: _Queue, now_us: int) -> None:
         slots = self.node.slots
-        going: list[Held] = []
+        going: list[StoredEntry] = []
         size = 0
         while queue.waiting and len(queue.in_flight) < FORWARD_COUNT_MAX and size < FORWARD_BYTES_MAX:
             slot, since_us = queue.waiting.popitem(last=False)
@@ -169,12 +169,12 @@ class Forwarding:
                 self._send(peer, queue, now_us)
 
 
-def bundles_of(entries: Iterable[Held]) -> list[m.Bundle]:
+def bundles_of(entries: Iterable[StoredEntry]) -> list[m.Bundle]:
     """Return `entries` as one bundle for each batch.
 
     A bundle carries the batch's leaves if it has at least half of the batch's entries. Otherwise each has its path.
     """
-    batches: dict[int, list[Held]] = {}
+    batches: dict[int, list[StoredEntry]] = {}
     for held in entries:
         batches.setdefault(id(held.batch), []).append(held)
     bundles = []

@@ -10,17 +10,17 @@ from collections import Counter
 from copy import copy
 
 from quorumcache.core.model import header_slot
-from quorumcache.core.node.reports import sum_of
+from quorumcache.core.node.handlers.reports import sum_of
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.allowance import Allowances
-from quorumcache.core.node.store.field_keys import Key
+from quorumcache.core.node.store.exact.instances import instance_cost
+from quorumcache.core.node.store.exact.tombstone_batch import BatchedTombstone
+from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.store.floors import STRANDED_MAX
-from quorumcache.core.node.store.held import Held, Promise
-from quorumcache.core.node.store.instances import instance_cost
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import PROMISE_OVERHEAD_BYTES, PROMISED_BATCH_OVERHEAD_BYTES, Pool, batch_cost
+from quorumcache.core.node.store.records import Promise, StoredEntry
 from quorumcache.core.node.store.slots import KEY_OVERHEAD_BYTES, Slots
-from quorumcache.core.node.store.tombstones import Buried
 from quorumcache.core.types.base import base_slot_of, generation_of, rank_of
 from quorumcache.core.types.revoked import is_dropped
 
@@ -65,7 +65,7 @@ def check_change(node: NodeState, journal: Journal) -> None:
                 assert after.voted in (b"", instance.voted), "a ballot gets one vote"
 
 
-def _check_replaced(slots: Slots, slot: bytes, before: Held) -> None:
+def _check_replaced(slots: Slots, slot: bytes, before: StoredEntry) -> None:
     after, shard = slots.current.get(slot), slots.shard(slot)
     if after is not None and slots.type_of(slot) is None:
         assert after.stamp >= before.stamp, "an entry yields only to a later one"
@@ -159,8 +159,8 @@ def _check_memory(slots: Slots) -> None:
         else:
             place = slots.place_of(slot)
             costs[place] = costs.get(place, 0) + slots.cost_of(held)
-    entries: list[Held | Buried] = list(current.values())
-    for grave in {held.grave for held in entries if isinstance(held, Buried)}:
+    entries: list[StoredEntry | BatchedTombstone] = list(current.values())
+    for grave in {held.grave for held in entries if isinstance(held, BatchedTombstone)}:
         used[memory.pool_of(grave.slots[0])] += grave.cost
     evictable = {slot: place.cost for slot, place in memory.places.items() if place.is_here}
     assert evictable == costs, "eviction knows each plain key at its cost, and no exact one"

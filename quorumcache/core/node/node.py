@@ -11,16 +11,9 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import Malformed
-from quorumcache.core.node import (
+from quorumcache.core.node.handlers import (
     admission,
     commit,
-    difference,
-    exact,
-    exact_batch,
-    exact_room,
-    exact_turns,
-    fences,
-    fields,
     listing,
     misbehaviour,
     prepare,
@@ -29,6 +22,13 @@ from quorumcache.core.node import (
     reports,
     signed_read,
 )
+from quorumcache.core.node.handlers.exact import batch as exact_batch
+from quorumcache.core.node.handlers.exact import fences
+from quorumcache.core.node.handlers.exact import room as exact_room
+from quorumcache.core.node.handlers.exact import rules as exact
+from quorumcache.core.node.handlers.exact import turns as exact_turns
+from quorumcache.core.node.handlers.fields import difference
+from quorumcache.core.node.handlers.fields import rules as fields
 from quorumcache.core.node.state import NodeState
 
 _FOR_NODES: Final = (m.Report, m.ReportRest, m.ShardList, m.ExactReport)
@@ -66,8 +66,8 @@ class Node(NodeState):
                 return answer(self, request, now_us)
             if (answer := ANSWERS_BY_CLIENT.get(kind)) is not None:
                 return answer(self, request, now_us, client)
-        except Malformed as fault:
-            return m.Reject(request.id, now_us, m.BAD_FORM, str(fault))
+        except Malformed as error:
+            return m.Reject(request.id, now_us, m.BAD_FORM, str(error))
         return m.Reject(request.id, now_us, m.BAD_FORM, f"no node answers a {name}")
 
     def tick(self, now_us: int) -> None:

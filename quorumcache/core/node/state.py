@@ -9,10 +9,10 @@ from quorumcache.core.config.model import Configuration, Group
 from quorumcache.core.model import Malformed, Sign
 from quorumcache.core.node.ballot_signer import BallotSigner
 from quorumcache.core.node.forwarding import Forwarding
-from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.store.records import Shard
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.suspects import Suspects
-from quorumcache.core.node.store.values import SMALL_VALUE_BYTES_MAX, Values
+from quorumcache.core.node.store.values import SMALL_VALUE_BYTES_MAX, ValueStore
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.evidence import Proof
 
@@ -117,7 +117,7 @@ class NodeState:
         Call this while `slots` is empty.
         """
         stored_bytes_max = self.limits.stored_bytes_max or 16 * self.limits.bytes_max
-        self.slots.values = Values(self.slots, stored_bytes_max, kept_bytes_max)
+        self.slots.values = ValueStore(self.slots, stored_bytes_max, kept_bytes_max)
 
     def denied(self, key: bytes, what: str) -> None:
         """Count a denied request."""

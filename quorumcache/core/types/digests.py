@@ -92,8 +92,8 @@ def unpack(packed: bytes) -> list[FieldEntry]:
         return []
     try:
         parts = _unpacker.decode(packed)
-    except msgspec.DecodeError as fault:
-        raise Malformed(f"fields that cannot be read: {fault}") from None
+    except msgspec.DecodeError as error:
+        raise Malformed(f"fields that cannot be read: {error}") from None
     if len(parts) & 1 or len(parts) > 2 * KEY_FIELDS_MAX:
         raise Malformed("fields without values, or too many of them")
     return list(zip(parts[::2], parts[1::2], strict=True))

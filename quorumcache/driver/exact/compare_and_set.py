@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumcache.core.client.exact.combined import DIGITS_MAX, Joining
-from quorumcache.core.client.exact.draft import Change, Changer, Creating
+from quorumcache.core.client.exact.draft import Changer, Creating, Replacement
 from quorumcache.core.client.expiry import expiry_at
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged, Written
 from quorumcache.core.model import PUT, SALT_BYTES, encode_header, header_stamp, stamp_time
@@ -80,7 +80,7 @@ async def append(operations: Operations, key: Key, data: bytes) -> int:
     expiry = 0 if operations.settings.ttl is None else operations.expiry(None)
     wrong: list[InvalidValue] = []
 
-    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def change(header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         old = existing(header, salted, cluster_us) or Present(Kind.VALUE, b"", expiry_at(expiry, cluster_us))
         try:
             if len(joined := (old.value() or b"") + data) > operations.value_bytes_max:
@@ -88,7 +88,7 @@ async def append(operations: Operations, key: Key, data: bytes) -> int:
         except InvalidValue as error:
             wrong.append(error)
             return None
-        return Change(PUT, escape(joined), old.ends_us)
+        return Replacement(PUT, escape(joined), old.ends_us)
 
     outcome = await change_value(operations, slot, change, Joining)
     if isinstance(outcome, Decided):
@@ -102,10 +102,10 @@ async def touch(operations: Operations, key: Key, ttl: Duration | None) -> bool:
     """Change the time to live in one compare-and-set, which takes its turn at a busy key."""
     slot, expiry = operations.exact_slot(key), operations.expiry(ttl)
 
-    def change(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def change(header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         if existing(header, salted, cluster_us) is None:
             return None
-        return Change(PUT, *with_end(salted[SALT_BYTES:], expiry_at(expiry, cluster_us)))
+        return Replacement(PUT, *with_end(salted[SALT_BYTES:], expiry_at(expiry, cluster_us)))
 
     outcome = await change_value(operations, slot, change, Joining)
     if not isinstance(outcome, Decided | Unchanged):
@@ -119,7 +119,7 @@ async def change_value(
     """Do `Operations.compare_and_set` for values of any size. `wrap` tells the core the kind of a small change."""
     needs_pages = False
 
-    def if_small(header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def if_small(header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         nonlocal needs_pages
         made = None if (needs_pages := is_root(salted)) else change(header, salted, cluster_us)
         needs_pages |= made is not None and operations.is_large(made.value)

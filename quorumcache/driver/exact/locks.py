@@ -26,7 +26,7 @@ from quorumcache.driver.namespace.changers import (
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.scope import as_barrier, forget_reads, raise_failures, settle
 from quorumcache.driver.runtime.bulk import REFUSED
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.requests import (

@@ -16,14 +16,14 @@ from typing import Any, Final, NamedTuple, Self, TypeVar, cast
 from msgspec.structs import replace
 
 from quorumcache.core.client.exact.combined import DIGITS_MAX, number_of
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.expiry import Expiry, Lifetime, expiry_at
 from quorumcache.core.client.outcome import Committed, Conflict, Found, Versioned, Versions
 from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.driver.exact.turn import Turn
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.scope import as_barrier
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.outcomes import error_of, values_of
 from quorumcache.driver.runtime.requests import (
     CommitWrites,
@@ -52,7 +52,7 @@ async def read_versions(operations: Operations, slots: Iterable[bytes]) -> dict[
 async def commit(
     operations: Operations,
     expected: Mapping[bytes, bytes],
-    writes: Mapping[bytes, Change],
+    writes: Mapping[bytes, Replacement],
     lifetimes_us: Mapping[bytes, int] | None = None,
     *,
     gives_way: bool = False,
@@ -313,7 +313,7 @@ class Transaction:
             for slot, write in self._writes.items():
                 if isinstance(expiry := self._new_expiry(slot) or 0, Lifetime):
                     lifetimes_us[slot], expiry = expiry.length_us, 0
-                writes[slot] = Change(DELETE) if write.data is None else Change(PUT, write.data, expiry)
+                writes[slot] = Replacement(DELETE) if write.data is None else Replacement(PUT, write.data, expiry)
             with self._going_on():
                 outcome = await commit(operations, expected, writes, lifetimes_us, gives_way=gives_way)
             if isinstance(outcome, Committed):

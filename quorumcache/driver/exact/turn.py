@@ -19,11 +19,7 @@ from quorumcache.core.turns import WORK_OP_TIMES_MAX
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.clock import now_us
-from quorumcache.driver.runtime.requests import (
-    AwaitTurn,
-    LeaveLine,
-    RenewTurn,
-)
+from quorumcache.driver.runtime.requests import AwaitTurn, LeaveQueue, RenewTurn
 
 #: The first and the longest pause after an attempt that failed although the caller had waited for it.
 _PAUSE_S_MIN: Final = 0.005
@@ -89,7 +85,7 @@ class _Place:
         if self._timer is not None:
             self._timer.cancel()
         if ticket is not None and engine.is_ready:
-            engine.submit(LeaveLine(ticket, outcome))
+            engine.submit(LeaveQueue(ticket, outcome))
         if first is not None and engine.is_here:
             first.release()
 

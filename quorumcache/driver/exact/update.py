@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumcache.core.client.exact.combined import Joining
-from quorumcache.core.client.exact.draft import Change, GivingWay
+from quorumcache.core.client.exact.draft import GivingWay, Replacement
 from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.outcome import Decided, Found, Unchanged
 from quorumcache.core.model import PUT
@@ -91,7 +91,7 @@ class Update:
     def _is_slow(self) -> bool:
         return self._code in self._operations.connection.slow_functions
 
-    def _quick_change(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def _quick_change(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         """Be the `Changer`. The core calls it only while no earlier result can win, so it may still back out."""
         self._error = None
         self._needs_turn |= self._is_slow
@@ -114,7 +114,7 @@ class Update:
         if self._needs_turn:
             return None
         data, expiry = self._result()
-        return Change(PUT, data, expiry_at(expiry, cluster_us))
+        return Replacement(PUT, data, expiry_at(expiry, cluster_us))
 
     async def _read_and_replace(self, turn: Turn) -> bool:
         """Return False if another client has changed the key between the two."""

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from quorumcache.core.client.exact.combined import Addition, number_of
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at
 from quorumcache.driver.namespace.paging import is_root
@@ -32,11 +32,11 @@ class Overwrite(Struct, frozen=True):
     #: Takes the slot, and the root of a large value that the write replaces.
     note_root: Callable[[bytes, bytes], None]
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement:
         write = self.write
         if is_root(salted):
             self.note_root(write.slot, salted[SALT_BYTES:])
-        return Change(write.kind, write.value, expiry_at(write.expiry, cluster_us))
+        return Replacement(write.kind, write.value, expiry_at(write.expiry, cluster_us))
 
 
 class Increment(Struct, frozen=True, array_like=True, tag=True):
@@ -45,12 +45,12 @@ class Increment(Struct, frozen=True, array_like=True, tag=True):
     by: bytes
     expiry: Expiry
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         if not salted.startswith(MAGIC, SALT_BYTES):
             return Addition(int(self.by), self.expiry)(header, salted, cluster_us)
         old = existing(header, salted, cluster_us) or Present(Kind.VALUE, b"0", expiry_at(self.expiry, cluster_us))
         number = number_of(old.data or b"")
-        return None if number is None else Change(PUT, b"%d" % (number + int(self.by)), old.ends_us)
+        return None if number is None else Replacement(PUT, b"%d" % (number + int(self.by)), old.ends_us)
 
 
 class PutIf(Struct, frozen=True, array_like=True, tag=True):
@@ -59,10 +59,10 @@ class PutIf(Struct, frozen=True, array_like=True, tag=True):
     value: bytes
     expiry: Expiry
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         if is_root(salted) or not self._holds(header, salted, cluster_us):
             return None
-        return Change(PUT, self.value, expiry_at(self.expiry, cluster_us))
+        return Replacement(PUT, self.value, expiry_at(self.expiry, cluster_us))
 
     def _holds(self, header: bytes, salted: bytes, cluster_us: int) -> bool:
         raise NotImplementedError
@@ -109,17 +109,17 @@ class DeleteIfOwn(Struct, frozen=True, array_like=True, tag=True):
 
     value: bytes
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-        return Change(DELETE) if header and salted[SALT_BYTES:] == self.value else None
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
+        return Replacement(DELETE) if header and salted[SALT_BYTES:] == self.value else None
 
 
 class InPlaceOf(Struct, frozen=True, array_like=True, tag=True):
     """Applies `change` to the entry with `header`, even to a root."""
 
     header: bytes
-    change: Change | None
+    change: Replacement | None
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         return self.change if header == self.header else None
 
 

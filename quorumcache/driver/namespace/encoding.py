@@ -24,7 +24,7 @@ from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.namespace.paging import Joined, is_root
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.late import late
+from quorumcache.driver.runtime.lazy_attributes import late
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import Duration, Key, key_bytes, seconds_of
 from quorumcache.driver.values.encryption import Encryption, encryption_for

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from quorumcache.core.client.copies import Copies
 from quorumcache.core.client.exact.combined import Joining
-from quorumcache.core.client.exact.draft import Change, Changer, Creating, Swap
+from quorumcache.core.client.exact.draft import Changer, Creating, Replacement, Swap
 from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import Found, Missed, Outcome, Written, is_gone
@@ -31,9 +31,9 @@ from quorumcache.driver.namespace.runners import (
     TracingRunner,
 )
 from quorumcache.driver.runtime.base import BaseEngine
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.late import unbind
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.lazy_attributes import unbind
 from quorumcache.driver.runtime.outcomes import error_of, failure_of
 from quorumcache.driver.runtime.requests import (
     ChangeSlot,
@@ -367,7 +367,7 @@ class Operations(Encoding):
         slot, value, expires_at_us, header, stamp_range = fill
         write = WriteSlot(slot, PUT, value, expires_at_us, seal=self._seal_for(value), stamp_range=stamp_range)
         if self.is_exact:
-            return ChangeSlot(slot, Swap(header, Change(PUT, value, expires_at_us)), overtakes=False, write=write)
+            return ChangeSlot(slot, Swap(header, Replacement(PUT, value, expires_at_us)), overtakes=False, write=write)
         return write
 
     async def run_many(self, requests: Sequence[Request], *, is_write: bool) -> list[Outcome]:

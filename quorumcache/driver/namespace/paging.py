@@ -1,4 +1,4 @@
-"""The interface through which operations store large values. redis_store/large_values.py implements it."""
+"""The interface through which operations store large values. client/large_values/values.py implements it."""
 
 from __future__ import annotations
 

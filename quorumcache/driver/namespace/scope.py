@@ -12,7 +12,7 @@ from functools import wraps
 from typing import Any, Final, TypeVar, cast
 
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.namespace.scope_memory import Deferred, Memory, ended
+from quorumcache.driver.namespace.scope_memory import Deferred, ScopeMemory, ended
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values.arguments import Key
@@ -47,7 +47,7 @@ class Scope:
     ) -> None:
         self.connections, self.defers, self.page = connections, defers, page
         self.is_in_callers_loop = is_in_callers_loop
-        self.memory = Memory()
+        self.memory = ScopeMemory()
         self.outer: Scope | None = None
         self._process = this_process()
         self._is_closed = self._has_ended = self._is_left = False

@@ -33,7 +33,7 @@ DEFERRED_KEYS_MAX: Final = 512
 DEFERRED_BYTES_MAX: Final = 16 << 20
 
 
-class Origin(NamedTuple):
+class CallOrigin(NamedTuple):
     """When a read or write began, and through which engine and epoch."""
 
     tick: int
@@ -45,7 +45,7 @@ class Origin(NamedTuple):
 class Deferred:
     """One call whose writes nobody has waited for. `outcomes` has the outcome of a later read of each slot."""
 
-    def __init__(self, origin: Origin, outcomes: dict[bytes, Outcome]) -> None:
+    def __init__(self, origin: CallOrigin, outcomes: dict[bytes, Outcome]) -> None:
         self.origin = origin
         self.outcomes = outcomes
         self.ended: Future[None] = Future()
@@ -65,7 +65,7 @@ class Deferred:
 class Series:
     """The reads of one client that may share a confirmation. `first` are the slots of the first call."""
 
-    def __init__(self, origin: Origin, first: set[bytes], beginnings: list[Hashable]) -> None:
+    def __init__(self, origin: CallOrigin, first: set[bytes], beginnings: list[Hashable]) -> None:
         self.origin, self.first, self.beginnings = origin, first, beginnings
         self.is_confirmed = self.has_more = False
         #: The recent slots that it has read or confirmed.
@@ -74,14 +74,14 @@ class Series:
         self.changed: list[bytes] = []
 
 
-class Memory:
+class ScopeMemory:
     """The reads and writes of a scope, and of the scopes inside it."""
 
     def __init__(self) -> None:
         self.series: dict[BaseEngine, Series] = {}
         self.barrier_tick = 0
         self._ticks = count(1)
-        self._reads: dict[bytes, tuple[Origin, Outcome]] = {}
+        self._reads: dict[bytes, tuple[CallOrigin, Outcome]] = {}
         #: Slot -> the end of the last write that was not deferred.
         self._written: dict[bytes, int] = {}
         #: Slot -> its last deferred write.
@@ -98,14 +98,14 @@ class Memory:
             self.barrier_tick = next(self._ticks)
             self._reads, self._written, self._deferred, self._bytes = {}, {}, running, 0
 
-    def origin(self, operations: Operations) -> Origin:
+    def origin(self, operations: Operations) -> CallOrigin:
         """Return the origin of a read or write that begins now."""
         if self._bytes > BYTES_MAX or len(self._reads) + len(self._written) + len(self._deferred) > SLOTS_MAX:
             self.forget()
         self._recalls_count, engine = 0, operations.main.engine
-        return Origin(next(self._ticks), now_us() + AGE_US_MAX, engine, engine.configuration)
+        return CallOrigin(next(self._ticks), now_us() + AGE_US_MAX, engine, engine.configuration)
 
-    def is_current(self, origin: Origin, engine: BaseEngine) -> bool:
+    def is_current(self, origin: CallOrigin, engine: BaseEngine) -> bool:
         """Return whether a read through `engine` may use the results of `origin`."""
         is_recent = origin.tick > self.barrier_tick and now_us() < origin.until_us
         # Another client may have other rights, and another epoch may have revoked a writer.
@@ -126,13 +126,13 @@ class Memory:
                 known[slot] = last[1]
         return known
 
-    def _last_of(self, slot: bytes) -> tuple[Origin, Outcome] | None:
+    def _last_of(self, slot: bytes) -> tuple[CallOrigin, Outcome] | None:
         last, deferred = self._reads.get(slot), self._deferred.get(slot)
         if deferred is not None and (last is None or last[0].tick < deferred.ended_tick):
             last = None if (own := deferred.outcomes.get(slot)) is None else (deferred.origin, own)
         return last if last is not None and last[0].tick > self._written.get(slot, 0) else None
 
-    def keep(self, origin: Origin, outcomes: Mapping[bytes, Outcome], size_bytes: int) -> None:
+    def keep(self, origin: CallOrigin, outcomes: Mapping[bytes, Outcome], size_bytes: int) -> None:
         """Keep the outcomes of reads, unless they are too many. `size_bytes` is that of their values."""
         if len(outcomes) <= SLOTS_MAX and size_bytes <= BYTES_MAX:
             self._bytes += size_bytes

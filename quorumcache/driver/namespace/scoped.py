@@ -22,7 +22,7 @@ from quorumcache.core.round_trips import RESEND_US_MIN
 from quorumcache.driver.namespace.operations import MANY_MAX, Operations
 from quorumcache.driver.namespace.paging import Joined, is_root
 from quorumcache.driver.namespace.scope import SCOPE, Scope, context_without_scope, open_scopes, scope_of
-from quorumcache.driver.namespace.scope_memory import Deferred, Memory, Origin, Series, ended
+from quorumcache.driver.namespace.scope_memory import CallOrigin, Deferred, ScopeMemory, Series, ended
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.recent import RECENT_VALUE_BYTES_MAX
@@ -80,7 +80,9 @@ async def await_own_writes(operations: Operations, slots: Sequence[bytes]) -> No
             await operations.wait_in_loop(ended(writes))
 
 
-async def _renew(memory: Memory, operations: Operations, known: dict[bytes, Outcome], fetched: list[bytes]) -> None:
+async def _renew(
+    memory: ScopeMemory, operations: Operations, known: dict[bytes, Outcome], fetched: list[bytes]
+) -> None:
     """Read the slots of `known` again whose outcomes have become too old during the read of `fetched`."""
     recalled = known.keys() - fetched
     if old := sorted(recalled - memory.recall(operations, recalled).keys()):
@@ -88,7 +90,7 @@ async def _renew(memory: Memory, operations: Operations, known: dict[bytes, Outc
         known.update(zip(old, await operations.read_many(old), strict=True))
 
 
-def _note_recalled(memory: Memory, operations: Operations, known: dict[bytes, Outcome]) -> None:
+def _note_recalled(memory: ScopeMemory, operations: Operations, known: dict[bytes, Outcome]) -> None:
     engine = operations.main.engine
     if (series := memory.series.get(engine)) is not None:
         for slot in filter(series.ahead.__contains__, known):
@@ -145,7 +147,7 @@ async def _fetch(scope: Scope, operations: Operations, slots: list[bytes]) -> di
     return wanted
 
 
-def _guess(scope: Scope, origin: Origin, slots: list[bytes]) -> tuple[Series, list[bytes]]:
+def _guess(scope: Scope, origin: CallOrigin, slots: list[bytes]) -> tuple[Series, list[bytes]]:
     """Return the series to which a read of `slots` belongs, and the other slots that are worth a question."""
     memory, engine = scope.memory, origin.engine
     series = memory.series.get(engine)

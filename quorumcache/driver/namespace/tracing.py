@@ -73,8 +73,8 @@ class OpenTelemetry:
 
             try:
                 yield ended
-            except Exception as fault:
-                kind = type(fault)
+            except Exception as error:
+                kind = type(error)
                 module = "" if kind.__module__ == "builtins" else f"{kind.__module__}."
                 span.set_attribute("error.type", module + kind.__qualname__)
                 span.set_status(self._failed)

@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Outcome
 from quorumcache.driver.runtime.base import BaseEngine
-from quorumcache.driver.runtime.line import OVERLOADED, WAIT_S_MAX, has_begun
+from quorumcache.driver.runtime.call_queue import OVERLOADED, WAIT_S_MAX, has_begun
 from quorumcache.driver.runtime.requests import (
     Request,
 )
@@ -88,8 +88,8 @@ class Part:
             many.future.set_result(many.outcomes)
 
 
-class InLine:
-    """The operations of `many` that have not begun (`Waiter` in line.py). They need no task to begin.
+class QueuedBulk:
+    """The operations of `many` that have not begun (`Waiter` in call_queue.py). They need no task to begin.
 
     `future` gets the error if `submit` raises one, or the client is closed before the first. Otherwise they fail.
     """
@@ -166,7 +166,7 @@ def begin_many(
         return None
     many, begun = Many(engine, receiver, count, [None] * count), 0
     if not has_room:
-        engine.window.line_up(InLine(engine, many, requests, range(count)))
+        engine.window.line_up(QueuedBulk(engine, many, requests, range(count)))
         return many.outcomes
     try:
         for request in requests:
@@ -196,7 +196,7 @@ async def run_many(
     """
     future: asyncio.Future[list[Outcome]] = engine.loop.create_future()
     many = Many(engine, future, len(indexes), outcomes)
-    waiter = InLine(engine, many, requests, indexes, future)
+    waiter = QueuedBulk(engine, many, requests, indexes, future)
     if may_refuse:
         waiter.patience_s = patience_s_of(requests[indexes[0]])
     is_sequel = engine.loop.time() - _served_s.get() < WAIT_S_MAX

@@ -40,7 +40,7 @@ class HeldLock(Protocol):
         """Return whether the nodes still have the lock. Anybody may delete its key."""
 
 
-class Hints:
+class HintSet:
     """A set that forgets its oldest item beyond `HINTS_MAX`."""
 
     def __init__(self) -> None:
@@ -93,9 +93,9 @@ class Connection:
         #: Held by the commit that follows those in `committing`, by slot.
         self.next_commits: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         #: The slots that the last transaction which read them has also written.
-        self.rewritten = Hints()
+        self.rewritten = HintSet()
         #: The code of the functions of `update` that count as slow, and of those whose last call was not quick.
-        self.slow_functions, self.delayed_functions = Hints(), Hints()
+        self.slow_functions, self.delayed_functions = HintSet(), HintSet()
         #: Held while a sibling is written, by the base slot of its key.
         self.sibling_locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         #: Limits the memory of large values that are being read.

@@ -30,17 +30,17 @@ from quorumcache.core.messages import AnyReply
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.delay import Delay
-from quorumcache.driver.runtime.door import HANDLERS, Host
+from quorumcache.driver.runtime.handlers import HANDLERS, RequestHost
 from quorumcache.driver.runtime.increments import Adders
 from quorumcache.driver.runtime.knowledge import Knowledge
 from quorumcache.driver.runtime.loop_closing import stop_before_close
 from quorumcache.driver.runtime.pacing import Pace
+from quorumcache.driver.runtime.reporter import Reporter
 from quorumcache.driver.runtime.requests import (
     Request,
 )
 from quorumcache.driver.runtime.tokens import NOBODY, Token, has_left, note_queued
 from quorumcache.driver.runtime.window import COUNT_IDLE
-from quorumcache.driver.runtime.witness import Witness
 from quorumcache.errors import OutcomeUnknown
 from quorumcache.net.link import Link
 from quorumcache.net.peers import Http, open_http, send_all
@@ -62,7 +62,7 @@ QUORUM_GRACE_S: Final = 0.5
 _log = logging.getLogger("quorumcache.client")
 
 
-class Engine(Host):
+class Engine(RequestHost):
     """Drives one coordinator."""
 
     knowledge: Knowledge
@@ -112,7 +112,7 @@ class Engine(Host):
         self.changes_count = 0
         self.compress = compress
         self._http: Http | None = None
-        self._witness: Witness | None = None
+        self._witness: Reporter | None = None
         self._testifies = key is not None
         self._paces: tuple[Pace, ...] = ()
         self._flushing = False
@@ -142,7 +142,7 @@ class Engine(Host):
             self._connect(info)
         self._clean()
         if self.key is not None and self._testifies:
-            self._witness = Witness(self.key, self.statistics, self._http, now_us())
+            self._witness = Reporter(self.key, self.statistics, self._http, now_us())
 
     def renewed(self, signed: SignedConfiguration | None = None) -> Engine:
         """Return an unstarted engine with the same settings, for `signed` or else the current configuration."""

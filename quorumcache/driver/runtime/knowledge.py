@@ -98,5 +98,5 @@ class Knowledge:
         self._core.transactions.trusts_mark = trusts_mark
 
     def make_room_with(self, on_full: Callable[[bytes, int, int], bool]) -> None:
-        """Set `Context.on_full`."""
+        """Set `ClientContext.on_full`."""
         self._core.on_full = on_full

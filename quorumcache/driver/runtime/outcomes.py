@@ -87,8 +87,8 @@ def values_of(stored: Iterable[tuple[K, S]], value_of: Callable[[S], Any]) -> di
     for key, data in stored:
         try:
             value = value_of(data)
-        except (CannotOpen, InvalidValue) as fault:
-            failed[key] = fault
+        except (CannotOpen, InvalidValue) as cause:
+            failed[key] = cause
             continue
         if value is not STALE_VALUE:
             found[key] = value

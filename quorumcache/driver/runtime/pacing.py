@@ -15,7 +15,7 @@ from typing import Final, Protocol
 from quorumcache.driver.runtime.window import DELAY_S_GOAL, Window
 
 
-class Batch(Protocol):
+class SentBatch(Protocol):
     """A batch that was sent. `finished` is set when all its operations have ended."""
 
     finished: bool
@@ -54,7 +54,7 @@ class Pace:
         self._rounds = rounds
         #: The batches that were sent last, usually one for each group. Operations wait for all of them. Otherwise the
         #: callers of one batch would go on alone and be split among the groups again, in ever smaller batches.
-        self._latest: Sequence[Batch] = ()
+        self._latest: Sequence[SentBatch] = ()
         self._sent_s = 0.0
         #: Runs while operations wait: for the end of the batch, or afterwards for `GATHER_TURNS`.
         self._timer: asyncio.Handle | None = None
@@ -75,7 +75,7 @@ class Pace:
             self.is_holding = True
         return True
 
-    def sent(self, batches: Sequence[Batch]) -> None:
+    def sent(self, batches: Sequence[SentBatch]) -> None:
         """Record that the queued operations were sent in `batches`. Later operations wait for all of them."""
         self._sent_s = self._loop.time()
         if batches:

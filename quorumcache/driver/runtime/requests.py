@@ -1,4 +1,4 @@
-"""All that a client can ask of its core. `Engine.submit` takes these requests, and door.py carries them out."""
+"""All that a client can ask of its core. `Engine.submit` takes these requests, and handlers.py carries them out."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from msgspec import Struct
 
 from quorumcache.core.client.copies import Copies, Copy
-from quorumcache.core.client.exact.draft import Change, Changer
+from quorumcache.core.client.exact.draft import Changer, Replacement
 from quorumcache.core.client.exact.waiting import Waiting
 from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.outcome import Outcome
@@ -102,7 +102,7 @@ class CommitWrites(Struct, frozen=True):
     """Commit a transaction. `Transactions.commit` explains the fields."""
 
     expected: Mapping[bytes, bytes]
-    writes: Mapping[bytes, Change]
+    writes: Mapping[bytes, Replacement]
     lifetimes_us: Mapping[bytes, int] | None = None
     gives_way: bool = False
 
@@ -130,7 +130,7 @@ class AskRoom(Struct, frozen=True):
     namespace: bytes
 
 
-# --- waits: they may last for ever, so they take no place. Only door.py uses their `operation` ---
+# --- waits: they may last for ever, so they take no place. Only handlers.py uses their `operation` ---
 
 
 class AwaitTurn(Struct):
@@ -164,7 +164,7 @@ class RenewTurn(Struct, frozen=True):
     ticket: Ticket
 
 
-class LeaveLine(Struct, frozen=True):
+class LeaveQueue(Struct, frozen=True):
     """Give up a place in line. `outcome` is that of the change that was made in its turn."""
 
     ticket: Ticket
@@ -192,6 +192,6 @@ Request = (
     | AwaitChanges
     | EndWait
     | RenewTurn
-    | LeaveLine
+    | LeaveQueue
     | RenewNonce
 )

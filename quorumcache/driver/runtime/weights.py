@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from quorumcache.core.model import DELETE
 from quorumcache.driver.runtime import requests as r
 from quorumcache.driver.runtime.base import BaseEngine
-from quorumcache.driver.runtime.line import DELETE_WAIT_S_MAX, has_begun, patience_s
+from quorumcache.driver.runtime.call_queue import DELETE_WAIT_S_MAX, has_begun, patience_s
 from quorumcache.driver.runtime.tokens import Token
 from quorumcache.driver.runtime.window import EXACT_BYTES
 

@@ -1,7 +1,7 @@
 """The control of load: the window limits a client's operations in flight, so that nodes answer in time (§14b).
 
-Each operation takes a place in the window, or waits in line for one (line.py). The delay at the nodes (delay.py) sets
-the number of places, and how long operations gather for a batch (pacing.py).
+Each operation takes a place in the window, or waits in line for one (call_queue.py). The delay at the nodes (delay.py)
+sets the number of places, and how long operations gather for a batch (pacing.py).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Sized
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
-from quorumcache.driver.runtime.line import WAIT_S_MAX, Line, Ticket, Waiter, has_begun, unrefused
+from quorumcache.driver.runtime.call_queue import WAIT_S_MAX, CallQueue, QueuedCall, Waiter, has_begun, unrefused
 from quorumcache.errors import Misuse, QuorumCacheError
 
 #: The window is fitted so that requests queue at the nodes for this long.
@@ -64,7 +64,7 @@ class Window:
         self.is_closed = False
         self._cost_bytes = self._excused_count = 0
         self._costs: dict[Any, int] = {}  # Token -> cost, for operations above SMALL_BYTES.
-        self._line = Line(callers.__len__, self._is_saturated)
+        self._line = CallQueue(callers.__len__, self._is_saturated)
         self._waiting = self._line.waiters
         #: Later steps of calls that have begun. They go before the line.
         self._begun: deque[Waiter] = deque()
@@ -73,7 +73,9 @@ class Window:
         self._rest: asyncio.TimerHandle | None = None
         self._large_count, self._large_count_max = 0, LARGE_CALLS_MIN
         self._wary_count = 0
-        self._large_line: Line = Line(lambda: self._large_count + len(self._large_line.waiters), self._is_saturated)
+        self._large_line: CallQueue = CallQueue(
+            lambda: self._large_count + len(self._large_line.waiters), self._is_saturated
+        )
         self._error: type[QuorumCacheError] = Misuse
         self._detail = ""
         self._resize(COUNT_IDLE)
@@ -200,7 +202,7 @@ class Window:
 
     async def wait(self) -> None:
         """Wait in line for a place, and take it. Raises Misuse if the client is closed first."""
-        self.line_up(ticket := Ticket(math.inf))
+        self.line_up(ticket := QueuedCall(math.inf))
         await self._redeem(ticket, self.leave)
 
     def weigh(self, token: Any, cost_bytes: int) -> None:
@@ -235,7 +237,7 @@ class Window:
         if has_begun.get():
             yield
             return
-        self._large_line.join(ticket := Ticket(WAIT_S_MAX))
+        self._large_line.join(ticket := QueuedCall(WAIT_S_MAX))
         self._leave_large(0)
         await self._redeem(ticket, self._leave_large)
         try:
@@ -244,7 +246,7 @@ class Window:
         finally:
             self._leave_large(1)
 
-    async def _redeem(self, ticket: Ticket, leave: Callable[[int], None]) -> None:
+    async def _redeem(self, ticket: QueuedCall, leave: Callable[[int], None]) -> None:
         try:
             error = await ticket.future
         except asyncio.CancelledError:

@@ -104,8 +104,8 @@ def key_bytes(key: Key) -> bytes:
         raise InvalidKey(f"a key of type {type(key).__name__}; keys are str or bytes")
     try:
         return key.encode()
-    except UnicodeEncodeError as fault:
-        raise InvalidKey(f"a key that UTF-8 cannot encode: {fault}") from None
+    except UnicodeEncodeError as error:
+        raise InvalidKey(f"a key that UTF-8 cannot encode: {error}") from None
 
 
 def distinct_keys(keys: Iterable[Key]) -> list[Key]:

@@ -18,7 +18,7 @@ from quorumcache.driver.values.sameness import field_names, has_full_equality, o
 _PARSERS: Final = ("BeforeValidator", "WrapValidator", "PlainValidator", "Json", "EncodedBytes", "EncodedStr")
 
 
-class Hints:
+class TypeHints:
     """The annotations of `kind` at any depth. Raises the errors of the libraries for a type that they do not know."""
 
     def __init__(self, kind: Any) -> None:

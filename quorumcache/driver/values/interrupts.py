@@ -10,8 +10,8 @@ import signal
 import traceback
 
 
-def is_interrupt(fault: BaseException) -> bool:
-    """Return whether a function or method that is set as a signal's handler has raised `fault`."""
+def is_interrupt(error: BaseException) -> bool:
+    """Return whether a function or method that is set as a signal's handler has raised `error`."""
     handlers = (signal.getsignal(number) for number in signal.valid_signals())
     codes = {getattr(getattr(handler, "func", handler), "__code__", None) for handler in handlers}
-    return any(frame.f_code in codes for frame, _ in traceback.walk_tb(fault.__traceback__))
+    return any(frame.f_code in codes for frame, _ in traceback.walk_tb(error.__traceback__))

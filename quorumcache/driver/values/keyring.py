@@ -44,8 +44,8 @@ class Keyring:
         if keys is None:
             try:
                 keys = self._read[name] = read_data_keys(Path(name))
-            except KeyFileError as fault:
-                problem = str(fault)
+            except KeyFileError as error:
+                problem = str(error)
         del given, name  # Keep them out of tracebacks: a caller may give the keys instead of their path.
         if keys is None:
             raise KeyFileError(problem)
@@ -66,5 +66,5 @@ def secrets_of(
             data_keys if data_keys is None or isinstance(data_keys, Keyring) else Keyring(data_keys),
             "",
         )
-    except KeyFileError as fault:
-        return None, None, str(fault)
+    except KeyFileError as error:
+        return None, None, str(error)

@@ -61,14 +61,14 @@ class StrSerializer:
             raise InvalidValue(f"a value of type {type(value).__name__}, where str is expected")
         try:
             return value.encode()
-        except UnicodeEncodeError as fault:
-            raise InvalidValue(f"a str that UTF-8 cannot encode: {fault}") from None
+        except UnicodeEncodeError as error:
+            raise InvalidValue(f"a str that UTF-8 cannot encode: {error}") from None
 
     def loads(self, data: bytes) -> str:
         try:
             return data.decode()
-        except UnicodeDecodeError as fault:
-            raise InvalidValue(f"the stored value is not UTF-8: another serializer wrote it? ({fault})") from None
+        except UnicodeDecodeError as error:
+            raise InvalidValue(f"the stored value is not UTF-8: another serializer wrote it? ({error})") from None
 
 
 class JsonSerializer:
@@ -78,16 +78,16 @@ class JsonSerializer:
         try:
             data = json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
             back = json.loads(data)
-        except (TypeError, ValueError, RecursionError) as fault:
-            raise InvalidValue(f"a value that JSON cannot hold: {fault}. {_NAME_THE_TYPE}") from None
+        except (TypeError, ValueError, RecursionError) as error:
+            raise InvalidValue(f"a value that JSON cannot hold: {error}. {_NAME_THE_TYPE}") from None
         _check_same(value, back, "JSON")
         return data
 
     def loads(self, data: bytes) -> Any:
         try:
             return json.loads(data)
-        except (ValueError, RecursionError) as fault:
-            raise InvalidValue(f"the stored value is not JSON: another serializer wrote it? ({fault})") from None
+        except (ValueError, RecursionError) as error:
+            raise InvalidValue(f"the stored value is not JSON: another serializer wrote it? ({error})") from None
 
 
 class MsgpackSerializer:
@@ -97,16 +97,16 @@ class MsgpackSerializer:
         try:
             data = msgspec.msgpack.encode(value)
             back = msgspec.msgpack.decode(data)
-        except (TypeError, ValueError, OverflowError, RecursionError) as fault:
-            raise InvalidValue(f"a value that msgpack cannot hold: {fault}") from None
+        except (TypeError, ValueError, OverflowError, RecursionError) as error:
+            raise InvalidValue(f"a value that msgpack cannot hold: {error}") from None
         _check_same(value, back, "msgpack")
         return data
 
     def loads(self, data: bytes) -> Any:
         try:
             return msgspec.msgpack.decode(data)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as fault:
-            raise InvalidValue(f"the stored value is not msgpack: another serializer wrote it? ({fault})") from None
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise InvalidValue(f"the stored value is not msgpack: another serializer wrote it? ({error})") from None
 
 
 class PickleSerializer:
@@ -115,16 +115,16 @@ class PickleSerializer:
     def dumps(self, value: Any) -> bytes:
         try:
             return pickle.dumps(value, protocol=5)
-        except (pickle.PicklingError, TypeError, AttributeError, RecursionError) as fault:
-            raise InvalidValue(f"a value that cannot be pickled: {fault}") from None
+        except (pickle.PicklingError, TypeError, AttributeError, RecursionError) as error:
+            raise InvalidValue(f"a value that cannot be pickled: {error}") from None
 
     def loads(self, data: bytes) -> Any:
         try:
             return pickle.loads(data)
-        except Exception as fault:  # Unpickling may raise anything at all.
-            if is_interrupt(fault):
+        except Exception as error:  # Unpickling may raise anything at all.
+            if is_interrupt(error):
                 raise
-            raise InvalidValue(f"the stored value cannot be unpickled: {fault}") from None
+            raise InvalidValue(f"the stored value cannot be unpickled: {error}") from None
 
 
 def _check_same(value: Any, back: Any, name: str) -> None:

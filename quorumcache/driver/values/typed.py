@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from quorumcache.driver.values.hints import Hints
+from quorumcache.driver.values.hints import TypeHints
 from quorumcache.driver.values.interrupts import is_interrupt
 from quorumcache.driver.values.sameness import differences, is_same
 from quorumcache.driver.values.unknown_fields import (
@@ -41,25 +41,25 @@ class TypedSerializer:
         self._encode: Callable[..., bytes]
         self._decode: Callable[[bytes], Any]
         try:
-            self._hints = Hints(kind)
+            self._hints = TypeHints(kind)
             if self._hints.needs_pydantic:
                 adapter = sys.modules["pydantic"].TypeAdapter(kind)
                 self._encode = partial(adapter.dump_json, by_alias=True, round_trip=True, warnings=False)
                 self._decode = adapter.validate_json
             else:
                 self._encode, self._decode = msgspec.json.encode, msgspec.json.Decoder(kind).decode
-        except (TypeError, NameError, RuntimeError, ImportError) as fault:
-            raise Misuse(f"values of the type {self._name} cannot be stored: {fault}") from None
+        except (TypeError, NameError, RuntimeError, ImportError) as error:
+            raise Misuse(f"values of the type {self._name} cannot be stored: {error}") from None
 
     def dumps(self, value: Any) -> bytes:
         try:
             data = self._encode(value)
             if self._is_same(value, back := self._read(data)):
                 return self._with_marks(value, back, data) if self._hints.needs_pydantic else data
-        except Exception as fault:  # A validator may raise anything.
-            if is_interrupt(fault):
+        except Exception as error:  # A validator may raise anything.
+            if is_interrupt(error):
                 raise
-            raise InvalidValue(f"a {type(value).__name__} that is no valid {self._name}: {_reason(fault)}") from None
+            raise InvalidValue(f"a {type(value).__name__} that is no valid {self._name}: {_reason(error)}") from None
         raise InvalidValue(
             f"a {type(value).__name__} that would come back from JSON as another {self._name}: look for fields with a "
             "wrong type, a secret or an alias for one direction, or give the client a serializer of your own"
@@ -68,11 +68,11 @@ class TypedSerializer:
     def loads(self, data: bytes) -> Any:
         try:
             return self._read_marked(data) if self._hints.needs_pydantic and MARK in data else self._read(data)
-        except Exception as fault:  # A validator may raise anything.
-            if is_interrupt(fault):
+        except Exception as error:  # A validator may raise anything.
+            if is_interrupt(error):
                 raise
             raise InvalidValue(
-                f"the stored value is no valid {self._name}: {_reason(fault)}. If the type has changed, use other keys"
+                f"the stored value is no valid {self._name}: {_reason(error)}. If the type has changed, use other keys"
             ) from None
 
     def keeping(self, data: bytes, sources: Iterable[bytes]) -> bytes:
@@ -145,8 +145,8 @@ class TypedSerializer:
                 return whole
             if copy_unset(value, back):
                 short = self._encode(back, exclude_unset=True)
-        except Exception as fault:  # A model's own serializer may need all fields. They then come back as set.
-            if is_interrupt(fault):
+        except Exception as error:  # A model's own serializer may need all fields. They then come back as set.
+            if is_interrupt(error):
                 raise
             return whole
         return marked(whole, short)
@@ -174,9 +174,9 @@ class ResultSerializer:
             # The parameters may have types that only a type checker imports.
             result = SimpleNamespace(__annotations__={"return": _annotations_of(function)["return"]})
             return TypedSerializer(typing.get_type_hints(result, function.__globals__, include_extras=True)["return"])
-        except (AttributeError, KeyError, NameError) as fault:
+        except (AttributeError, KeyError, NameError) as error:
             raise Misuse(
-                f"the type that {getattr(function, '__name__', 'the function')} returns is unknown ({fault!r}): "
+                f"the type that {getattr(function, '__name__', 'the function')} returns is unknown ({error!r}): "
                 "annotate it, or give cached the type as its serializer"
             ) from None
 
@@ -217,14 +217,14 @@ def _is_read_as(serializer: TypedSerializer, stored: bytes, found: Any, other: A
 def _read_or_none(serializer: Any, data: bytes) -> Any:
     try:
         return serializer.loads(data)
-    except Exception as fault:  # The application's serializer may raise anything.
-        if is_interrupt(fault):
+    except Exception as error:  # The application's serializer may raise anything.
+        if is_interrupt(error):
             raise
         return None
 
 
-def _reason(fault: Exception) -> str:
+def _reason(error: Exception) -> str:
     """Return an error's text. That of Pydantic would show the value, which may be secret."""
-    if not callable(errors := getattr(fault, "errors", None)):
-        return str(fault)
+    if not callable(errors := getattr(error, "errors", None)):
+        return str(error)
     return "; ".join(f"{each['msg']} - at {'.'.join(map(str, ('$', *each['loc'])))}" for each in errors()[:3])

@@ -47,11 +47,11 @@ class AgentAddress(os.PathLike[str]):
                 f"nothing was sent: no agent has run at {self.path}, because {self.description_path.name} is not "
                 "beside it. Check the path, and start the agent: quorumcache agent --socket PATH"
             ) from None
-        except OSError as fault:
-            raise ConfigurationError(f"{self.description_path}: {fault.strerror}: {_NO_ACCESS}") from None
-        except (msgspec.DecodeError, ValueError, RecursionError) as fault:
+        except OSError as error:
+            raise ConfigurationError(f"{self.description_path}: {error.strerror}: {_NO_ACCESS}") from None
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise ConfigurationError(
-                f"{self.description_path} does not describe an agent ({fault}): restart the agent, which writes it"
+                f"{self.description_path} does not describe an agent ({error}): restart the agent, which writes it"
             ) from None
 
     def open(self) -> socket.socket:
@@ -69,10 +69,10 @@ class AgentAddress(os.PathLike[str]):
         """Connect `protocol`. Raises OSError."""
         await asyncio.get_running_loop().create_unix_connection(lambda: protocol, sock=self.open())
 
-    def unreachable(self, fault: OSError) -> Failed:
+    def unreachable(self, error: OSError) -> Failed:
         """Return the outcome of requests that wait while a connection fails."""
-        remedy = _NO_ACCESS if fault.errno == errno.EACCES else "check that `quorumcache agent` runs, and try again"
-        why = fault.strerror or str(fault) or "no answer"
+        remedy = _NO_ACCESS if error.errno == errno.EACCES else "check that `quorumcache agent` runs, and try again"
+        why = error.strerror or str(error) or "no answer"
         return Failed(
             UNAVAILABLE, f"nothing was sent: the agent at {self.path} is out of reach ({why}): {remedy}", True
         )

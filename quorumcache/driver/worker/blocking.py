@@ -17,11 +17,11 @@ _CHUNK_BYTES: Final = 64 << 10
 _NO_SIGNAL: Final[int] = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
-class LineFailed(Exception):
+class SocketFailed(Exception):
     """The connection is of no further use. Unlike an OSError, this cannot come from a signal's handler."""
 
 
-class BlockingLine:
+class BlockingSocket:
     """All methods raise LineFailed, also if the agent is silent for op_time."""
 
     def __init__(self, view: AgentView) -> None:
@@ -31,8 +31,8 @@ class BlockingLine:
         self._poll = select.poll()
         try:
             self._socket = view.address.open()
-        except OSError as fault:
-            raise self._failure(fault) from None
+        except OSError as error:
+            raise self._failure(error) from None
         self._poll.register(self._socket, select.POLLIN)
         #: Whether the last `send` has handed any byte to the system.
         self.has_sent = False
@@ -44,7 +44,7 @@ class BlockingLine:
             if not self.wait(until_us):
                 raise self._silence()
             for message, _ in self.receive():
-                raise LineFailed(message.detail if isinstance(message, w.Refusal) else "the socket is no agent's")
+                raise SocketFailed(message.detail if isinstance(message, w.Refusal) else "the socket is no agent's")
 
     def send(self, data: bytes, until_us: float) -> None:
         """Send all of `data`."""
@@ -57,8 +57,8 @@ class BlockingLine:
                 if not self.wait(until_us):
                     raise self._silence() from None
                 self._poll.register(self._socket, select.POLLIN)
-            except OSError as fault:
-                raise self._failure(fault) from None
+            except OSError as error:
+                raise self._failure(error) from None
 
     def wait(self, until_us: float) -> bool:
         """Wait for the socket. Return False at `until_us`."""
@@ -83,10 +83,10 @@ class BlockingLine:
                     self._view.take(self._news, message, agent_us - self.clock.lead_us)
                 elif isinstance(message, w.Epoch | w.State):
                     self._news.append(message)
-        except OSError as fault:
-            raise self._failure(fault) from None
-        except w.BadFrame as fault:
-            raise LineFailed(f"the socket is no agent's, because it sent {fault}") from None
+        except OSError as error:
+            raise self._failure(error) from None
+        except w.BadFrame as error:
+            raise SocketFailed(f"the socket is no agent's, because it sent {error}") from None
 
     def close(self) -> None:
         """Close this process's end. A forked copy leaves the parent's connection open."""
@@ -98,6 +98,6 @@ class BlockingLine:
     def _silence(self) -> BaseException:
         return self._failure(OSError(errno.ETIMEDOUT, "no answer"))
 
-    def _failure(self, fault: OSError) -> BaseException:
-        is_from_handler = fault.errno is None and type(fault) is not OSError
-        return fault if is_from_handler else LineFailed(self._view.address.unreachable(fault).detail)
+    def _failure(self, error: OSError) -> BaseException:
+        is_from_handler = error.errno is None and type(error) is not OSError
+        return error if is_from_handler else SocketFailed(self._view.address.unreachable(error).detail)

@@ -34,7 +34,7 @@ class _Asked(NamedTuple):
     then: Callable[[Any], None]
 
 
-class Channel:
+class AgentChannel:
     """`on_news(message)` gets each `Beat`, `Crowded` and `Fed`."""
 
     def __init__(self, view: AgentView, on_news: Callable[[Any], None]) -> None:
@@ -127,8 +127,8 @@ class Channel:
             return b""
         try:
             frame = w.frame_of(asked.message, number, agent_us)
-        except (TypeError, OverflowError) as fault:
-            asked.then(Failed(TOO_LARGE, f"nothing was sent, because an argument cannot go to the agent: {fault}"))
+        except (TypeError, OverflowError) as error:
+            asked.then(Failed(TOO_LARGE, f"nothing was sent, because an argument cannot go to the agent: {error}"))
             return b""
         if len(frame) > w.FRAME_BYTES_MAX or len(self._sent) >= w.OPEN_MAX:
             asked.then(_TOO_LARGE if len(frame) > w.FRAME_BYTES_MAX else _TOO_MANY)
@@ -168,11 +168,11 @@ class Channel:
                     await line.is_answered.wait()
                 if not self.is_up:
                     raise ConnectionResetError("it has ended the connection")
-            except OSError as fault:
+            except OSError as error:
                 if line is self._line and line.clock.is_known:
                     return  # The answer came together with the timeout, after a pause of this process.
                 self._lose(line)
-                self.problem = line.refusal or self._view.address.unreachable(fault)
+                self.problem = line.refusal or self._view.address.unreachable(error)
                 grace_s = op_time_s if self._view.has_met_agent else AGENT_GRACE_S
                 if line.refusal or self._loop.time() >= self.lost_s + grace_s:
                     self._fail_unsent(self.problem)
@@ -262,8 +262,8 @@ class _Line(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         try:
             self._take(self, data)
-        except w.BadFrame as fault:
-            self.refusal = Failed(MISMATCH, f"the socket belongs to no agent of this version, because it sent {fault}")
+        except w.BadFrame as error:
+            self.refusal = Failed(MISMATCH, f"the socket belongs to no agent of this version, because it sent {error}")
             self._lose(self)
 
     def connection_lost(self, error: Exception | None) -> None:

@@ -14,7 +14,7 @@ from contextvars import Context
 from typing import Final, NamedTuple
 
 from quorumcache.core.client.exact.combined import ROW_MAX, Joining, Row
-from quorumcache.core.client.exact.draft import Change, Changer, Creating, GivingWay, Unconditional, visible
+from quorumcache.core.client.exact.draft import Changer, Creating, GivingWay, Replacement, Unconditional, visible
 from quorumcache.core.client.operation import NEVER_US
 from quorumcache.core.client.outcome import (
     NO_PERMISSION,
@@ -33,7 +33,7 @@ from quorumcache.driver.namespace.changers import LOOK, InPlaceOf
 from quorumcache.driver.runtime.bulk import NOT_BEGUN
 from quorumcache.driver.runtime.requests import ChangeSlot
 from quorumcache.driver.runtime.tokens import Token, note_queued
-from quorumcache.driver.worker.channel import Channel
+from quorumcache.driver.worker.channel import AgentChannel
 from quorumcache.driver.worker.translation import change_message
 from quorumcache.driver.worker.turns import Places
 from quorumcache.driver.worker.view import AgentView
@@ -55,7 +55,9 @@ class _Job(NamedTuple):
 class Computed:
     """The open changes of one engine. `end(request, token, outcome)` gets each result."""
 
-    def __init__(self, view: AgentView, channel: Channel, end: Callable[[ChangeSlot, Token, Outcome], None]) -> None:
+    def __init__(
+        self, view: AgentView, channel: AgentChannel, end: Callable[[ChangeSlot, Token, Outcome], None]
+    ) -> None:
         self.view, self.channel, self.end = view, channel, end
         self._queues: dict[bytes, deque[_Job]] = {}
         #: They end by themselves when the channel is closed.
@@ -174,7 +176,7 @@ class _Rounds:
                 row.append(job)
         return row, bool(self._informed_count)
 
-    async def _replace(self, row: list[_Job], changes: Row, header: bytes, made: Change) -> None:
+    async def _replace(self, row: list[_Job], changes: Row, header: bytes, made: Replacement) -> None:
         change: Changer = InPlaceOf(header, made)
         if self._takes_turns and self._ticket is None:
             change = GivingWay(change)

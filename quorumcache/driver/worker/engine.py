@@ -23,7 +23,7 @@ from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.tokens import NOBODY, Token, tell
 from quorumcache.driver.runtime.weights import admit
 from quorumcache.driver.worker import messages as w
-from quorumcache.driver.worker.channel import RECONNECT_PAUSE_S, Channel
+from quorumcache.driver.worker.channel import RECONNECT_PAUSE_S, AgentChannel
 from quorumcache.driver.worker.computed import Computed
 from quorumcache.driver.worker.translation import message_of, outcome_of
 from quorumcache.driver.worker.turns import Places
@@ -33,7 +33,7 @@ from quorumcache.errors import Unavailable
 
 #: How often the agent hears how far the lease of a slow fill has moved.
 _RANGE_EVERY_S: Final = 0.05
-_WITHOUT_PLACE: Final = frozenset((r.AwaitTurn, r.AwaitChanges, r.EndWait, r.RenewTurn, r.LeaveLine, r.RenewNonce))
+_WITHOUT_PLACE: Final = frozenset((r.AwaitTurn, r.AwaitChanges, r.EndWait, r.RenewTurn, r.LeaveQueue, r.RenewNonce))
 
 
 class WorkerEngine(BaseEngine):
@@ -41,7 +41,7 @@ class WorkerEngine(BaseEngine):
 
     knowledge: AgentView
     #: Set by `begin`.
-    channel: Channel
+    channel: AgentChannel
 
     def __init__(self, view: AgentView) -> None:
         super().__init__()
@@ -80,7 +80,7 @@ class WorkerEngine(BaseEngine):
     def begin(self) -> None:
         """Bind the engine to the running event loop."""
         self.loop = asyncio.get_running_loop()
-        self.channel = Channel(self.knowledge, self._on_news)
+        self.channel = AgentChannel(self.knowledge, self._on_news)
         self._places, self._watches = Places(self.knowledge, self.channel), Watches(self.channel)
         self._computed = Computed(self.knowledge, self.channel, self._end)
         self.has_begun = True
@@ -135,7 +135,7 @@ class WorkerEngine(BaseEngine):
                 self.channel.note_departure()
             case r.RenewTurn(ticket):
                 self._places.renew(ticket)
-            case r.LeaveLine(ticket, outcome):
+            case r.LeaveQueue(ticket, outcome):
                 self._places.leave(ticket, outcome)
             case _:
                 self.channel.tell(request)

@@ -6,7 +6,7 @@ import math
 from contextlib import closing
 
 from quorumcache.driver.values.keyring import Keyring
-from quorumcache.driver.worker.blocking import BlockingLine, LineFailed
+from quorumcache.driver.worker.blocking import BlockingSocket, SocketFailed
 from quorumcache.driver.worker.view import AgentView
 from quorumcache.errors import Misuse, Unavailable
 from quorumcache.files.data_keys import DataKeys
@@ -48,10 +48,10 @@ class _LentKeys(DataKeys):
         view = self._view
         if self._namespace not in view.data_keys:  # A hidden key is needed before the first call connects.
             try:
-                with closing(BlockingLine(view)) as line:
+                with closing(BlockingSocket(view)) as line:
                     line.greet(math.inf)
-            except LineFailed as fault:
-                raise Unavailable(str(fault)) from None
+            except SocketFailed as error:
+                raise Unavailable(str(error)) from None
             self._check()
         return view.data_keys[self._namespace]
 

@@ -162,7 +162,7 @@ class Renew(_Message, frozen=True):
 
 
 class Leave(_Message, frozen=True):
-    """A `LeaveLine`, with the header that was decided in the turn, if any."""
+    """A `LeaveQueue`, with the header that was decided in the turn, if any."""
 
     ticket: bytes
     header: bytes
@@ -296,8 +296,8 @@ class Frames:
                 return
             try:
                 message = decode(buffer[_HEAD.size : end])
-            except (msgspec.DecodeError, ValueError, RecursionError) as fault:
-                raise BadFrame(f"a malformed {_KINDS[kind].__name__}: {fault}") from None
+            except (msgspec.DecodeError, ValueError, RecursionError) as error:
+                raise BadFrame(f"a malformed {_KINDS[kind].__name__}: {error}") from None
             del buffer[:end]
             self.last_bytes = end
             yield message, number, agent_us

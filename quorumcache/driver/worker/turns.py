@@ -9,14 +9,14 @@ from quorumcache.core.client.outcome import Decided, Failed, Outcome
 from quorumcache.core.client.tickets import Ticket
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.worker import messages as w
-from quorumcache.driver.worker.channel import Channel
+from quorumcache.driver.worker.channel import AgentChannel
 from quorumcache.driver.worker.view import AgentView
 
 
 class Places:
-    """Carries out `AwaitTurn`, `RenewTurn` and `LeaveLine`."""
+    """Carries out `AwaitTurn`, `RenewTurn` and `LeaveQueue`."""
 
-    def __init__(self, view: AgentView, channel: Channel) -> None:
+    def __init__(self, view: AgentView, channel: AgentChannel) -> None:
         self._tickets = view.tickets
         self._channel = channel
 

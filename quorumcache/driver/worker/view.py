@@ -17,7 +17,7 @@ from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.config.files import parse_toml
 from quorumcache.core.proofs.evidence import DoubleGrant, Equivocation
 from quorumcache.driver.runtime.clock import now_us
-from quorumcache.driver.runtime.late import late
+from quorumcache.driver.runtime.lazy_attributes import late
 from quorumcache.driver.worker import messages as w
 from quorumcache.driver.worker.address import AgentAddress
 from quorumcache.errors import Misuse, Unavailable

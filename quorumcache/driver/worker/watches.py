@@ -13,7 +13,7 @@ from quorumcache.core.client.watch import Watching
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.tokens import NOBODY, Token
 from quorumcache.driver.worker import messages as w
-from quorumcache.driver.worker.channel import Channel
+from quorumcache.driver.worker.channel import AgentChannel
 from quorumcache.driver.worker.translation import feeds_of
 
 #: The agent forgets a watch for which nobody has waited for so long, because its owner may have dropped it.
@@ -31,7 +31,7 @@ class _Stream:
 class Watches:
     """Carries out `AwaitChanges` and its `EndWait`."""
 
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: AgentChannel) -> None:
         self._channel = channel
         self._loop = asyncio.get_running_loop()
         self._numbers = itertools.count()

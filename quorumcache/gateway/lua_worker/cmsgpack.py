@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgpack
 
-from quorumcache.gateway.lua_worker.values import Budget, Function, ScriptError, number_of, pairs_of, string_of
+from quorumcache.gateway.lua_worker.values import Function, ScriptError, TransferBudget, number_of, pairs_of, string_of
 
 #: As in Redis, a table that is nested deeper is packed as nil. This also ends a table that contains itself.
 _PACKED_DEPTH_MAX: Final = 16
@@ -18,7 +18,7 @@ _SINGLE_MAX: Final = 3.4028234663852886e38
 def _pack(*values: Any) -> list[Any]:
     if not values:
         raise ScriptError("MessagePack pack needs input.")
-    packer, budget = msgpack.Packer(unicode_errors="surrogateescape"), Budget()
+    packer, budget = msgpack.Packer(unicode_errors="surrogateescape"), TransferBudget()
 
     def packed(value: Any, depth: int) -> Any:
         if type(value) is bytes:

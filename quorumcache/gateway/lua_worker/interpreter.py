@@ -14,9 +14,9 @@ from quorumcache.gateway.lua_worker.messages import Command, Compile, Done, Fail
 from quorumcache.gateway.lua_worker.values import (
     LUA_VALUE_BYTES_MAX,
     NESTING_MAX,
-    Budget,
     Function,
     ScriptError,
+    TransferBudget,
     result_of,
     string_of,
     word_of,
@@ -117,7 +117,7 @@ class Interpreter:
             if self._stopped_by is not None:
                 raise self._stopped_by
         if is_good:
-            return Done(result_of(result, Budget(), self._resp3))
+            return Done(result_of(result, TransferBudget(), self._resp3))
         text = result.decode("utf-8", "backslashreplace")
         return Failed(_OUT_OF_MEMORY if text == "ERR not enough memory" else text, line)
 

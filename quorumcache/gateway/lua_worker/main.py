@@ -19,8 +19,8 @@ from quorumcache.gateway.lua_worker.messages import (
     Command,
     Done,
     Failed,
-    Frames,
     Reply,
+    ScriptFrames,
     Stop,
     decode_order,
     framed,
@@ -44,7 +44,7 @@ def main() -> None:
         link.sendall(framed(Failed(f"ERR the Lua worker cannot start: {problem}")))
         return
     link.sendall(framed(Done(None)))
-    take = Frames(link.recv).take
+    take = ScriptFrames(link.recv).take
 
     def ask(command: Command) -> Any:
         try:

@@ -85,7 +85,7 @@ def framed(message: _Message) -> bytes:
     return len(body).to_bytes(4) + body
 
 
-class Frames:
+class ScriptFrames:
     """Splits a stream into messages. `read(size)` returns the next bytes, or none at the stream's end."""
 
     def __init__(self, read: Callable[[int], bytes], bytes_max: int = 1 << 32) -> None:

@@ -20,7 +20,7 @@ class ScriptError(Exception):
     """A library function refuses its arguments. The script can catch this error with `pcall`."""
 
 
-class Budget:
+class TransferBudget:
     """Counts the items and bytes that leave Lua at once."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ def string_of(value: Any) -> bytes:
     return value
 
 
-def pairs_of(value: Any, budget: Budget) -> list[tuple[Any, Any]] | None:
+def pairs_of(value: Any, budget: TransferBudget) -> list[tuple[Any, Any]] | None:
     """Return the keys and values of a Lua table, or None for another type. As in Redis, no metamethod is called."""
     if type(value).__name__ != "_LuaTable":
         return None
@@ -73,7 +73,7 @@ def word_of(value: Any) -> bytes | None:
     return b"%.17g" % value if type(value) is float else None
 
 
-def result_of(value: Any, budget: Budget, resp3: bool, depth: int = 0) -> Any:
+def result_of(value: Any, budget: TransferBudget, resp3: bool, depth: int = 0) -> Any:
     """Return a script's result by Redis's rules. `resp3` says whether the script has called `redis.setresp(3)`.
 
     A table becomes a list, up to its first nil. But a table with a field such as `err` or `map` becomes a dict with

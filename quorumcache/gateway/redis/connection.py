@@ -15,10 +15,10 @@ from quorumcache.gateway.redis.execution.gets import RunningGets, keys_of_gets
 from quorumcache.gateway.redis.execution.jobs import STOPS
 from quorumcache.gateway.redis.protocol.encoding import encode
 from quorumcache.gateway.redis.protocol.output import Output
-from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, Requests
+from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, RequestParser
 from quorumcache.gateway.redis.state.session import Session
 from quorumcache.net.open_files import descriptor_of
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor.memory import LARGE_VALUE_BYTES
 
 if TYPE_CHECKING:
@@ -36,12 +36,12 @@ _REST_OF_PIPELINE_S: Final = 0.1
 TOO_MANY: Final = "ERR max number of clients reached"
 
 
-class Connection(asyncio.Protocol):
+class RedisConnection(asyncio.Protocol):
     """The asyncio protocol of one client's connection."""
 
     def __init__(self, gateway: RedisGateway) -> None:
         self._gateway = gateway
-        self._requests = Requests()
+        self._requests = RequestParser()
         #: The requests that are running.
         self._dispatch: Dispatch | RunningGets | None = None
         #: From the admission until the loss of the connection.
@@ -162,7 +162,7 @@ class Connection(asyncio.Protocol):
 
     def refuse(self, text: str) -> None:
         """Send an error and close the connection."""
-        self._output.write(_encoded(Fault(text)))
+        self._output.write(_encoded(ErrorReply(text)))
         self._output.close()
 
     def abort(self) -> None:
@@ -197,8 +197,8 @@ class Connection(asyncio.Protocol):
         self._is_held = True
         try:
             self._is_held = not self._run_buffered()
-        except ProtocolFault as fault:
-            self.refuse(f"ERR {fault}")
+        except ProtocolFault as error:
+            self.refuse(f"ERR {error}")
         except Exception as bug:  # noqa: BLE001 - a bug must not leave a client waiting
             self._fail(bug)
 
@@ -231,7 +231,7 @@ class Connection(asyncio.Protocol):
                 return True
             if type(batch[0]) is Oversized:
                 session.is_aborted = True
-                self._gateway.counts.note_error(refusal := Fault(batch[0].reason))
+                self._gateway.counts.note_error(refusal := ErrorReply(batch[0].reason))
                 self._reply([_encoded(refusal)])
                 continue
             session.replies_bytes = session.read_bytes = 0

@@ -16,7 +16,7 @@ from typing import Final
 
 from quorumcache.client import Client
 from quorumcache.gateway.redis import commands
-from quorumcache.gateway.redis.connection import TOO_MANY, Connection
+from quorumcache.gateway.redis.connection import TOO_MANY, RedisConnection
 from quorumcache.gateway.redis.protocol.listening import listening, port_of, tls_options
 from quorumcache.gateway.redis.settings import Settings, Worker
 from quorumcache.gateway.redis.state.shared import SharedState
@@ -46,7 +46,7 @@ class RedisGateway(SharedState):
         self.slow = SlowPeers[asyncio.Transport](
             settings.replies_bytes_max, settings.output_s_max, lambda transport: transport.abort()
         )
-        self.connections: dict[Connection, None] = {}  # The oldest first.
+        self.connections: dict[RedisConnection, None] = {}  # The oldest first.
         self._sockets = ExitStack()
         #: The TLS context for further connections. Replace it to show a renewed certificate.
         self.tls = settings.tls
@@ -106,7 +106,7 @@ class RedisGateway(SharedState):
 
         async def connect() -> None:
             with suppress(OSError):  # The client has left, or failed in the TLS handshake. asyncio closes the socket.
-                await self.loop.connect_accepted_socket(partial(Connection, self), link, **options)
+                await self.loop.connect_accepted_socket(partial(RedisConnection, self), link, **options)
 
         task = self.loop.create_task(connect())
         self._handshakes.add(task)
@@ -114,7 +114,7 @@ class RedisGateway(SharedState):
 
     # --- called by connections ---
 
-    def admit(self, connection: Connection, descriptor: int) -> bool:
+    def admit(self, connection: RedisConnection, descriptor: int) -> bool:
         """Add a new connection, or return False if there is no room.
 
         At `connections_max`, make room by closing the oldest connection that has not authenticated.
@@ -132,7 +132,7 @@ class RedisGateway(SharedState):
         self.connections_count += 1
         return True
 
-    def leave(self, connection: Connection) -> None:
+    def leave(self, connection: RedisConnection) -> None:
         """Forget a connection that has ended."""
         self.connections.pop(connection, None)
         del self.sessions[connection.session.id]

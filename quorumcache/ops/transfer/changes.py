@@ -10,14 +10,14 @@ import asyncio
 from typing import Final
 
 from quorumcache.errors import Misuse
-from quorumcache.ops.transfer.server import SILENCE_S_MAX, Disturbed, Patience, Refusal, Server, checked
+from quorumcache.ops.transfer.server import SILENCE_S_MAX, Disturbed, RetryBudget, Server, ServerRefusal, checked
 
 #: The memory of the keys that wait. Beyond it, they are forgotten, and all keys have to be checked.
 CHANGED_BYTES_MAX = 64 << 20
 _WAITING_KEY_BYTES: Final = 100
 
 
-class Changes:
+class ChangeCollector:
     """Collects changed keys in the background, over a connection of its own to `source`."""
 
     def __init__(self, source: Server) -> None:
@@ -40,7 +40,7 @@ class Changes:
             (own_id,) = checked(await link.ask_once(0, [("CLIENT", "ID")]))
             tracking = ("CLIENT", "TRACKING", "ON", "REDIRECT", own_id, "BCAST")
             checked(await link.ask_once(0, [tracking, ("SUBSCRIBE", "__redis__:invalidate")]))
-        except Refusal as refusal:
+        except ServerRefusal as refusal:
             raise Misuse(f"--follow needs CLIENT TRACKING, and {link.name} answers: {refusal}") from None
         self._reader = asyncio.create_task(self._read())
 
@@ -52,14 +52,14 @@ class Changes:
 
     async def take(self) -> set[bytes] | None:
         """Return the keys that have changed since the last call, or None if any key may have."""
-        patience = Patience()
+        patience = RetryBudget()
         while not await self._has_heard_all():
             self._is_complete = False
             await self.stop()
             try:
                 await self.start()
-            except Disturbed as fault:
-                await patience.wait(fault)
+            except Disturbed as error:
+                await patience.wait(error)
         keys, is_complete = self._keys, self._is_complete
         self._keys, self._keys_bytes, self._is_complete = set(), 0, True
         return keys if is_complete else None

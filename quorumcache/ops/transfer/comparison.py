@@ -10,8 +10,8 @@ from typing import Final
 from quorumcache.ops.transfer.copier import extra_keys
 from quorumcache.ops.transfer.fingerprints import MISSING, Fingerprint, excess_of_name, summarize
 from quorumcache.ops.transfer.functions import libraries_of
-from quorumcache.ops.transfer.pair import Pair, Selection
-from quorumcache.ops.transfer.report import Report, quoted
+from quorumcache.ops.transfer.pair import DatabaseSelection, Pair
+from quorumcache.ops.transfer.report import TransferReport, quoted
 from quorumcache.ops.transfer.server import Server
 from quorumcache.ops.transfer.values import read_groups, read_values
 from quorumcache.ops.transfer.writer import UNFINISHED
@@ -60,7 +60,7 @@ async def compare(pair: Pair, database: int, keys: Sequence[bytes]) -> int:
     return equal + more
 
 
-async def survey(source: Server, selection: Selection, report: Report) -> tuple[Counter[str], int]:
+async def survey(source: Server, selection: DatabaseSelection, report: TransferReport) -> tuple[Counter[str], int]:
     """Report the keys that cannot move. Return the number of the others by type, and their bytes."""
     kinds, size_bytes, counts = Counter[str](), 0, await selection.key_counts(source)
     for database in counts:

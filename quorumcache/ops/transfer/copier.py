@@ -15,8 +15,8 @@ from quorumcache.ops.transfer.functions import libraries_of
 from quorumcache.ops.transfer.ledger import Ledger
 from quorumcache.ops.transfer.pair import Pair
 from quorumcache.ops.transfer.report import quoted
-from quorumcache.ops.transfer.server import Refusal
-from quorumcache.ops.transfer.values import Value, read_groups, read_values
+from quorumcache.ops.transfer.server import ServerRefusal
+from quorumcache.ops.transfer.values import ServerValue, read_groups, read_values
 from quorumcache.ops.transfer.writer import UNFINISHED, Choice, Writer, unfinished_keys
 
 REFUSED: Final = "Refused"
@@ -57,7 +57,7 @@ class Copier:
         """Delete the keys that only the cluster has."""
         self.describe = lambda: f"Deleting keys that the source lacks: {self.deleted_count:,}"
         async for database, keys in extra_keys(self._pair):
-            gone = [Value(self._pair.source, database, key, "none") for key in keys]
+            gone = [ServerValue(self._pair.source, database, key, "none") for key in keys]
             await self._write(database, gone, dict.fromkeys(keys, MISSING), None)
 
     async def copy(self, database: int, keys: Sequence[bytes]) -> list[bytes]:
@@ -81,11 +81,11 @@ class Copier:
             if code != old and (self.overwrite or old in (None, self._libraries.get(name))):
                 command = ("FUNCTION", "LOAD", "REPLACE", code) if code else ("FUNCTION", "DELETE", name)
                 (reply,) = await pair.target.ask(0, [command])
-                if isinstance(reply, Refusal):
+                if isinstance(reply, ServerRefusal):
                     pair.report.note(REFUSED, f"library {quoted(name)}", str(reply))
         self._libraries = wanted
 
-    async def _copy_group(self, database: int, values: list[Value]) -> None:
+    async def _copy_group(self, database: int, values: list[ServerValue]) -> None:
         pair, number = self._pair, self._pair.selection.target_of(database)
         wanted: dict[bytes, Fingerprint] = {}
         for value in values:
@@ -112,7 +112,9 @@ class Copier:
         else:
             await self._write(database, values, wanted, choose)
 
-    async def _replaceable(self, database: int, wanted: dict[bytes, Fingerprint], values: list[Value]) -> list[Value]:
+    async def _replaceable(
+        self, database: int, wanted: dict[bytes, Fingerprint], values: list[ServerValue]
+    ) -> list[ServerValue]:
         """Return those `values` whose keys differ in the cluster, and may be replaced."""
         pair, number = self._pair, self._pair.selection.target_of(database)
         chosen = []
@@ -132,7 +134,7 @@ class Copier:
         return known is not None and known.without_expiring_fields() == present.without_expiring_fields()
 
     async def _write(
-        self, database: int, values: list[Value], wanted: dict[bytes, Fingerprint], choose: Choice | None
+        self, database: int, values: list[ServerValue], wanted: dict[bytes, Fingerprint], choose: Choice | None
     ) -> None:
         writer, number = self._writer(database), self._pair.selection.target_of(database)
         await writer.replace(values, choose)

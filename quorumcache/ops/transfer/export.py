@@ -7,9 +7,9 @@ from typing import Final
 
 from quorumcache.ops.transfer.fingerprints import MISSING, Digest, summarize
 from quorumcache.ops.transfer.functions import libraries_of
-from quorumcache.ops.transfer.report import Report
-from quorumcache.ops.transfer.server import Command, Refusal, Server, packed
-from quorumcache.ops.transfer.values import READ_BYTES, Value, read_groups, read_values
+from quorumcache.ops.transfer.report import TransferReport
+from quorumcache.ops.transfer.server import Command, Server, ServerRefusal, packed
+from quorumcache.ops.transfer.values import READ_BYTES, ServerValue, read_groups, read_values
 from quorumcache.ops.transfer.writer import UNFINISHED, unfinished_keys
 
 EXPORTED: Final = "Exported"
@@ -20,7 +20,7 @@ _LARGE_KEY_ATTEMPTS: Final = 3
 class Exporter:
     """Reads the gateway `cluster`, and gives the bytes to `write`."""
 
-    def __init__(self, cluster: Server, write: Callable[[bytes], Awaitable[object]], report: Report) -> None:
+    def __init__(self, cluster: Server, write: Callable[[bytes], Awaitable[object]], report: TransferReport) -> None:
         self._cluster = cluster
         self._write = write
         self._report = report
@@ -46,7 +46,7 @@ class Exporter:
                         await self._export(value)
         await self._write(bytes(self._buffer))
 
-    async def _export(self, value: Value) -> None:
+    async def _export(self, value: ServerValue) -> None:
         """Write one key. If that takes several reads, write it again until it did not change between them."""
         key, database, problem, began_ms = value.key, value.database, "", self._cluster.now_ms
         for attempt in range(_LARGE_KEY_ATTEMPTS):
@@ -63,7 +63,7 @@ class Exporter:
                 async for commands in value.commands(digest.add):
                     await self._put(commands)
                 written = digest.fingerprint()
-            except Refusal:  # The key was deleted, or has another type.
+            except ServerRefusal:  # The key was deleted, or has another type.
                 written = None
             if value.cursor or value.kind == "stream":
                 (value,) = await read_values(self._cluster, database, [value])

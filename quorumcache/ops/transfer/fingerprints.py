@@ -7,9 +7,9 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from quorumcache.core.model import KEY_BYTES_MAX
-from quorumcache.ops.transfer.server import Refusal, packed
+from quorumcache.ops.transfer.server import ServerRefusal, packed
 from quorumcache.ops.transfer.streams import timeless
-from quorumcache.ops.transfer.values import Item, Value, bytes_in
+from quorumcache.ops.transfer.values import Item, ServerValue, bytes_in
 from quorumcache.redis_store.structures.long_string import STRING_BYTES_MAX
 from quorumcache.redis_store.structures.node import ITEMS_MAX
 from quorumcache.redis_store.structures.tree import ITEM_BYTES_MAX, ITEM_KEY_BYTES_MAX
@@ -55,7 +55,7 @@ class Summary(NamedTuple):
 class Digest:
     """Computes the fingerprint of a value from its pages. Fields that expire until `horizon_ms` are left out."""
 
-    def __init__(self, value: Value, horizon_ms: int) -> None:
+    def __init__(self, value: ServerValue, horizon_ms: int) -> None:
         self._value = value
         self._horizon_ms = horizon_ms
         self._text = blake2b(digest_size=16)
@@ -83,7 +83,7 @@ class Digest:
         return Fingerprint(self._value.kind, min(self._value.expires_ms, _FAR_MS), self._lasting, self._expiring)
 
 
-async def summarize(value: Value, horizon_ms: int = 0) -> Summary:
+async def summarize(value: ServerValue, horizon_ms: int = 0) -> Summary:
     """Read all pages of a value. Leave out the fields that expire until `horizon_ms`."""
     if value.problem or value.kind == "none":
         return Summary(Fingerprint(value.kind), problem=value.problem)
@@ -93,7 +93,7 @@ async def summarize(value: Value, horizon_ms: int = 0) -> Summary:
             digest.add(page)
             size_bytes += sum(map(bytes_in, page))
             excess = excess or _excess_in(value.kind, page)
-    except Refusal as refusal:
+    except ServerRefusal as refusal:
         return Summary(Fingerprint(value.kind), problem=f"{value.server.name} answers: {refusal}")
     if value.kind == "string" and size_bytes > STRING_BYTES_MAX:
         excess = f"a string of {size_bytes:,} bytes is above the limit of {STRING_BYTES_MAX >> 20} MiB"

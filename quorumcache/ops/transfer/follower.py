@@ -9,7 +9,7 @@ from collections.abc import Collection
 from typing import Final, Self
 
 from quorumcache.errors import QuorumCacheError
-from quorumcache.ops.transfer.changes import Changes
+from quorumcache.ops.transfer.changes import ChangeCollector
 from quorumcache.ops.transfer.comparison import compare, compare_all
 from quorumcache.ops.transfer.copier import Copier
 from quorumcache.ops.transfer.fingerprints import MISSING, summarize
@@ -26,14 +26,14 @@ _LARGE_KEYS_MAX: Final = 10_000
 _KEYS_PER_BATCH: Final = 1000
 
 
-class Follower:
+class ServerFollower:
     """An async context manager that notices changes. Make the first copy inside it, with `copier`."""
 
     def __init__(self, pair: Pair, *, overwrite: bool = False) -> None:
         self._pair = pair
         self._ledger = Ledger()
         self.copier = Copier(pair, self._ledger, overwrite=overwrite)
-        self._changes = [Changes(part) for part in pair.source.parts]
+        self._changes = [ChangeCollector(part) for part in pair.source.parts]
         self._large: set[bytes] = set()
         self._large_changed: set[bytes] = set()
         self._slow_due_s = 0.0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorumcache.errors import QuorumCacheError
-from quorumcache.ops.transfer.server import Refusal, Server, is_unknown, pairs_in
+from quorumcache.ops.transfer.server import Server, ServerRefusal, is_unknown, pairs_in
 
 
 async def libraries_of(server: Server) -> dict[bytes, bytes]:
@@ -11,7 +11,7 @@ async def libraries_of(server: Server) -> dict[bytes, bytes]:
     (reply,) = await server.ask(0, [("FUNCTION", "LIST", "WITHCODE")])
     if is_unknown(reply):
         return {}
-    if isinstance(reply, Refusal):
+    if isinstance(reply, ServerRefusal):
         raise QuorumCacheError(
             f"{server.name} does not list its functions: {reply}. To copy only keys, add --no-functions"
         )

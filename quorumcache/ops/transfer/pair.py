@@ -8,7 +8,7 @@ from typing import Final
 
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.ops.transfer.redis_cluster import RedisCluster
-from quorumcache.ops.transfer.report import Report
+from quorumcache.ops.transfer.report import TransferReport
 from quorumcache.ops.transfer.server import Server
 
 #: Keys keep their expiry times. So a larger difference between the clocks would change how long they live.
@@ -18,7 +18,7 @@ _GATEWAY_DATABASES: Final = 1000
 
 
 @dataclass(frozen=True)
-class Selection:
+class DatabaseSelection:
     """Which databases are copied."""
 
     #: The cluster's databases.
@@ -60,8 +60,8 @@ class Pair:
 
     source: Server
     target: Server
-    selection: Selection
-    report: Report
+    selection: DatabaseSelection
+    report: TransferReport
 
     def __post_init__(self) -> None:
         if (apart_ms := abs(self.source.now_ms - self.target.now_ms)) > _CLOCKS_APART_MS_MAX:

@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple, Self
 
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.ops.transfer.address import Address
-from quorumcache.ops.transfer.server import Command, Disturbed, Refusal, Server, Untrusted
-from quorumcache.ops.transfer.source import Source
+from quorumcache.ops.transfer.server import Command, Disturbed, Server, ServerRefusal, Untrusted
+from quorumcache.ops.transfer.source import SourceServer
 
 _HASH_SLOTS: Final = 16384
 #: The position of the key in the import's commands, unless it is 1. Commands with 0 have no key.
@@ -77,7 +77,9 @@ class RedisCluster(Server):
         replies: dict[int, Any] = {}
         for part, some in numbers.items():
             replies.update(zip(some, await part.ask(database, [commands[n] for n in some]), strict=True))
-        if any(type(reply) is Refusal and str(reply).startswith(("MOVED ", "ASK ")) for reply in replies.values()):
+        if any(
+            type(reply) is ServerRefusal and str(reply).startswith(("MOVED ", "ASK ")) for reply in replies.values()
+        ):
             raise self._moved()
         self._take_room()
         return [replies[number] for number in range(len(commands))]
@@ -105,14 +107,14 @@ class RedisCluster(Server):
         """Open the first of `nodes` that can be reached."""
         problem: QuorumCacheError | None = None
         for node in nodes:
-            self._shards[owner] = part = Source(node.address, str(node.address))
+            self._shards[owner] = part = SourceServer(node.address, str(node.address))
             try:
                 await self._open_part(part)
                 if not checks_id or (await _identity_of(part))[0] == node.id:
                     return
                 problem = Disturbed(f"another server answers at {part.name}")
-            except (Disturbed, Misuse) as fault:
-                problem = fault
+            except (Disturbed, Misuse) as error:
+                problem = error
             part.close()
         if isinstance(problem, Misuse):
             raise problem

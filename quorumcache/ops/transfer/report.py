@@ -10,7 +10,7 @@ _NAME_BYTES_SHOWN: Final = 200
 _LINES_PER_TOPIC: Final = 100
 
 
-class Report:
+class TransferReport:
     """`say` prints a line that stays, and `show` the present state. With `names_all`, no key goes unnamed."""
 
     def __init__(self, say: Callable[[str], None], show: Callable[[str], None], *, names_all: bool = False) -> None:

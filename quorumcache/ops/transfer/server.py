@@ -31,7 +31,7 @@ _KEYS_PER_SCAN: Final = 1000
 _TEMPORARY: Final = ("UNAVAILABLE", "OUTCOMEUNKNOWN", "LOADING", "BUSY ", "TRYAGAIN", "MASTERDOWN", "CLUSTERDOWN")
 
 
-class Refusal(Exception):
+class ServerRefusal(Exception):
     """An error that a server sent as its reply."""
 
 
@@ -117,20 +117,22 @@ class Server(contextlib.AbstractContextManager["Server"]):
             ) from None
         except (OSError, UnicodeError) as problem:
             raise Disturbed(f"cannot connect to {self.name}: {_reason_of(problem)}") from None
-        self._parser, self._database = hiredis.Reader(replyError=Refusal), 0
+        self._parser, self._database = hiredis.Reader(replyError=ServerRefusal), 0
         self.connection_count += 1
         login = ("AUTH", address.user or b"default", address.password)
         # NO-TOUCH keeps the order in which the server evicts keys. Servers that refuse it work too.
         first, _ = await self._exchange(
             [login if address.user or address.password else ("PING",), ("CLIENT", "NO-TOUCH", "ON")]
         )
-        if isinstance(first, Refusal) and not str(first).startswith(_TEMPORARY):
+        if isinstance(first, ServerRefusal) and not str(first).startswith(_TEMPORARY):
             self.close()
             raise Misuse(
                 f"{self.name} refuses the login: {str(first)[:200]}\n"
                 "Give the password with --password-file, and a user as in redis://USER@HOST"
             )
-        if address.is_cluster_replica and isinstance(reply := (await self._exchange([("READONLY",)]))[0], Refusal):
+        if address.is_cluster_replica and isinstance(
+            reply := (await self._exchange([("READONLY",)]))[0], ServerRefusal
+        ):
             self.close()
             raise Misuse(f"the replica {self.name} refuses READONLY: {reply}. Allow that command, or name a primary")
         if self.facts and not self.is_gateway and (self.has_info or self.connection_count > 1):
@@ -138,7 +140,7 @@ class Server(contextlib.AbstractContextManager["Server"]):
             if not self.has_info:
                 self.close()
                 raise QuorumCacheError(f"the connection to {self.name} broke, and only INFO could rule out a restart")
-            if isinstance(text, Refusal) or facts_in(text).get("run_id") != self.facts.get("run_id"):
+            if isinstance(text, ServerRefusal) or facts_in(text).get("run_id") != self.facts.get("run_id"):
                 self.close()
                 raise QuorumCacheError(f"{self.name} has restarted, or another server has taken its place")
 
@@ -149,12 +151,12 @@ class Server(contextlib.AbstractContextManager["Server"]):
 
     async def ask(self, database: int, commands: Sequence[Command]) -> list[Any]:
         """Return the replies to commands that are safe to repeat. A reply may be a Refusal."""
-        patience = Patience()
+        patience = RetryBudget()
         while True:
             try:
                 return await self.ask_once(database, commands)
-            except Disturbed as fault:
-                await patience.wait(fault)
+            except Disturbed as error:
+                await patience.wait(error)
 
     async def ask_once(self, database: int, commands: Sequence[Command]) -> list[Any]:
         """Do the same as `ask`, but raise Disturbed instead of repeating the commands."""
@@ -164,21 +166,21 @@ class Server(contextlib.AbstractContextManager["Server"]):
             await self.connect()
         if database != self._database:
             (reply,) = await self._exchange([("SELECT", database)])
-            if isinstance(reply, Refusal):
+            if isinstance(reply, ServerRefusal):
                 self._check(reply)
                 raise Misuse(f"{self.name} has no database {database}: {reply}")
             self._database = database
         replies = await self._exchange(commands)
         for command, reply in zip(commands, replies, strict=True):
             for each in reply if command[0] == "EXEC" and type(reply) is list else (reply,):
-                if type(each) is Refusal:
+                if type(each) is ServerRefusal:
                     self._check(each)
         return replies
 
     async def one(self, database: int, *words: str | int | bytes) -> Any:
         """Return the reply to one command that is safe to repeat, and has to succeed."""
         (reply,) = await self.ask(database, [words])
-        if isinstance(reply, Refusal):
+        if isinstance(reply, ServerRefusal):
             raise QuorumCacheError(f"{self.name} refuses {words[0]!s}: {reply}")
         return reply
 
@@ -186,7 +188,7 @@ class Server(contextlib.AbstractContextManager["Server"]):
         """Return the lines of INFO by their names. If the server refuses INFO, return the few that HELLO has."""
         if self.has_info:
             (text,) = await self.ask(0, [("INFO", *sections)])
-            if not isinstance(text, Refusal):
+            if not isinstance(text, ServerRefusal):
                 return facts_in(text)
             self.has_info = False
         hello = dict(pairs_in(await self.one(0, "HELLO", 2)))
@@ -205,7 +207,7 @@ class Server(contextlib.AbstractContextManager["Server"]):
         counts = {0: await self.one(0, "DBSIZE")}
         for database in range(1, _PROBED_DATABASES):
             selected, count, _ = await self.ask(0, [("SELECT", database), ("DBSIZE",), ("SELECT", 0)])
-            if isinstance(selected, Refusal):
+            if isinstance(selected, ServerRefusal):
                 break
             counts[database] = count
         return {database: count for database, count in counts.items() if count}
@@ -258,7 +260,7 @@ class Server(contextlib.AbstractContextManager["Server"]):
         self.send(commands)
         return [await self.receive() for _ in commands]
 
-    def _check(self, refusal: Refusal) -> None:
+    def _check(self, refusal: ServerRefusal) -> None:
         """Raise an error if the refusal concerns the server, and not only one key."""
         text = str(refusal)
         if text.startswith(_TEMPORARY):
@@ -269,7 +271,7 @@ class Server(contextlib.AbstractContextManager["Server"]):
             raise QuorumCacheError(f"{self.name} is full, and import evicts nothing. Give the nodes more --memory-mib")
 
 
-class Patience:
+class RetryBudget:
     """Limits the repetitions of one step."""
 
     def __init__(self) -> None:
@@ -285,13 +287,13 @@ class Patience:
 
 def is_unknown(reply: object) -> bool:
     """Return whether a reply says that the server lacks the command."""
-    return isinstance(reply, Refusal) and str(reply).startswith("ERR unknown")
+    return isinstance(reply, ServerRefusal) and str(reply).startswith("ERR unknown")
 
 
 def checked(replies: list[Any]) -> list[Any]:
     """Return `replies`, or raise the first Refusal among them."""
     for reply in replies:
-        if isinstance(reply, Refusal):
+        if isinstance(reply, ServerRefusal):
             raise reply
     return replies
 

@@ -23,7 +23,7 @@ _UNLIMITED_LOOK_S: Final = 1.0
 _MORE_ROOM: Final = "Raise its maxmemory for the time of the import, or import from a replica or an RDB file"
 
 
-class Source(Server):
+class SourceServer(Server):
     """Its requests raise an error if the server has too little room, or has evicted a key."""
 
     def __init__(self, address: Address, name: str) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from quorumcache.core.model import VALUE_BYTES_MAX
-from quorumcache.ops.transfer.server import ASKED_BYTES_MAX, Command, Refusal, Server, checked, pairs_in
+from quorumcache.ops.transfer.server import ASKED_BYTES_MAX, Command, Server, ServerRefusal, checked, pairs_in
 from quorumcache.ops.transfer.streams import stream_pages
 
 #: A part of a string, a list's item, a member, (score, member), (field, value, expiry in ms or 0), or a command that
@@ -36,7 +36,7 @@ _COPIED_KINDS: Final = tuple(_LENGTH_COMMANDS)
 
 
 @dataclass(slots=True)
-class Value:
+class ServerValue:
     """A key at one server, with its first page."""
 
     server: Server
@@ -96,9 +96,9 @@ class Value:
             yield [("PEXPIREAT", self.key, *expiry)]
 
 
-async def read_groups(server: Server, database: int, keys: Sequence[bytes]) -> AsyncIterator[list[Value]]:
+async def read_groups(server: Server, database: int, keys: Sequence[bytes]) -> AsyncIterator[list[ServerValue]]:
     """Yield the values of `keys` in their order, as many at a time as the server has room for."""
-    group, size_bytes = list[Value](), 0
+    group, size_bytes = list[ServerValue](), 0
     for value in await _describe(server, database, keys):
         if group and size_bytes + min(value.size_bytes, READ_BYTES) > server.asked_bytes:
             yield await _load(group)
@@ -109,10 +109,10 @@ async def read_groups(server: Server, database: int, keys: Sequence[bytes]) -> A
         yield await _load(group)
 
 
-async def read_values(server: Server, database: int, like: Sequence[Value]) -> list[Value]:
+async def read_values(server: Server, database: int, like: Sequence[ServerValue]) -> list[ServerValue]:
     """Return a server's values for the keys of a group from another server. Equal types save a round trip."""
     values = [
-        Value(server, database, each.key, each.kind, each.size_bytes, page_items=each.page_items) for each in like
+        ServerValue(server, database, each.key, each.kind, each.size_bytes, page_items=each.page_items) for each in like
     ]
     unsure = [number for number, each in enumerate(like) if each.kind not in _COPIED_KINDS or each.kind == "stream"]
     for number, value in zip(unsure, await _describe(server, database, [like[n].key for n in unsure]), strict=True):
@@ -125,7 +125,7 @@ def bytes_in(words: Item) -> int:
     return sum([len(word) for word in words if type(word) is bytes])
 
 
-async def _describe(server: Server, database: int, keys: Sequence[bytes]) -> list[Value]:
+async def _describe(server: Server, database: int, keys: Sequence[bytes]) -> list[ServerValue]:
     """Return values that lack their first page and expiry time."""
     # Redis looks at five items by default, and could miss a large one.
     samples = ("SAMPLES", PAGE_ITEMS) if server.asked_bytes < ASKED_BYTES_MAX else ()
@@ -133,11 +133,11 @@ async def _describe(server: Server, database: int, keys: Sequence[bytes]) -> lis
     replies = await server.ask(database, questions)
     values = []
     for key, (kind, size_bytes) in zip(keys, pairs_in(replies), strict=True):
-        if isinstance(kind, Refusal):
-            values.append(Value(server, database, key, "unknown", problem=f"{server.name} answers: {kind}"))
+        if isinstance(kind, ServerRefusal):
+            values.append(ServerValue(server, database, key, "unknown", problem=f"{server.name} answers: {kind}"))
             continue
-        size_bytes = _GUESSED_BYTES if isinstance(size_bytes, Refusal) else size_bytes or 0
-        values.append(value := Value(server, database, key, kind.decode(errors="replace"), size_bytes))
+        size_bytes = _GUESSED_BYTES if isinstance(size_bytes, ServerRefusal) else size_bytes or 0
+        values.append(value := ServerValue(server, database, key, kind.decode(errors="replace"), size_bytes))
         if value.kind not in _COPIED_KINDS and value.kind != "none":
             value.problem = f"the type {value.kind} does not exist here"
     # The length of a string decides how it is read, so an estimate is not enough.
@@ -155,7 +155,7 @@ async def _describe(server: Server, database: int, keys: Sequence[bytes]) -> lis
     return values
 
 
-async def _load(values: list[Value], attempts: int = _READ_ATTEMPTS) -> list[Value]:
+async def _load(values: list[ServerValue], attempts: int = _READ_ATTEMPTS) -> list[ServerValue]:
     """Read the first page and the expiry time of each value. Describe a key again if it has another type."""
     if not values:
         return values
@@ -166,10 +166,10 @@ async def _load(values: list[Value], attempts: int = _READ_ATTEMPTS) -> list[Val
     for _, value in wanted:
         value.page_bytes = min(READ_BYTES, server.asked_bytes)
     reads = [each for _, value in wanted for each in (("PEXPIRETIME", value.key), _read_command(value, 0))]
-    refused: dict[int, Refusal] = {}
+    refused: dict[int, ServerRefusal] = {}
     for (number, value), (expires_ms, reply) in zip(wanted, pairs_in(await server.ask(database, reads)), strict=True):
-        if isinstance(reply, Refusal) or isinstance(expires_ms, Refusal):
-            refused[number] = reply if isinstance(reply, Refusal) else expires_ms
+        if isinstance(reply, ServerRefusal) or isinstance(expires_ms, ServerRefusal):
+            refused[number] = reply if isinstance(reply, ServerRefusal) else expires_ms
         elif expires_ms == -2 or reply is None:
             value.kind = "none"
         else:
@@ -179,13 +179,13 @@ async def _load(values: list[Value], attempts: int = _READ_ATTEMPTS) -> list[Val
         if value.kind == "string" and value.cursor and value.size_bytes <= READ_BYTES:
             try:  # The source has no room for this string, but it has to be written in one piece.
                 value.first, value.cursor = [(b"".join([page[0][0] async for page in value.pages()]),)], 0
-            except Refusal as refusal:
+            except ServerRefusal as refusal:
                 refused[number] = refusal
     hashes = {n: command for n, value in wanted if (command := _expiry_command(value, value.first))}
     for number, times in zip(hashes, await server.ask(database, list(hashes.values())), strict=True):
         try:
             values[number].first = _with_expiry(values[number].first, times)
-        except Refusal as refusal:
+        except ServerRefusal as refusal:
             refused[number] = refusal
     if attempts > 1:
         again = await _load(await _describe(server, database, [values[n].key for n in refused]), attempts - 1)
@@ -197,7 +197,7 @@ async def _load(values: list[Value], attempts: int = _READ_ATTEMPTS) -> list[Val
     return values
 
 
-def _read_command(value: Value, cursor: int) -> Command:
+def _read_command(value: ServerValue, cursor: int) -> Command:
     match value.kind:
         case "string" if value.size_bytes <= value.page_bytes:
             return ("GET", value.key)  # Unlike GETRANGE, it tells an empty string from a key that has just expired.
@@ -210,7 +210,7 @@ def _read_command(value: Value, cursor: int) -> Command:
     return (_SCAN_COMMANDS[value.kind], value.key, cursor, "COUNT", value.page_items)
 
 
-def _page_in(reply: Any, value: Value, cursor: int) -> tuple[Sequence[Item], int]:
+def _page_in(reply: Any, value: ServerValue, cursor: int) -> tuple[Sequence[Item], int]:
     """Return the items in the reply to `_read_command`, and the next cursor."""
     match value.kind:
         case "string":
@@ -227,16 +227,16 @@ def _page_in(reply: Any, value: Value, cursor: int) -> tuple[Sequence[Item], int
     return (), int(reply >= value.page_items)
 
 
-def _expiry_command(value: Value, items: Sequence[Item]) -> Command:
+def _expiry_command(value: ServerValue, items: Sequence[Item]) -> Command:
     """Return the command that reads when the fields in `items` expire, or () if none can."""
     if value.kind != "hash" or not items or not value.server.has_field_expiry:
         return ()
     return ("HPEXPIRETIME", value.key, "FIELDS", len(items), *(item[0] for item in items))
 
 
-def _with_expiry(items: Sequence[Item], times: list[int] | Refusal | None) -> Sequence[Item]:
+def _with_expiry(items: Sequence[Item], times: list[int] | ServerRefusal | None) -> Sequence[Item]:
     """Return the fields with their expiry times, except those that are gone. Raises Refusal."""
-    if isinstance(times, Refusal):
+    if isinstance(times, ServerRefusal):
         if "needs compare-and-set" in str(times):  # Fields do not expire in a gateway's plain or mixed database.
             return items
         raise times

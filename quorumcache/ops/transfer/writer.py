@@ -13,8 +13,8 @@ from typing import Any, Final, TypeAlias
 
 from quorumcache.ops.transfer.fingerprints import Digest, summarize
 from quorumcache.ops.transfer.patches import PATCHED_KINDS, Patch
-from quorumcache.ops.transfer.server import Command, Disturbed, Patience, Refusal, Server, checked
-from quorumcache.ops.transfer.values import Value, bytes_in, read_values
+from quorumcache.ops.transfer.server import Command, Disturbed, RetryBudget, Server, ServerRefusal, checked
+from quorumcache.ops.transfer.values import ServerValue, bytes_in, read_values
 
 UNFINISHED: Final = b"quorumcache:import:unfinished"
 #: The limits of one transaction. The gateway would run a much larger one command by command.
@@ -24,8 +24,8 @@ _STEP_COMMANDS_MAX: Final = 4096
 _STREAM_ATTEMPTS: Final = 4
 
 #: Reads the cluster's keys of these values, and returns the values that are to be written.
-Choice: TypeAlias = Callable[[list[Value]], Awaitable[list[Value]]]
-_Step: TypeAlias = dict[bytes, tuple[Value, list[Command]]]
+Choice: TypeAlias = Callable[[list[ServerValue]], Awaitable[list[ServerValue]]]
+_Step: TypeAlias = dict[bytes, tuple[ServerValue, list[Command]]]
 
 
 class Writer:
@@ -40,22 +40,22 @@ class Writer:
         self._tick = tick
         self._written_bytes = 0
         #: The values that `replace` has written in one atomic step.
-        self.committed: list[Value] = []
+        self.committed: list[ServerValue] = []
         #: The large values that `replace` has written, and those that the cluster has refused.
-        self.others: list[Value] = []
+        self.others: list[ServerValue] = []
 
     async def discard(self, key: bytes) -> None:
         """Delete an unfinished key."""
         await self._target.one(self._database, "DEL", key)
         await self._target.one(self._database, "SREM", UNFINISHED, key)
 
-    async def add_strings(self, values: Sequence[Value]) -> set[bytes]:
+    async def add_strings(self, values: Sequence[ServerValue]) -> set[bytes]:
         """Create small strings that the cluster lacks, without reading them first. Return the created keys."""
         commands = [(*page[0], "NX") for value in values async for page in value.commands()]
         replies = await self._target.ask(self._database, commands)
         return {value.key for value, reply in zip(values, replies, strict=True) if reply == b"OK"}
 
-    async def replace(self, values: Sequence[Value], choose: Choice | None) -> None:
+    async def replace(self, values: Sequence[ServerValue], choose: Choice | None) -> None:
         """Give keys these values, or delete them if their kind is "none". Without `choose`, write all of them."""
         step: _Step = {}
         step_bytes = step_commands = 0
@@ -67,7 +67,7 @@ class Writer:
                         self.others.append(value)
                         await self._replace_large(value)
                     continue
-            except Refusal as refusal:
+            except ServerRefusal as refusal:
                 self._refused(value.key, str(refusal))
                 continue
             size_bytes = sum(map(bytes_in, commands))
@@ -86,7 +86,7 @@ class Writer:
         try:
             checked([*queued, replies])
             checked(replies)
-        except Refusal as refusal:
+        except ServerRefusal as refusal:
             if len(step) != 1:
                 # If the other commands have taken effect, the keys have this import's values now.
                 for key, each in step.items():
@@ -105,7 +105,7 @@ class Writer:
 
         If a program changes one of the keys after `choose` has read it, nothing is written, and `choose` reads again.
         """
-        target, patience = self._target, Patience()
+        target, patience = self._target, RetryBudget()
         while True:
             try:
                 if choose is not None and step:
@@ -119,20 +119,20 @@ class Writer:
                 if replies[-1] is not None:
                     return step, replies
                 raise Disturbed("programs keep changing the cluster's keys while the import writes them")
-            except Disturbed as fault:
-                await patience.wait(fault)
+            except Disturbed as error:
+                await patience.wait(error)
 
-    async def _replace_large(self, value: Value) -> None:
+    async def _replace_large(self, value: ServerValue) -> None:
         checked(await self._target.ask(self._database, [("SADD", UNFINISHED, value.key)]))
         self._written_bytes = 0
         try:
             await (self._patch(value) if value.kind in PATCHED_KINDS else self._rewrite(value))
-        except Refusal:
+        except ServerRefusal:
             await self.discard(value.key)
             raise
         await self._target.one(self._database, "SREM", UNFINISHED, value.key)
 
-    async def _rewrite(self, value: Value) -> None:
+    async def _rewrite(self, value: ServerValue) -> None:
         length = 0
         async for page in value.commands():
             commands: list[Command] = []
@@ -143,7 +143,7 @@ class Writer:
                     commands.append(("LTRIM", value.key, 0, length - 1))
             checked(await self._send(value, commands))
 
-    async def _patch(self, value: Value) -> None:
+    async def _patch(self, value: ServerValue) -> None:
         with closing(Patch(value.kind, value.key)) as patch:
             digest = Digest(value, 0)
             async for page in value.pages():
@@ -165,20 +165,20 @@ class Writer:
                 patch.forget_present()
                 await self._target.one(self._database, "DEL", value.key)
             else:
-                raise Refusal("the copy of the stream differs from the original")
+                raise ServerRefusal("the copy of the stream differs from the original")
         if value.expires_ms:
             checked(await self._send(value, [("PEXPIREAT", value.key, value.expires_ms)]))
 
-    async def _has(self, value: Value, digest: Digest) -> bool:
+    async def _has(self, value: ServerValue, digest: Digest) -> bool:
         (present,) = await read_values(self._target, self._database, [value])
         return (await summarize(present)).fingerprint.lasting == digest.fingerprint().lasting
 
-    async def _apply(self, patch: Patch, value: Value) -> None:
+    async def _apply(self, patch: Patch, value: ServerValue) -> None:
         for commands in patch.commands():
             replies = await self._send(value, commands)
             checked([reply for reply in replies if value.kind != "stream" or not _is_about_order(reply)])
 
-    async def _send(self, value: Value, commands: list[Command]) -> list[object]:
+    async def _send(self, value: ServerValue, commands: list[Command]) -> list[object]:
         self._tick(f". Writing a large {value.kind}: {self._written_bytes >> 10:,} KiB")
         self._written_bytes += sum(map(bytes_in, commands))
         return await self._target.ask(self._database, commands)
@@ -187,17 +187,18 @@ class Writer:
 def _is_about_order(reply: object) -> bool:
     """Return whether a stream refuses a command because of its present ids or groups."""
     return (
-        isinstance(reply, Refusal) and re.search(r"smaller than|exhausted|^BUSYGROUP|^NOGROUP", str(reply)) is not None
+        isinstance(reply, ServerRefusal)
+        and re.search(r"smaller than|exhausted|^BUSYGROUP|^NOGROUP", str(reply)) is not None
     )
 
 
 async def unfinished_keys(server: Server, database: int) -> list[bytes]:
     """Return the keys of a database that an import has written only in part."""
     (keys,) = await server.ask(database, [("SMEMBERS", UNFINISHED)])
-    return [] if isinstance(keys, Refusal) else keys  # A database without sets has no such keys either.
+    return [] if isinstance(keys, ServerRefusal) else keys  # A database without sets has no such keys either.
 
 
-async def _commands_if_small(value: Value) -> list[Command] | None:
+async def _commands_if_small(value: ServerValue) -> list[Command] | None:
     """Return all commands that write a value, or None if they do not fit into one step."""
     if value.kind == "none":
         return [("DEL", value.key)]

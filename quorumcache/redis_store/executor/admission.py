@@ -19,7 +19,7 @@ KEY_COST_BYTES: Final = 1300
 _WEIGHT: Final = 1 / 8
 
 
-class Admission:
+class WriteAdmission:
     """If one write has waited for `wait_s_max`, all begin. Writes wait only between `update` and `open`."""
 
     def __init__(self, wait_s_max: float) -> None:

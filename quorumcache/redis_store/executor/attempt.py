@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.executor.job import DROPPED, Job, TooLarge, Wait
-from quorumcache.redis_store.executor.turns import Turns
-from quorumcache.redis_store.executor.waiters import Waiter, Waiters
+from quorumcache.redis_store.errors import ErrorReply
+from quorumcache.redis_store.executor.job import DROPPED, CommandJob, TooLarge, Wait
+from quorumcache.redis_store.executor.turns import GatewayTurns
+from quorumcache.redis_store.executor.waiters import Waiters, WaitingJob
 from quorumcache.redis_store.keyspace.view import JOINED_BYTES_MAX, NotLoaded, View
 from quorumcache.redis_store.records import kind_in
 
@@ -21,16 +21,16 @@ class Attempt:
 
     __slots__ = ("_claimed", "_turns", "_waiters", "blocked", "replies", "view")
 
-    def __init__(self, view: View, waiters: Waiters, turns: Turns, claimed: list[Waiter]) -> None:
+    def __init__(self, view: View, waiters: Waiters, turns: GatewayTurns, claimed: list[WaitingJob]) -> None:
         self.view = view
         self._waiters = waiters
         self._turns = turns
         self._claimed = claimed
-        self.replies: dict[Job, Any] = {}
+        self.replies: dict[CommandJob, Any] = {}
         #: The jobs that began to wait. Some may be in `replies` too, because a later job served them.
-        self.blocked: list[Waiter] = []
+        self.blocked: list[WaitingJob] = []
 
-    def run(self, jobs: list[Job]) -> None:
+    def run(self, jobs: list[CommandJob]) -> None:
         """Run the jobs in order. Waiting jobs come first, so that a later command cannot take their items."""
         view, awaited = self.view, self._waiters.by_slot
         if awaited:
@@ -43,10 +43,10 @@ class Attempt:
             if joined_bytes > JOINED_BYTES_MAX:
                 raise TooLarge("ERR these jobs read too much together")  # The batch is split.
             view.joined_bytes = 0
-            result = Fault(DROPPED) if job.is_unwanted() else self._result_of(job.run)
+            result = ErrorReply(DROPPED) if job.is_unwanted() else self._result_of(job.run)
             joined_bytes += view.joined_bytes
             if type(result) is Wait:
-                self.blocked.append(Waiter(job, result, view.now_us))
+                self.blocked.append(WaitingJob(job, result, view.now_us))
             else:
                 self.replies[job] = result
             if awaited or self.blocked:
@@ -63,8 +63,8 @@ class Attempt:
             return run(view)
         except TooLarge:
             raise
-        except Fault as fault:
-            return fault.as_reply()
+        except ErrorReply as error:
+            return error.as_reply()
         except NotLoaded:
             return None  # The view notes what is missing. Later jobs still run, so that all is loaded together.
 
@@ -83,7 +83,7 @@ class Attempt:
                 if waiter in fresh or self._claim(waiter):
                     self._wake(waiter)
 
-    def _wake(self, waiter: Waiter) -> None:
+    def _wake(self, waiter: WaitingJob) -> None:
         ready_count = len(self.view.ready)
         result = self._result_of(waiter.wait.run)
         if type(result) is Wait:
@@ -91,7 +91,7 @@ class Attempt:
         else:
             self.replies[waiter.job] = result
 
-    def _claim(self, waiter: Waiter) -> bool:
+    def _claim(self, waiter: WaitingJob) -> bool:
         if waiter.claimed_by is None:
             waiter.claimed_by = self._claimed
             self._claimed.append(waiter)

@@ -14,14 +14,14 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorumcache.core.client.exact.draft import Change, Creating, Unconditional
+from quorumcache.core.client.exact.draft import Creating, Replacement, Unconditional
 from quorumcache.core.client.outcome import Decided, Failed, Outcome
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.pipeline import line_up_pipeline
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.requests import ChangeSlot, ReadSlot
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
-from quorumcache.redis_store.errors import Fault, fault_of
+from quorumcache.redis_store.errors import ErrorReply, fault_of
 from quorumcache.redis_store.executor.attempt import Attempt
 from quorumcache.redis_store.executor.checks import Checks
 from quorumcache.redis_store.executor.commits import (
@@ -33,7 +33,7 @@ from quorumcache.redis_store.executor.commits import (
     write_outside,
 )
 from quorumcache.redis_store.executor.eviction import Eviction
-from quorumcache.redis_store.executor.job import Job, TooLarge
+from quorumcache.redis_store.executor.job import CommandJob, TooLarge
 from quorumcache.redis_store.executor.loader import Loader
 from quorumcache.redis_store.executor.memory import ReplyMemory
 from quorumcache.redis_store.executor.moves import Moves
@@ -47,10 +47,10 @@ from quorumcache.redis_store.executor.store import (
     version_after,
 )
 from quorumcache.redis_store.executor.sweeper import Sweeper
-from quorumcache.redis_store.executor.turns import Turns
-from quorumcache.redis_store.executor.waiters import Waiter, Waiters
-from quorumcache.redis_store.homes import MOVING_KINDS
-from quorumcache.redis_store.keyspace.view import Event, Name, Snapshot, Tally, View
+from quorumcache.redis_store.executor.turns import GatewayTurns
+from quorumcache.redis_store.executor.waiters import Waiters, WaitingJob
+from quorumcache.redis_store.keyspace.view import Event, LookupTally, Name, RecordSnapshot, View
+from quorumcache.redis_store.location import MOVING_KINDS
 from quorumcache.redis_store.records import Record, kind_in
 
 #: The limit of keys that one job may name.
@@ -61,7 +61,8 @@ TOO_MANY_KEYS: Final = (
     f"ERR one atomic step may use {KEYS_MAX} keys, or {USED_KEYS_MAX} with those that SORT or a script looks up: "
     "split it"
 )
-#: A write with more keys uses `Job.fallback`, if it has one, because a larger commit could time out on busy nodes.
+#: A write with more keys uses `CommandJob.fallback`, if it has one, because a larger commit could time out on busy
+#: nodes.
 BULK_KEYS_MAX: Final = 1024
 #: A batch asks for priority (priority.py) after it has had conflicts for this time.
 _LOSING_S: Final = 0.1
@@ -79,13 +80,13 @@ class Services:
     space: Operations
     pages: PageCache
     waiters: Waiters
-    turns: Turns
+    turns: GatewayTurns
     priority: Priority
     sweeper: Sweeper
     checks: Checks
     moves: Moves
     eviction: Eviction
-    tally: Tally
+    tally: LookupTally
     new_limit: Callable[[], ReplyMemory]
     #: Takes the events of a commit, and the versions of the keys that it wrote.
     committed: Callable[[list[Event], dict[bytes, bytes]], None]
@@ -95,7 +96,7 @@ class Services:
     is_stopped: Callable[[], bool]
 
 
-class Batch:
+class JobBatch:
     """Runs `jobs` until each has its reply or waits for a key. `names` has the keys of all jobs.
 
     At the end, the batch calls `ended(has_succeeded)`.
@@ -118,15 +119,15 @@ class Batch:
     )
 
     def __init__(
-        self, services: Services, jobs: list[Job], names: dict[bytes, Name], ended: Callable[[bool], object]
+        self, services: Services, jobs: list[CommandJob], names: dict[bytes, Name], ended: Callable[[bool], object]
     ) -> None:
         self._services = services
         self._jobs = jobs
         self._names = names
         self._ended = ended
         self._is_write = any(job.is_write for job in jobs)
-        self._snapshot = Snapshot(services.pages.get, services.checks.losses(services.space))
-        self._claimed: list[Waiter] = []
+        self._snapshot = RecordSnapshot(services.pages.get, services.checks.losses(services.space))
+        self._claimed: list[WaitingJob] = []
         self._attempt: Attempt | None = None
         self._has_proposed = False
         #: The outcomes of the operations that `start` has sent, with None for those that are still in flight.
@@ -161,7 +162,7 @@ class Batch:
             slot, Unconditional(Creating(self._change, self._has_unwanted) if may_be_new else self._change)
         )
 
-    def _change(self, header: bytes, salted: bytes, now_us: int) -> Change | None:
+    def _change(self, header: bytes, salted: bytes, now_us: int) -> Replacement | None:
         view = self._try_alone(record_of(header, salted), now_us)
         self._has_proposed = view is not None
         return None if view is None else next(iter(changes_of(view).values()), None)
@@ -249,8 +250,8 @@ class Batch:
                 with closing(Loader(services.space, self._snapshot, services.new_limit(), services.checks)) as loader:
                     versions = await self._commit_with_room(loader, outcomes)
                 await services.moves.finish_deletions(self._view)
-            except (Fault, QuorumCacheError) as error:
-                await self._recover(error if isinstance(error, Fault) else self._fault_of(error))
+            except (ErrorReply, QuorumCacheError) as error:
+                await self._recover(error if isinstance(error, ErrorReply) else self._fault_of(error))
             else:
                 self._succeed(versions)
         except Exception as bug:  # noqa: BLE001 - a bug must not leave clients waiting; their connections report it
@@ -282,7 +283,7 @@ class Batch:
                 raise doubt
             return versions
 
-    def _fault_of(self, error: QuorumCacheError) -> Fault:
+    def _fault_of(self, error: QuorumCacheError) -> ErrorReply:
         fault = fault_of(error)
         if str(fault).startswith("OOM") and isinstance(error, Unavailable) and self._attempt is not None:
             only_deletes = all(root.data is None for root in self._attempt.view.roots.values())
@@ -381,27 +382,29 @@ class Batch:
 
     def _check_time(self, reason: str) -> None:
         if asyncio.get_running_loop().time() > self._jobs[-1].deadline_s:
-            raise Fault(f"UNAVAILABLE the command's time is over, because {reason}. Nothing was written: try again")
+            raise ErrorReply(
+                f"UNAVAILABLE the command's time is over, because {reason}. Nothing was written: try again"
+            )
 
     # --- the end ---
 
-    async def _recover(self, fault: Fault) -> None:
+    async def _recover(self, error: ErrorReply) -> None:
         """End a batch that failed. If one job or the batch's size may be the cause, try smaller parts first."""
         jobs = self._jobs
-        if len(jobs) > 1 and str(fault).startswith(("ERR", "NOPERM")):
+        if len(jobs) > 1 and str(error).startswith(("ERR", "NOPERM")):
             self._release({})
             results: list[bool] = []
             for half in (jobs[: len(jobs) // 2], jobs[len(jobs) // 2 :]):
                 ended: asyncio.Queue[bool] = asyncio.Queue(1)
                 names = {slot: name for job in half for slot, name in job.names.items()}
-                Batch(self._services, half, names, ended.put_nowait).start()
+                JobBatch(self._services, half, names, ended.put_nowait).start()
                 results.append(await ended.get())
             self._ended(any(results))
-        elif isinstance(fault, TooLarge) and jobs[0].fallback is not None:
+        elif isinstance(error, TooLarge) and jobs[0].fallback is not None:
             self._release({})
             self._answer_all(await jobs[0].fallback())
         else:
-            self._answer_all(fault)
+            self._answer_all(error)
 
     def _answer_all(self, reply: Any) -> None:
         """Give all jobs the same reply.
@@ -410,7 +413,7 @@ class Batch:
         too, because a commit with an unknown outcome may have popped its item. If the reply is UNAVAILABLE, nothing was
         written, so that job goes on waiting.
         """
-        is_harmless = isinstance(reply, Fault) and str(reply).startswith("UNAVAILABLE")
+        is_harmless = isinstance(reply, ErrorReply) and str(reply).startswith("UNAVAILABLE")
         self._release({} if is_harmless or self._attempt is None else dict.fromkeys(self._attempt.replies, reply))
         self._ended(not isinstance(reply, Exception))
         for job in self._jobs:
@@ -442,7 +445,7 @@ class Batch:
             if job in replies:
                 job.done(replies[job])
 
-    def _release(self, replies: dict[Job, Any]) -> None:
+    def _release(self, replies: dict[CommandJob, Any]) -> None:
         """Answer the waiting jobs that this batch has run (waiters.py). A job that is not in `replies` waits again."""
         for waiter in self._claimed:
             if waiter.job in replies:

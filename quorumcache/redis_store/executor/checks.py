@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import PUT, slot_parts
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor.store import change_record, read_records
-from quorumcache.redis_store.homes import is_in_move, stage_in
-from quorumcache.redis_store.keyspace.pages import Pages
-from quorumcache.redis_store.keyspace.view import NotLoaded, Snapshot, View
+from quorumcache.redis_store.keyspace.pages import ValuePages
+from quorumcache.redis_store.keyspace.view import NotLoaded, RecordSnapshot, View
+from quorumcache.redis_store.location import is_in_move, stage_in
 from quorumcache.redis_store.records import BODY_AT, ENDED, Record, head_of, id_in
 from quorumcache.redis_store.salts import NEW, NO_LOSSES, SETTLED, losses_of
 
@@ -71,7 +71,7 @@ class Checks:
             return False
         try:
             pages = await pages_below(database, root)
-        except Fault:
+        except ErrorReply:
             return True  # Commands report the invalid bytes, and can delete the key.
         if pages is None:
             return False
@@ -94,21 +94,21 @@ class Checks:
 
 async def keep_owner(database: Database, slot: bytes, value_id: bytes) -> bool:
     """Write the owner record of the value in `slot` if it is gone. Return False if a sweep has ended the value."""
-    owner, change = database.owner_slot(value_id), Change(PUT, slot_parts(slot)[1])
+    owner, change = database.owner_slot(value_id), Replacement(PUT, slot_parts(slot)[1])
     if not database.may_write(owner):
         return True
     return (await change_record(database, owner, lambda now: change if now.data is None else None)).data != ENDED
 
 
 async def pages_below(database: Database, root: Record) -> list[bytes] | None:
-    """Return the slots of a root's pages, or None if a branch is gone. Raises Fault for invalid bytes."""
-    head, snapshot = head_of(root.data), Snapshot(lambda slot: None)
+    """Return the slots of a root's pages, or None if a branch is gone. Raises ErrorReply for invalid bytes."""
+    head, snapshot = head_of(root.data), RecordSnapshot(lambda slot: None)
     assert head is not None
     assert root.data is not None
     while True:
         view = View(snapshot, 0)
         try:
-            numbers = Pages(view, database, head).numbers(root.data[BODY_AT:])
+            numbers = ValuePages(view, database, head).numbers(root.data[BODY_AT:])
         except NotLoaded:
             if not await load_pages(database, view):
                 return None

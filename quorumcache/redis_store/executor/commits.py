@@ -6,21 +6,21 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Committed, Outcome
 from quorumcache.core.client.transaction.marks import Content
 from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.driver.exact.transaction import commit
 from quorumcache.driver.pipeline import run_pipeline
 from quorumcache.errors import InvalidValue, OutcomeUnknown, QuorumCacheError, Unavailable
-from quorumcache.redis_store import homes
+from quorumcache.redis_store import location
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor.job import TooLarge
 from quorumcache.redis_store.executor.loader import Loader
 from quorumcache.redis_store.executor.store import end_generation, put_records, raise_if_failed, write_records
 from quorumcache.redis_store.executor.sweeper import STAGING_S_MAX, Sweeper
-from quorumcache.redis_store.keyspace.view import Snapshot, View
+from quorumcache.redis_store.keyspace.view import RecordSnapshot, View
 from quorumcache.redis_store.records import Record, head_of, id_in, is_owner, kind_in
 from quorumcache.redis_store.salts import NEW, SETTLED, evictable_salt, root_salt
 
@@ -142,7 +142,7 @@ async def repeat_commit(view: View, loader: Loader) -> dict[bytes, bytes] | None
     return versions
 
 
-def changes_of(view: View) -> dict[bytes, Change]:
+def changes_of(view: View) -> dict[bytes, Replacement]:
     """Return the writes of roots that a complete view needs."""
     loaded = view.snapshot.roots
     return {
@@ -155,19 +155,19 @@ def changes_of(view: View) -> dict[bytes, Change]:
     }
 
 
-def _change_of(view: View, slot: bytes, record: Record) -> Change:
+def _change_of(view: View, slot: bytes, record: Record) -> Replacement:
     snapshot, database = view.snapshot, view.names[slot].database
     kind = snapshot.roots[slot].outside
     if kind and database.adopts and (record.data is None or kind_in(record.data) == kind):
         fields = snapshot.places[slot].fields[kind]
-        change = homes.merged(record, kind, fields, snapshot.losses, database.latest_expiry_us())
+        change = location.merged(record, kind, fields, snapshot.losses, database.latest_expiry_us())
         view.salts[slot] = change.salt
         return change
     if record.data is None:
-        return Change(DELETE)
+        return Replacement(DELETE)
     if slot not in view.salts:
         view.salts[slot] = _salt_of(view, slot, record)
-    return Change(PUT, record.data, record.expires_at_us, view.salts[slot])
+    return Replacement(PUT, record.data, record.expires_at_us, view.salts[slot])
 
 
 def _salt_of(view: View, slot: bytes, record: Record) -> bytes:
@@ -175,8 +175,8 @@ def _salt_of(view: View, slot: bytes, record: Record) -> bytes:
         return evictable_salt()
     loaded = view.snapshot.roots[slot]
     # A database that adopts fields has found the loaded root alone before any command could change it.
-    was_alone = view.names[slot].database.adopts or homes.stage_in(loaded) == SETTLED
-    is_settled = head.kind not in homes.MOVING_KINDS or (was_alone and _is_root_of(loaded, head.kind))
+    was_alone = view.names[slot].database.adopts or location.stage_in(loaded) == SETTLED
+    is_settled = head.kind not in location.MOVING_KINDS or (was_alone and _is_root_of(loaded, head.kind))
     return root_salt(view.snapshot.losses, SETTLED if is_settled else NEW)
 
 
@@ -206,7 +206,7 @@ def database_of(view: View) -> Database:
 
 
 async def _rename_in_two_steps(
-    database: Database, snapshot: Snapshot, changes: dict[bytes, Change]
+    database: Database, snapshot: RecordSnapshot, changes: dict[bytes, Replacement]
 ) -> dict[bytes, bytes] | None:
     """Write the new key, then delete the old one unless it was written meanwhile. Return None after a conflict."""
     (new, put), (old, delete) = changes.items()
@@ -215,7 +215,7 @@ async def _rename_in_two_steps(
         return None
     with after_commit():
         if not isinstance(await commit(database.strings, {old: snapshot.roots[old].version}, {old: delete}), Committed):
-            raise Fault("another client has used the old key")
+            raise ErrorReply("another client has used the old key")
     return result.versions | {old: b""}
 
 
@@ -226,7 +226,7 @@ async def _stage(database: Database, pages: list[tuple[bytes, bytes]]) -> dict[b
     """
     if not pages:
         return {}
-    owners = {slot: Change(PUT, content) for slot, content in pages if is_owner(slot_parts(slot)[1])}
+    owners = {slot: Replacement(PUT, content) for slot, content in pages if is_owner(slot_parts(slot)[1])}
     try:
         async with asyncio.timeout(STAGING_S_MAX):
             versions = await put_records(database, owners)
@@ -245,5 +245,5 @@ def after_commit() -> Iterator[None]:
     """Turn errors into OUTCOMEUNKNOWN, because they would otherwise claim that nothing was written."""
     try:
         yield
-    except (Fault, QuorumCacheError) as error:
-        raise Fault(f"OUTCOMEUNKNOWN written, but an older value may still be there: {error}") from None
+    except (ErrorReply, QuorumCacheError) as error:
+        raise ErrorReply(f"OUTCOMEUNKNOWN written, but an older value may still be there: {error}") from None

@@ -16,7 +16,7 @@ from functools import partial
 from itertools import repeat
 from typing import Any, Final
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Decided, Failed, Room
 from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.model import DELETE, slot_parts
@@ -25,8 +25,8 @@ from quorumcache.driver.pipeline import run_pipeline
 from quorumcache.driver.runtime.requests import ChangeSlot
 from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.executor.admission import KEY_COST_BYTES, Admission
+from quorumcache.redis_store.errors import ErrorReply
+from quorumcache.redis_store.executor.admission import KEY_COST_BYTES, WriteAdmission
 from quorumcache.redis_store.executor.sweeper import Sweeper
 from quorumcache.redis_store.executor.victims import Victim, Victims
 from quorumcache.redis_store.keyspace.view import Event, Name, View
@@ -63,10 +63,10 @@ class _Namespace:
     def __init__(self, parts: list[Database], idle_s: Callable[[bytes], float | None]) -> None:
         self.space = parts[0].strings
         self.op_time_s = self.space.configuration.op_time_us / 1e6
-        self.admission = Admission(self.op_time_s / 2)
+        self.admission = WriteAdmission(self.op_time_s / 2)
         self.victims = Victims(parts, idle_s)
         self.is_tended = self.is_short = False
-        #: The next question is due at this time, or at this `Admission.grown_bytes`.
+        #: The next question is due at this time, or at this `WriteAdmission.grown_bytes`.
         self.ask_at_s = self.ask_at_bytes = 0.0
         #: The largest value that nodes have refused since the last question, and whether more than f did.
         self.refused_bytes = 0
@@ -216,7 +216,7 @@ class Eviction:
         try:
             while await self._round(namespace):
                 pass
-        except (Fault, QuorumCacheError) as error:
+        except (ErrorReply, QuorumCacheError) as error:
             _LOG.warning("could not evict keys: %s", error)
             namespace.resting_until_s = time.monotonic() + namespace.op_time_s / 5
             namespace.admission.open()
@@ -297,5 +297,5 @@ class Eviction:
         return not all(isinstance(outcome, Failed) for outcome in outcomes)
 
 
-def _delete_if(version: bytes, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
-    return Change(DELETE) if header and version_of(header) == version else None
+def _delete_if(version: bytes, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
+    return Replacement(DELETE) if header and version_of(header) == version else None

@@ -15,25 +15,25 @@ from typing import Any, Final
 from quorumcache.core.client.outcome import Found
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.pipeline import run_pipeline
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.executor.batch import Batch, Services
+from quorumcache.redis_store.errors import ErrorReply
+from quorumcache.redis_store.executor.batch import JobBatch, Services
 from quorumcache.redis_store.executor.checks import Checks
 from quorumcache.redis_store.executor.eviction import POLICIES, Eviction
-from quorumcache.redis_store.executor.job import Job
+from quorumcache.redis_store.executor.job import CommandJob
 from quorumcache.redis_store.executor.memory import ReplyMemory
 from quorumcache.redis_store.executor.moves import Moves
-from quorumcache.redis_store.executor.overwrite import Overwrite
+from quorumcache.redis_store.executor.overwrite import OverwriteBatch
 from quorumcache.redis_store.executor.page_cache import PageCache
 from quorumcache.redis_store.executor.priority import Priority
 from quorumcache.redis_store.executor.store import record_in
 from quorumcache.redis_store.executor.sweeper import Sweeper
-from quorumcache.redis_store.executor.turns import Turns, tickets_slot
+from quorumcache.redis_store.executor.turns import GatewayTurns, tickets_slot
 from quorumcache.redis_store.executor.waiters import Waiters
-from quorumcache.redis_store.keyspace.view import Event, Name, Tally
+from quorumcache.redis_store.keyspace.view import Event, LookupTally, Name
 
 #: The default of how long a command may wait for the cluster: for its job, or for one round of its operations.
 STEP_S_MAX: Final = 15.0
@@ -46,12 +46,12 @@ _LOG: Final = logging.getLogger(__name__)
 
 
 class _Group:
-    """The jobs of a future batch. `holds` has the slots and `Job.chain`s that no other batch may use meanwhile."""
+    """The jobs of a future batch. `holds` has the slots and the jobs' chains that no other batch may use meanwhile."""
 
     __slots__ = ("holds", "jobs", "names")
 
     def __init__(self) -> None:
-        self.jobs: list[Job] = []
+        self.jobs: list[CommandJob] = []
         self.names: dict[bytes, Name] = {}
         self.holds: set[Hashable] = set()
 
@@ -79,14 +79,14 @@ class Executor:
         self._loop = asyncio.get_running_loop()
         exact = [part for part in parts if part.is_exact]
         self.waiters = Waiters()
-        self.turns = Turns()
+        self.turns = GatewayTurns()
         self.priority = Priority(exact)
         self._is_active = asyncio.Event()
         checks = checks or Checks()
         self.sweeper = Sweeper(exact, checks, new_limit, committed)
         self.moves = Moves(space, checks, self.sweeper, new_limit, committed, self._spawn)
         self.eviction = Eviction(policy, exact, self.sweeper, committed, self._spawn)
-        self.tally = Tally()
+        self.tally = LookupTally()
         self._services = Services(
             space,
             PageCache(),
@@ -105,9 +105,9 @@ class Executor:
             lambda: self._is_stopped,
         )
         #: Each connection has a bounded number of jobs here (the gateway's `CALLS_MAX`).
-        self._queue: list[Job] = []
+        self._queue: list[CommandJob] = []
         self._busy: set[Hashable] = set()
-        self._overwrites: dict[Hashable, Overwrite] = {}
+        self._overwrites: dict[Hashable, OverwriteBatch] = {}
         #: The `holds` of the batches that have succeeded since the last look at the queue.
         self._freed: set[Hashable] = set()
         self._is_scheduled = self._is_stopped = False
@@ -131,13 +131,13 @@ class Executor:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def submit(self, job: Job) -> None:
+    def submit(self, job: CommandJob) -> None:
         """Run a job after all earlier ones with which it shares a key or its chain."""
         job.deadline_s = self._loop.time() + self._timeout_s
         self._queue.append(job)
         self._schedule()
 
-    def abandon(self, job: Job, refusal: Fault | None = None) -> None:
+    def abandon(self, job: CommandJob, refusal: ErrorReply | None = None) -> None:
         """End the wait of a blocking job, such as BLPOP. If the job has not run yet, it runs but does not wait."""
         job.is_abandoned, job.refusal = True, refusal
         self.waiters.end(job)
@@ -182,20 +182,20 @@ class Executor:
                 self._queue.append(job)
         self._busy.update(groups)
         for group in dict.fromkeys(groups.values()):
-            kind = Overwrite if len(group.holds) == 1 and all(job.string for job in group.jobs) else Batch
+            kind = OverwriteBatch if len(group.holds) == 1 and all(job.string for job in group.jobs) else JobBatch
             batch = kind(self._services, group.jobs, group.names, partial(self._end, group))
-            if isinstance(batch, Overwrite):
+            if isinstance(batch, OverwriteBatch):
                 self._overwrites[next(iter(group.holds))] = batch
-            if kind is Overwrite or any(job.is_write for job in group.jobs):
+            if kind is OverwriteBatch or any(job.is_write for job in group.jobs):
                 self.eviction.enter(group, group.names, batch.start)
             else:
                 batch.start()
         for job in late:
             job.done(
-                Fault(f"UNAVAILABLE earlier commands held the keys for {self._timeout_s:g} s. Nothing was written")
+                ErrorReply(f"UNAVAILABLE earlier commands held the keys for {self._timeout_s:g} s. Nothing was written")
             )
 
-    def _join_running(self, job: Job, holds: list[Hashable]) -> bool:
+    def _join_running(self, job: CommandJob, holds: list[Hashable]) -> bool:
         """Add `job` to the running batch of its key, if both only overwrite the key. Return whether that worked."""
         batch = self._overwrites.get(holds[0])
         return batch is not None and len(holds) == 1 and batch.join(job, BATCH_MAX)
@@ -260,12 +260,12 @@ class Executor:
         for (slot, name), outcome in zip(names.items(), outcomes, strict=False):
             may_wake = type(outcome) is Found or any(waiter.wait.needs_keys for waiter in awaited.get(slot, ()))
             if may_wake and slot not in self._busy:
-                self.submit(Job({slot: name}, lambda view: None, lambda reply: None, is_write=False))
+                self.submit(CommandJob({slot: name}, lambda view: None, lambda reply: None, is_write=False))
         if self._space.writer is not None:
             await run_pipeline(self._space, writes)
 
 
-def _join(groups: dict[Hashable, _Group], job: Job, holds: list[Hashable]) -> bool:
+def _join(groups: dict[Hashable, _Group], job: CommandJob, holds: list[Hashable]) -> bool:
     """Put `job` into one group with all jobs that share one of `holds`. Return False if that is too large."""
     found = list({groups[hold]: None for hold in holds if hold in groups})
     if found and sum([max(len(each.jobs), len(each.names)) for each in found]) + len(job.names) > BATCH_MAX:

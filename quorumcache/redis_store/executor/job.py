@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.errors import TooLarge as TooLarge
 from quorumcache.redis_store.keyspace.view import Name, View
 
@@ -22,7 +22,7 @@ class Wait:
     timeout_s: float
     #: The reply when the time is over.
     reply: Any
-    #: Replaces `Job.run` for the later runs.
+    #: Replaces `CommandJob.run` for the later runs.
     run: Callable[[View], Any]
     #: Whether waiting clients compete for items, and so take turns with those of other gateways.
     takes_turns: bool
@@ -42,8 +42,8 @@ class NewString:
 
 
 @dataclass(slots=True, eq=False)
-class Job:
-    """`run` returns a reply or a `Wait`, and may raise Fault. `done` gets the reply, or the exception of a bug."""
+class CommandJob:
+    """`run` returns a reply or a `Wait`, and may raise ErrorReply. `done` gets the reply, or the exception of a bug."""
 
     #: The keys that the job names, by slot. It may use others too.
     names: dict[bytes, Name]
@@ -67,4 +67,4 @@ class Job:
     #: Set when the client has left. The job then does not wait.
     is_abandoned: bool = False
     #: Replaces `Wait.reply`, for CLIENT UNBLOCK with ERROR.
-    refusal: Fault | None = None
+    refusal: ErrorReply | None = None

@@ -1,4 +1,4 @@
-"""Loads the records that commands need into a snapshot. All methods raise Fault or the client's errors."""
+"""Loads the records that commands need into a snapshot. All methods raise ErrorReply or the client's errors."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.pipeline import run_pipeline
 from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.redis_store.database import run_steps
-from quorumcache.redis_store.errors import Fault, shown
+from quorumcache.redis_store.errors import ErrorReply, shown
 from quorumcache.redis_store.executor.checks import Checks
 from quorumcache.redis_store.executor.memory import ReplyMemory
 from quorumcache.redis_store.executor.store import certain_record, change_record, read_record
-from quorumcache.redis_store.homes import FieldsKey, Place, may_move_fields, needs_count, stage_in
-from quorumcache.redis_store.keyspace.view import Name, Snapshot, View
+from quorumcache.redis_store.keyspace.view import Name, RecordSnapshot, View
 from quorumcache.redis_store.listings import all_keys
+from quorumcache.redis_store.location import FieldsKey, KeyLocation, may_move_fields, needs_count, stage_in
 from quorumcache.redis_store.records import Record, id_in, id_of_page
 from quorumcache.redis_store.salts import NEW, SETTLED
 
@@ -40,7 +40,7 @@ Read = tuple[bytes, Name, Record, Sequence[Outcome]]
 class Loader:
     """Fills one snapshot. Its roots are whole, and stand for the key wherever that lives."""
 
-    def __init__(self, space: Operations, snapshot: Snapshot, limit: ReplyMemory, checks: Checks) -> None:
+    def __init__(self, space: Operations, snapshot: RecordSnapshot, limit: ReplyMemory, checks: Checks) -> None:
         self.space = space
         self._snapshot = snapshot
         self._limit = limit
@@ -106,7 +106,7 @@ class Loader:
             if later and stage_in(record) == NEW and not place.is_moving:
                 self._checks.note_alone(record.version)
 
-    async def place_of(self, name: Name, record: Record, probed: Sequence[Outcome]) -> Place:
+    async def place_of(self, name: Name, record: Record, probed: Sequence[Outcome]) -> KeyLocation:
         """Return all that is stored under a key, given its record and the outcomes of its `Database.probes`."""
         database, key = name
         for _ in range(_PROBES_MAX if stage_in(record) != SETTLED else 0):
@@ -122,7 +122,7 @@ class Loader:
         if fields and (record.data is None or (database.adopts and needs_count(record))):
             counts = await run_steps(self.space, database.counts([(kind, key) for kind in fields]))
             fields = {kind: fields[kind]._replace(size=count) for kind, count in zip(fields, counts, strict=True)}
-        return Place(record, fields)
+        return KeyLocation(record, fields)
 
     def close(self) -> None:
         """Release the memory that the reads have reserved."""
@@ -154,7 +154,7 @@ class Loader:
                 if not database.may_write(slot):
                     return Record(None, 0, record.version)
                 record = await self._delete(slot, name, record.version)
-        raise Fault("UNAVAILABLE the key changed again and again while its pages were checked. Try again")
+        raise ErrorReply("UNAVAILABLE the key changed again and again while its pages were checked. Try again")
 
     async def _delete(self, slot: bytes, name: Name, version: bytes) -> Record:
         _LOG.warning("deleting the key '%s': some of its pages are gone, as after a revocation", shown(name.key))
@@ -204,7 +204,9 @@ class Loader:
             self._limit.took(outcomes)
             self._loaded_bytes += sum(len(outcome.salted) for outcome in outcomes if type(outcome) is Found)
             if self._loaded_bytes > LOADED_BYTES_MAX:
-                raise Fault(f"ERR these values have more than {LOADED_BYTES_MAX} bytes together: request less at once")
+                raise ErrorReply(
+                    f"ERR these values have more than {LOADED_BYTES_MAX} bytes together: request less at once"
+                )
             rest = iter(outcomes)
             found += [[next(rest) for _ in row] for row in some]
         return found

@@ -1,4 +1,4 @@
-"""Moves a hash or set from its fields to the exact namespace. homes.py describes the steps.
+"""Moves a hash or set from its fields to the exact namespace. location.py describes the steps.
 
 Each step depends only on the stored state, and takes effect only if that is unchanged. So any number of writers may
 work on one move, and each may stop or sleep at any point.
@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any, Final
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Committed, Found, Missed, Outcome
 from quorumcache.core.model import PUT
 from quorumcache.driver.exact.transaction import commit
@@ -20,20 +20,20 @@ from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.pipeline import begin_pipeline
 from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
-from quorumcache.redis_store import homes
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store import location
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor.checks import Checks
 from quorumcache.redis_store.executor.commits import after_commit, commit_view, is_plain_deletion
 from quorumcache.redis_store.executor.loader import Loader
 from quorumcache.redis_store.executor.memory import ReplyMemory
 from quorumcache.redis_store.executor.store import end_generation
 from quorumcache.redis_store.executor.sweeper import Sweeper
-from quorumcache.redis_store.homes import Place
 from quorumcache.redis_store.keyspace.hashes import open_hash
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.redis_store.keyspace.sets import Members
 from quorumcache.redis_store.keyspace.trees import store
-from quorumcache.redis_store.keyspace.view import Event, Name, NotLoaded, Snapshot, View
+from quorumcache.redis_store.keyspace.view import Event, Name, NotLoaded, RecordSnapshot, View
+from quorumcache.redis_store.location import KeyLocation
 from quorumcache.redis_store.records import Record, head_of, kind_in
 from quorumcache.redis_store.salts import MERGED, NEW, SETTLED, names_generation, root_salt
 from quorumcache.redis_store.whole_values import HASH
@@ -97,7 +97,7 @@ class Moves:
 
         No step changes the key's value, so an error never means that a command took effect.
         """
-        snapshot = Snapshot(lambda slot: None)
+        snapshot = RecordSnapshot(lambda slot: None)
         with closing(Loader(self._space, snapshot, self._new_limit(), self._checks)) as loader, _without_effect():
             for _ in range(_LOOKS_MAX):
                 loader.forget_roots()
@@ -133,12 +133,12 @@ class Moves:
     async def _finish_or_log(self, slot: bytes, name: Name) -> None:
         try:
             await self.finish(slot, name)
-        except (Fault, QuorumCacheError) as error:
+        except (ErrorReply, QuorumCacheError) as error:
             _LOG.info("the next writer of a key has to finish its move: %s", error)
         finally:
             self._in_background.discard(slot)
 
-    async def _step(self, loader: Loader, snapshot: Snapshot, slot: bytes, name: Name, *, begins: bool) -> bool:
+    async def _step(self, loader: Loader, snapshot: RecordSnapshot, slot: bytes, name: Name, *, begins: bool) -> bool:
         """Take the next step of a move. Return False if none is due."""
         place, record, (database, key) = snapshot.places[slot], snapshot.roots[slot], name
         stored, beside, head = place.stored, place.beside, head_of(place.stored.data)
@@ -146,12 +146,14 @@ class Moves:
             if not begins or not record.outside:
                 return False
             change = _claim(snapshot, slot)
-        elif homes.stage_in(stored) == MERGED:
+        elif location.stage_in(stored) == MERGED:
             if beside is not None and names_generation(stored.salt, beside.generation):
                 await end_generation(database, head.kind, key, beside.generation)
                 return True
             salt = root_salt(snapshot.losses, SETTLED)
-            change = Change(PUT, record.data, record.expires_at_us, salt) if record.data else database.removal(slot)
+            change = (
+                Replacement(PUT, record.data, record.expires_at_us, salt) if record.data else database.removal(slot)
+            )
         elif record.outside:
             await self._merge(loader, snapshot, slot, name)
             return True
@@ -159,15 +161,15 @@ class Moves:
             change = database.removal(slot)  # The fields of this claim are gone.
         else:
             # The fields are outdated or empty. Their writers have seen the root, or will see it, and write again.
-            change = homes.merged(record, head.kind, beside, snapshot.losses, database.latest_expiry_us())
+            change = location.merged(record, head.kind, beside, snapshot.losses, database.latest_expiry_us())
         await self._replace(slot, stored, change)
         return True
 
-    async def _merge(self, loader: Loader, snapshot: Snapshot, slot: bytes, name: Name) -> None:
+    async def _merge(self, loader: Loader, snapshot: RecordSnapshot, slot: bytes, name: Name) -> None:
         stored, kind = snapshot.places[slot].stored, snapshot.roots[slot].outside
         try:
             if not snapshot.places[slot].fields[kind].may_move:
-                raise Fault(
+                raise ErrorReply(
                     f"NOPERM this change would move the key to the namespace {name.database.strings.namespace!r}, "
                     "which some writers of the key may not read. Give them that right, or use a mixed database"
                 )
@@ -178,8 +180,10 @@ class Moves:
                 except NotLoaded:
                     await loader.load_missing(view)
                     continue
-                except Fault as fault:
-                    raise Fault(f"{fault}. So the key cannot move to the exact namespace: DEL still works") from None
+                except ErrorReply as error:
+                    raise ErrorReply(
+                        f"{error}. So the key cannot move to the exact namespace: DEL still works"
+                    ) from None
                 if view.roots[slot].data is None:
                     # A merged root without items would tell writers of fields that the key was deleted.
                     await self._replace(slot, stored, name.database.removal(slot))
@@ -187,14 +191,14 @@ class Moves:
                     self._sweeper.note(view)
                     self._committed([], versions)
                 return
-        except (Fault, QuorumCacheError):
-            if homes.stage_in(stored) == NEW and homes.is_empty(stored):
+        except (ErrorReply, QuorumCacheError):
+            if location.stage_in(stored) == NEW and location.is_empty(stored):
                 # The fields may never fit. Take the claim back, or it would block their writers too.
                 with suppress(QuorumCacheError):  # The first error says more, and the next writer tries again.
                     await self._replace(slot, stored, name.database.removal(slot))
             raise
 
-    async def _replace(self, slot: bytes, stored: Record, change: Change) -> None:
+    async def _replace(self, slot: bytes, stored: Record, change: Replacement) -> None:
         if isinstance(result := await commit(self._space, {slot: stored.version}, {slot: change}), Committed):
             self._committed([], result.versions)
 
@@ -222,9 +226,9 @@ class _Probe:
             self._checks.note_alone(self._version)
 
 
-def _claim(snapshot: Snapshot, slot: bytes) -> Change:
+def _claim(snapshot: RecordSnapshot, slot: bytes) -> Replacement:
     kind = snapshot.roots[slot].outside
-    return homes.claim(kind, snapshot.places[slot].fields[kind], snapshot.losses)
+    return location.claim(kind, snapshot.places[slot].fields[kind], snapshot.losses)
 
 
 async def _for_each(slots: list[bytes], work: Callable[[bytes], Awaitable[None]]) -> None:
@@ -242,7 +246,7 @@ def _without_effect() -> Iterator[None]:
         raise Unavailable(f"the key could not be moved to the exact namespace ({error})") from None
 
 
-def _must_move(view: View, slot: bytes, place: Place, *, is_write: bool) -> bool:
+def _must_move(view: View, slot: bytes, place: KeyLocation, *, is_write: bool) -> bool:
     if not view.names[slot].database.adopts:
         return False
     if is_plain_deletion(view, slot):

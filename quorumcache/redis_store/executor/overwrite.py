@@ -1,48 +1,48 @@
 """The fast path for SETs without conditions. It writes the last string without running the commands on a view.
 
-It applies if the key is missing, or has a string without pages. Anything else goes on as in any `Batch`.
+It applies if the key is missing, or has a string without pages. Anything else goes on as in any `JobBatch`.
 tests/redis_store/executor/test_overwrite.py compares the two.
 """
 
 from __future__ import annotations
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Decided, Outcome
 from quorumcache.core.model import PUT, SALT_BYTES
-from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.executor.batch import Batch
-from quorumcache.redis_store.executor.job import Job
+from quorumcache.redis_store.errors import ErrorReply
+from quorumcache.redis_store.executor.batch import JobBatch
+from quorumcache.redis_store.executor.job import CommandJob
 from quorumcache.redis_store.executor.store import record_of, version_after
 from quorumcache.redis_store.salts import evictable_salt
 
 
-class Overwrite(Batch):
-    """A batch for one key, whose jobs all have a `Job.string`."""
+class OverwriteBatch(JobBatch):
+    """A batch for one key, whose jobs all have a `CommandJob.string`."""
 
     #: Until the batch has computed a change or left the fast path, further jobs may join it.
     _is_open = True
     #: The last change if it was computed here, with the header, salted value and time that it was computed from.
-    _made: tuple[Change, bytes, bytes, int] | None = None
+    _made: tuple[Replacement, bytes, bytes, int] | None = None
 
     def start(self) -> None:
         """Begin the work."""
         super().start()
         self._is_open &= bool(self._outcomes)
 
-    def join(self, job: Job, jobs_max: int) -> bool:
+    def join(self, job: CommandJob, jobs_max: int) -> bool:
         """Let a later `job` for the same key share the write. Return False if it needs another batch."""
         if joins := self._is_open and job.string is not None and len(self._jobs) < jobs_max:
             self._jobs.append(job)
         return joins
 
-    def _change(self, header: bytes, salted: bytes, now_us: int) -> Change | None:
+    def _change(self, header: bytes, salted: bytes, now_us: int) -> Replacement | None:
         self._is_open, self._made, self._attempt = False, None, None
         if (change := self._last_string(header, salted, now_us)) is None:
             return super()._change(header, salted, now_us)
         self._made = change, header, salted, now_us
         return change
 
-    def _last_string(self, header: bytes, salted: bytes, now_us: int) -> Change | None:
+    def _last_string(self, header: bytes, salted: bytes, now_us: int) -> Replacement | None:
         """Return the change that the jobs make, or None if they have to run on a view."""
         ((slot, (database, _)),) = self._names.items()
         # A value that begins with 0xC1 may be a root.
@@ -59,9 +59,9 @@ class Overwrite(Batch):
                 database.check_size(len(data))
                 at_ms = now_us // 1000 + lifetime_ms
                 expires_at_us = database.expires_at_us(at_ms) if lifetime_ms else database.default_expiry_us()
-        except Fault:
+        except ErrorReply:
             return None
-        return Change(PUT, data, expires_at_us, evictable_salt())
+        return Replacement(PUT, data, expires_at_us, evictable_salt())
 
     def _has_unwanted(self) -> bool:
         return any(job.is_unwanted() for job in self._jobs) if self._made else super()._has_unwanted()

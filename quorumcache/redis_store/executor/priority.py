@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Decided, Found
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_slot, header_time
 from quorumcache.driver.pipeline import run_pipeline
@@ -44,8 +44,10 @@ class Priority:
         """Ask for priority. Return the header to pass to `give_back`, or no bytes if a batch has priority already."""
         value = msgspec.msgpack.encode((self._id, list(islice(slots, _SLOTS_MAX))))
 
-        def change(header: bytes, salted: bytes, now_us: int) -> Change | None:
-            return None if header and now_us < header_time(header) + HOLD_US else Change(PUT, value, now_us + HOLD_US)
+        def change(header: bytes, salted: bytes, now_us: int) -> Replacement | None:
+            return (
+                None if header and now_us < header_time(header) + HOLD_US else Replacement(PUT, value, now_us + HOLD_US)
+            )
 
         (outcome,) = await run_pipeline(database.strings, [ChangeSlot(database.hidden_slot(PRIORITY_KEY), change)])
         return outcome.header if isinstance(outcome, Decided) else b""
@@ -53,7 +55,7 @@ class Priority:
     async def give_back(self, taken: bytes) -> None:
         """End the priority that `take` has given."""
         slot = header_slot(taken)
-        delete = ChangeSlot(slot, lambda header, salted, now_us: Change(DELETE) if header == taken else None)
+        delete = ChangeSlot(slot, lambda header, salted, now_us: Replacement(DELETE) if header == taken else None)
         await run_pipeline(self._spaces[slot], [delete])
 
     async def refresh(self) -> None:

@@ -1,4 +1,4 @@
-"""Reads and writes the records of exact databases in bulk. All methods raise Fault or the client's errors."""
+"""Reads and writes the records of exact databases in bulk. All methods raise ErrorReply or the client's errors."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.fields.generations import OnlyIn
 from quorumcache.core.client.outcome import Decided, Failed, Found, Missed, Outcome, Unchanged, is_gone
 from quorumcache.core.client.transaction.marks import version_of
@@ -75,7 +75,7 @@ async def read_records(database: Database, slots: Sequence[bytes]) -> AsyncItera
             yield slot, await certain_record(database, slot, outcome)
 
 
-async def change_record(database: Database, slot: bytes, change: Callable[[Record], Change | None]) -> Record:
+async def change_record(database: Database, slot: bytes, change: Callable[[Record], Replacement | None]) -> Record:
     """Apply `change` to the record in `slot` by compare-and-set, and return the slot's record afterwards.
 
     This is only for writes that change no value for clients. So it raises Unavailable in place of OutcomeUnknown.
@@ -100,7 +100,7 @@ async def end_generation(database: Database, kind: str, key: bytes, generation: 
     raise_if_failed(await space.runner.one(write, is_write=True))
 
 
-async def put_records(database: Database, changes: Mapping[bytes, Change]) -> dict[bytes, bytes]:
+async def put_records(database: Database, changes: Mapping[bytes, Replacement]) -> dict[bytes, bytes]:
     """Write slots, each by itself, and return their versions."""
     writes = [ChangeSlot(slot, partial(_always, change)) for slot, change in changes.items()]
     versions = {}
@@ -111,7 +111,7 @@ async def put_records(database: Database, changes: Mapping[bytes, Change]) -> di
     return versions
 
 
-def _always(change: Change, header: bytes, salted: bytes, cluster_us: int) -> Change:
+def _always(change: Replacement, header: bytes, salted: bytes, cluster_us: int) -> Replacement:
     return change
 
 

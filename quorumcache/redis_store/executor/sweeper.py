@@ -17,16 +17,16 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequen
 from contextlib import closing
 from typing import Final
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.model import KEY_BYTES_MAX, PUT, slot_parts
 from quorumcache.errors import PermissionDenied, QuorumCacheError
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor.checks import Checks, keep_owner, pages_below
 from quorumcache.redis_store.executor.loader import Loader
 from quorumcache.redis_store.executor.memory import ReplyMemory
 from quorumcache.redis_store.executor.store import change_record, read_record, read_records, write_records
-from quorumcache.redis_store.keyspace.view import Event, Name, Snapshot, View
+from quorumcache.redis_store.keyspace.view import Event, Name, RecordSnapshot, View
 from quorumcache.redis_store.listings import stored_keys
 from quorumcache.redis_store.records import ENDED, HIDDEN, PAGE_PREFIX, Record, id_in, id_of_page, is_owner
 from quorumcache.redis_store.salts import renewed
@@ -159,7 +159,7 @@ class Sweeper:
                     continue
                 try:
                     await _delete(database, await self._unused(database, value_id, old, slots))
-                except (Fault, PermissionDenied) as error:
+                except (ErrorReply, PermissionDenied) as error:
                     _LOG.warning("the unused pages of one value stay: %s", error)
             await self._mend(database, ownerless)
 
@@ -198,7 +198,9 @@ class Sweeper:
         for value_id in sorted(rootless & before):
             # A gateway that finds a root after all writes the same slot first (`keep_owner`), so only one of them wins.
             owner_slot = database.owner_slot(value_id)
-            owner = await change_record(database, owner_slot, lambda now: None if now.version else Change(PUT, ENDED))
+            owner = await change_record(
+                database, owner_slot, lambda now: None if now.version else Replacement(PUT, ENDED)
+            )
             if owner.data == ENDED:
                 await _delete(database, {*self._listed[namespace][value_id], owner_slot})
 
@@ -207,7 +209,7 @@ class Sweeper:
         space, stored = database.strings, slot_parts(slot)[1]
         parts = (part for part in self._parts if part.strings.namespace == space.namespace)
         if name := next((Name(part, key) for part in parts for key in part.keys_among([stored])), None):
-            with closing(Loader(space, Snapshot(lambda slot: None), self._new_limit(), self._checks)) as loader:
+            with closing(Loader(space, RecordSnapshot(lambda slot: None), self._new_limit(), self._checks)) as loader:
                 await loader.load_roots({slot: name})
 
 
@@ -217,10 +219,10 @@ async def rewrite(database: Database, slot: bytes, *, only_if_absent: bool = Fal
     A commit that expects an earlier version of the slot has then taken effect, or never will.
     """
 
-    def again(now: Record) -> Change | None:
+    def again(now: Record) -> Replacement | None:
         if now.data is None:
             return database.removal(slot)
-        return None if only_if_absent else Change(PUT, now.data, now.expires_at_us, renewed(now.salt))
+        return None if only_if_absent else Replacement(PUT, now.data, now.expires_at_us, renewed(now.salt))
 
     return await change_record(database, slot, again)
 
@@ -266,5 +268,5 @@ async def _repeat(pause_s: float, work: Callable[[], Awaitable[object]]) -> None
         await asyncio.sleep(pause_s)
         try:
             await work()
-        except (Fault, QuorumCacheError) as error:
+        except (ErrorReply, QuorumCacheError) as error:
             _LOG.warning("unused pages stay until a later sweep: %s", error)

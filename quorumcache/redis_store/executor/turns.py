@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from quorumcache.core.client.exact.draft import Change, Unconditional
+from quorumcache.core.client.exact.draft import Replacement, Unconditional
 from quorumcache.core.model import PUT, SALT_BYTES
 from quorumcache.driver.runtime.requests import ChangeSlot
 from quorumcache.redis_store.database import Database
@@ -41,7 +41,7 @@ class _Line:
     rivals: dict[int, int]
 
 
-class Turns:
+class GatewayTurns:
     """The tickets that one gateway knows."""
 
     def __init__(self) -> None:
@@ -71,9 +71,9 @@ class Turns:
         if own_us == since_us and until_us > now_us + LEASE_US // 2:
             return None
 
-        def change(header: bytes, salted: bytes, cluster_us: int) -> Change:
+        def change(header: bytes, salted: bytes, cluster_us: int) -> Replacement:
             own = {self._id: (since_us, cluster_us + LEASE_US if since_us else 0)}
-            return Change(
+            return Replacement(
                 PUT, msgspec.msgpack.encode(_live(salted[SALT_BYTES:], cluster_us) | own), cluster_us + LEASE_US
             )
 

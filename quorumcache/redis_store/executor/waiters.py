@@ -9,14 +9,14 @@ import asyncio
 from dataclasses import dataclass
 from typing import Any
 
-from quorumcache.redis_store.executor.job import Job, Wait
+from quorumcache.redis_store.executor.job import CommandJob, Wait
 
 
 @dataclass(slots=True, eq=False)
-class Waiter:
+class WaitingJob:
     """A waiting job. `since_us` is in cluster time."""
 
-    job: Job
+    job: CommandJob
     wait: Wait
     since_us: int
     #: The batch that runs the job at the moment. The job cannot end meanwhile, because it may be taking an item.
@@ -30,15 +30,15 @@ class Waiters:
 
     def __init__(self) -> None:
         #: Slot -> the jobs that wait for it, the oldest first.
-        self.by_slot: dict[bytes, dict[Waiter, None]] = {}
-        self._by_job: dict[Job, Waiter] = {}
+        self.by_slot: dict[bytes, dict[WaitingJob, None]] = {}
+        self._by_job: dict[CommandJob, WaitingJob] = {}
         #: Set when a job begins to wait.
         self.arrived = asyncio.Event()
 
     def __len__(self) -> int:
         return len(self._by_job)
 
-    def add(self, waiter: Waiter) -> None:
+    def add(self, waiter: WaitingJob) -> None:
         """Let a job wait until it is served, or its time is over."""
         self._by_job[waiter.job] = waiter
         for slot in waiter.wait.names:
@@ -49,20 +49,20 @@ class Waiters:
         elif waiter.wait.timeout_s:
             waiter.timer = asyncio.get_running_loop().call_later(waiter.wait.timeout_s, self.end, waiter.job)
 
-    def end(self, job: Job) -> None:
+    def end(self, job: CommandJob) -> None:
         """End the wait of a job as if its time were over."""
         if waiter := self._by_job.get(job):
             waiter.is_over = True
             if waiter.claimed_by is None:
                 self.release(waiter)
 
-    def release(self, waiter: Waiter) -> None:
+    def release(self, waiter: WaitingJob) -> None:
         """End the claim of a batch that did not serve the job."""
         waiter.claimed_by = None
         if waiter.is_over:
             self.answer(waiter, waiter.job.refusal or waiter.wait.reply)
 
-    def answer(self, waiter: Waiter, reply: Any) -> None:
+    def answer(self, waiter: WaitingJob, reply: Any) -> None:
         """Remove a job, and give it its reply."""
         del self._by_job[waiter.job]
         if waiter.timer is not None:

@@ -25,7 +25,7 @@ class Items(Protocol):
 
 
 def read_items(keys: Keys, key: bytes, kind: str) -> Items:
-    """Return the items of the hash or set under `key`. A missing key has none. Raises Fault for another type."""
+    """Return the items of the hash or set under `key`. A missing key has none. Raises ErrorReply for another type."""
     record = keys.record(key)
     if record.data is None and record.outside == kind:
         return _Fields(keys.view, keys.slot(key), kind)

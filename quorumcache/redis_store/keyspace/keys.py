@@ -20,11 +20,11 @@ from quorumcache.driver.values import envelope
 from quorumcache.driver.values.envelope import Kind
 from quorumcache.redis_store import whole_values
 from quorumcache.redis_store.database import STRING, Database, needs_exact_fields
-from quorumcache.redis_store.errors import WRONG_TYPE, Fault
+from quorumcache.redis_store.errors import WRONG_TYPE, ErrorReply
 from quorumcache.redis_store.globs import Glob
-from quorumcache.redis_store.homes import MOVING_KINDS
-from quorumcache.redis_store.keyspace.pages import Pages
+from quorumcache.redis_store.keyspace.pages import ValuePages
 from quorumcache.redis_store.keyspace.view import Name, NotLoaded, View
+from quorumcache.redis_store.location import MOVING_KINDS
 from quorumcache.redis_store.records import BODY_AT, NO_RECORD, Head, Record, head_of, kind_in, pack_root, size_of
 from quorumcache.redis_store.structures import long_string
 from quorumcache.redis_store.structures.long_string import LongString
@@ -51,7 +51,7 @@ class Value:
     kind: str
     #: Empty for a new value.
     body: bytes
-    pages: Pages
+    pages: ValuePages
     expires_at_us: int
     #: The items of a hash or set that are not in `body` yet.
     items: dict[bytes, bytes] | None = None
@@ -62,7 +62,7 @@ class Value:
 
 
 class Keys:
-    """The keys of `database` in `view`, for a command of the session `session_id`. All methods may raise Fault."""
+    """The keys of `database` in `view`, for a command of the session `session_id`. All methods may raise ErrorReply."""
 
     def __init__(self, view: View, database: Database, session_id: int, seed: int) -> None:
         self.view = view
@@ -181,7 +181,7 @@ class Keys:
         """Return a string, or None if the key does not exist."""
         record = self.record(key)
         if _kind_of(record) not in (None, STRING):
-            raise Fault(WRONG_TYPE)
+            raise ErrorReply(WRONG_TYPE)
         if record.data is None:
             return None
         if not envelope.is_long_string(record.data):
@@ -226,8 +226,8 @@ class Keys:
             view.has_missed |= kind in MOVING_KINDS
             return None
         if found != kind:
-            raise Fault(WRONG_TYPE)
-        pages = Pages(view, view.names[slot].database, head or Head(kind))
+            raise ErrorReply(WRONG_TYPE)
+        pages = ValuePages(view, view.names[slot].database, head or Head(kind))
         value = Value(key, kind, b"", pages, record.expires_at_us)
         if record.outside:
             value.items, value.expiries_ms = view.items(slot), view.snapshot.expiries_ms[slot]
@@ -241,7 +241,7 @@ class Keys:
 
     def create(self, key: bytes, kind: str) -> Value:
         """Return an empty value. When it is saved, it replaces a key of any type, and its expiry time."""
-        pages = Pages(self.view, self.database.part_of(key), Head(kind))
+        pages = ValuePages(self.view, self.database.part_of(key), Head(kind))
         return Value(key, kind, b"", pages, 0)
 
     def open(self, key: bytes, kind: str) -> Value:

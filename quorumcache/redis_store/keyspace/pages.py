@@ -6,14 +6,14 @@ import secrets
 from collections.abc import Iterable
 
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.errors import DAMAGED, Fault
+from quorumcache.redis_store.errors import DAMAGED, ErrorReply
 from quorumcache.redis_store.keyspace.view import NotLoaded, PageWrite, View
 from quorumcache.redis_store.records import NUMBER_BYTES, OWNER, VALUE_ID_BYTES, Head
 from quorumcache.redis_store.structures.stored import page_numbers
 from quorumcache.redis_store.structures.tree import Decoded
 
 
-class Pages:
+class ValuePages:
     """The pages of the value with `head`. Changes reach the view with `flush`."""
 
     def __init__(self, view: View, database: Database, head: Head) -> None:
@@ -40,7 +40,7 @@ class Pages:
             raise NotLoaded
         content = self._view.page(slot)
         if content is None:
-            raise Fault(DAMAGED)
+            raise ErrorReply(DAMAGED)
         return content
 
     def prefetch(self, numbers: Iterable[int]) -> None:
@@ -79,7 +79,7 @@ class Pages:
         """Return the numbers of all pages below the root's `body`. Raises NotLoaded."""
         return page_numbers(self, body) if self._id else []
 
-    def copy_from(self, source: Pages, body: bytes) -> None:
+    def copy_from(self, source: ValuePages, body: bytes) -> None:
         """Give a new value a copy of each page of `source` below `body`, under the same number. Raises NotLoaded."""
         numbers = source.numbers(body)
         source.prefetch(numbers)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.core.model import TIME_US_MAX
-from quorumcache.redis_store.errors import DAMAGED, Fault
+from quorumcache.redis_store.errors import DAMAGED, ErrorReply
 from quorumcache.redis_store.keyspace.keys import Keys, Value
 from quorumcache.redis_store.structures.tree import PagedMap
 
@@ -24,7 +24,7 @@ class Members(PagedMap):
         super().__init__(value.pages, value.body)
         self._value = value
         if len(summary := self._parts.summary or _NONE_EXPIRES) != len(_NONE_EXPIRES):
-            raise Fault(DAMAGED)
+            raise ErrorReply(DAMAGED)
         #: `_last_ms` is `_LAST_MS` if it is unknown.
         self._expiring_count, self._first_ms, self._last_ms = summary
         for member in value.items or ():

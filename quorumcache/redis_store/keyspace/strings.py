@@ -11,7 +11,7 @@ from quorumcache.redis_store.structures.long_string import LongString
 
 
 class String:
-    """The string under `key`, or an empty one. Changes count only after `save`. Raises Fault for another type."""
+    """The string under `key`, or an empty one. Changes count only after `save`. Raises ErrorReply for another type."""
 
     def __init__(self, keys: Keys, key: bytes) -> None:
         self._keys = keys
@@ -38,7 +38,7 @@ class String:
         return self._long.read(start, stop)
 
     def grow(self, length: int) -> None:
-        """Add zeros until the string has at least `length` bytes. Raises Fault if that is too long."""
+        """Add zeros until the string has at least `length` bytes. Raises ErrorReply if that is too long."""
         if length <= len(self):
             return
         keys, key = self._keys, self._key

@@ -1,4 +1,4 @@
-"""A `Snapshot` has the records that were loaded for some commands. A `View` has their changes, until the commit.
+"""A `RecordSnapshot` has the records that were loaded for some commands. A `View` has their changes, until the commit.
 
 Commands may run several times. A run notes the records that it misses, and the next run has a new view and finds them.
 """
@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.errors import Fault, TooLarge
-from quorumcache.redis_store.homes import Place
+from quorumcache.redis_store.errors import ErrorReply, TooLarge
+from quorumcache.redis_store.location import KeyLocation
 from quorumcache.redis_store.records import NO_RECORD, Record, id_in
 from quorumcache.redis_store.salts import NO_LOSSES
 from quorumcache.redis_store.structures.tree import Decoded
@@ -33,7 +33,7 @@ class Name(NamedTuple):
     key: bytes
 
 
-class Snapshot:
+class RecordSnapshot:
     """Loaded records by slot. `cached(slot)` returns a page that need not be loaded, or None."""
 
     def __init__(self, cached: Callable[[bytes], bytes | None], losses: bytes = NO_LOSSES) -> None:
@@ -42,7 +42,7 @@ class Snapshot:
         self.losses = losses
         self.roots: dict[bytes, Record] = {}
         #: The records and fields under the keys of `roots`, unless only the exact slot was read.
-        self.places: dict[bytes, Place] = {}
+        self.places: dict[bytes, KeyLocation] = {}
         self.pages: dict[bytes, bytes] = {}
         #: For the roots with `Record.outside`: all fields or members, and single ones by slot and name.
         self.items: dict[bytes, dict[bytes, bytes]] = {}
@@ -61,7 +61,7 @@ class PageWrite(NamedTuple):
     content: bytes | None
 
 
-class Tally:
+class LookupTally:
     """Counts the keys that clients have looked up, and the commands that have no time of their own."""
 
     __slots__ = ("calls", "failures", "hits_count", "misses_count")
@@ -77,7 +77,7 @@ class Tally:
         self.hits_count += hits_count
         self.misses_count += count - hits_count
 
-    def add(self, other: Tally) -> None:
+    def add(self, other: LookupTally) -> None:
         """Add the counts of `other`."""
         self.note_lookups(other.hits_count + other.misses_count, other.hits_count)
         for own, more in ((self.calls, other.calls), (self.failures, other.failures)):
@@ -94,7 +94,7 @@ class Tally:
 class View:
     """One run of some commands over `snapshot`, at the cluster time `now_us`."""
 
-    def __init__(self, snapshot: Snapshot, now_us: int) -> None:
+    def __init__(self, snapshot: RecordSnapshot, now_us: int) -> None:
         self.snapshot = snapshot
         self.now_us = now_us
         #: The slots of all keys that were used. The snapshot may lack some.
@@ -132,7 +132,7 @@ class View:
         #: The bytes that the running job has read from strings in pages.
         self.joined_bytes = 0
         #: None until a command counts something. It counts only if this run is committed.
-        self.tally: Tally | None = None
+        self.tally: LookupTally | None = None
 
     @property
     def is_complete(self) -> bool:
@@ -146,9 +146,9 @@ class View:
             self.left_trees |= self.open_trees
             self.open_trees.clear()
 
-    def counting(self) -> Tally:
+    def counting(self) -> LookupTally:
         """Return the tally of this run."""
-        self.tally = self.tally or Tally()
+        self.tally = self.tally or LookupTally()
         return self.tally
 
     def root(self, slot: bytes) -> Record:
@@ -222,6 +222,6 @@ def names_of(database: Database, keys: Iterable[bytes]) -> dict[bytes, Name]:
         part = database.part_of(key)
         try:
             names[part.exact_slot(key)] = Name(part, key)
-        except Fault:
+        except ErrorReply:
             continue
     return names

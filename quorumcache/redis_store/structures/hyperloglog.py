@@ -16,9 +16,7 @@ import string
 import struct
 from typing import Final
 
-from quorumcache.redis_store.errors import (
-    Fault,
-)
+from quorumcache.redis_store.errors import ErrorReply
 
 _INDEX_BITS: Final = 14
 REGISTERS: Final = 1 << _INDEX_BITS
@@ -43,7 +41,7 @@ def unpack(data: bytes) -> bytearray:
     if data.startswith(_DENSE) and len(content) == REGISTERS * 6 // 8:
         return bytearray(base64.b64encode(content[::-1]).translate(_FROM_LETTERS)[::-1])
     if not data.startswith(_SPARSE) or len(data) < _HEADER_BYTES:
-        raise Fault("WRONGTYPE Key is not a valid HyperLogLog string value.")
+        raise ErrorReply("WRONGTYPE Key is not a valid HyperLogLog string value.")
     registers, codes = bytearray(), iter(content)
     for code in codes:
         if code & 0x80:
@@ -53,7 +51,7 @@ def unpack(data: bytes) -> bytearray:
         if len(registers) > REGISTERS:
             break
     if len(registers) != REGISTERS:
-        raise Fault("INVALIDOBJ Corrupted HLL object detected")
+        raise ErrorReply("INVALIDOBJ Corrupted HLL object detected")
     return registers
 
 

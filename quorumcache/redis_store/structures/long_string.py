@@ -21,8 +21,8 @@ import msgspec
 
 from quorumcache.core.model import VALUE_BYTES_MAX
 from quorumcache.driver.values.envelope import LONG_STRING_MARK
-from quorumcache.redis_store.errors import DAMAGED, Fault
-from quorumcache.redis_store.structures.tree import Pages, decoded
+from quorumcache.redis_store.errors import DAMAGED, ErrorReply
+from quorumcache.redis_store.structures.tree import PageSource, decoded
 
 #: A string of up to this size is one record.
 SHORT_BYTES_MAX = VALUE_BYTES_MAX
@@ -64,14 +64,14 @@ def in_pages(data: bytes) -> tuple[bytes, list[bytes]]:
 class LongString:
     """The string in `body` and `pages`. Offsets count from 0."""
 
-    def __init__(self, pages: Pages, body: bytes = b"") -> None:
+    def __init__(self, pages: PageSource, body: bytes = b"") -> None:
         self._pages = pages
         stored = (
             decoded(_BODY_DECODER, body.removeprefix(LONG_STRING_MARK)) if body else _Body(0, STRING_PAGE_BYTES, [], {})
         )
         count = len(stored.numbers)
         if count != -(-stored.length // stored.page_bytes) or max(stored.patches, default=-1) >= count:
-            raise Fault(DAMAGED)
+            raise ErrorReply(DAMAGED)
         self._body = stored
         #: The pages that were read and have patches, with the patches applied.
         self._patched: dict[int, bytearray] = {}
@@ -141,13 +141,13 @@ class LongString:
         size, number = self._body.page_bytes, self._body.numbers[index]
         page = self._pages.get(number) if number else _PAGE_MARK
         if not page.startswith(_PAGE_MARK) or len(page) > len(_PAGE_MARK) + size:
-            raise Fault(DAMAGED)
+            raise ErrorReply(DAMAGED)
         if index not in self._body.patches:
             return page[len(_PAGE_MARK) :]
         content = bytearray(page[len(_PAGE_MARK) :].ljust(size, b"\0"))
         for low, part in self._body.patches[index]:
             if low + len(part) > size:
-                raise Fault(DAMAGED)
+                raise ErrorReply(DAMAGED)
             content[low : low + len(part)] = part
         self._patched[index] = content
         return content

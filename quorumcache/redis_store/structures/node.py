@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from quorumcache.redis_store.errors import DAMAGED, Fault
+from quorumcache.redis_store.errors import DAMAGED, ErrorReply
 
 ITEMS_MAX: Final = 1 << 24
 _HEIGHT_MAX: Final = 64
@@ -33,7 +33,7 @@ class Edit(msgspec.Struct, array_like=True, omit_defaults=True, forbid_unknown_f
     values: list[bytes] = []
 
 
-class Node(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+class TreeNode(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """A leaf or a branch, as it is stored."""
 
     #: 0 for a leaf.
@@ -64,7 +64,7 @@ class Node(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     def apply(self, edit: Edit) -> None:
         at = edit.at
         if len(edit.keys) != len(edit.values) or (self.height and at >= len(self.counts)):
-            raise Fault(DAMAGED)
+            raise ErrorReply(DAMAGED)
         if not self.height:
             stop = at + len(edit.values) - edit.added
             self.keys[at:stop], self.values[at:stop] = edit.keys, edit.values
@@ -83,22 +83,22 @@ class Node(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
             yield index, max(start - first, 0), min(stop, ends[index]) - first
 
 
-def split(node: Node, page_bytes: int) -> tuple[list[Node], list[bytes]]:
+def split(node: TreeNode, page_bytes: int) -> tuple[list[TreeNode], list[bytes]]:
     """Halve `node` until each part fits a page or is too short to halve. Return the parts and the keys between them."""
     if (len(node.values) < 2 and len(node.children) < 4) or node.size_bytes() <= page_bytes:
         return [node], []
     keys = node.keys
     if node.height:
         at = len(node.children) // 2
-        left = Node(node.height, keys[: at - 1], [], node.children[:at], node.counts[:at])
-        right = Node(node.height, keys[at:], [], node.children[at:], node.counts[at:])
+        left = TreeNode(node.height, keys[: at - 1], [], node.children[:at], node.counts[:at])
+        right = TreeNode(node.height, keys[at:], [], node.children[at:], node.counts[at:])
         separator = keys[at - 1]
     else:
         ends = list(
             accumulate(len(key) + len(value) + _ITEM_BYTES for key, value in zip(keys, node.values, strict=True))
         )
         at = max(bisect_right(ends, ends[-1] // 2), 1)
-        left, right = Node(0, keys[:at], node.values[:at]), Node(0, keys[at:], node.values[at:])
+        left, right = TreeNode(0, keys[:at], node.values[:at]), TreeNode(0, keys[at:], node.values[at:])
         common = takewhile(lambda pair: pair[0] == pair[1], zip(keys[at - 1], keys[at], strict=False))
         separator = keys[at][: len(list(common)) + 1]
     (left_parts, left_keys), (right_parts, right_keys) = split(left, page_bytes), split(right, page_bytes)

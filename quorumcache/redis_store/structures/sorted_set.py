@@ -15,12 +15,9 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from quorumcache.redis_store.errors import (
-    DAMAGED,
-    Fault,
-)
+from quorumcache.redis_store.errors import DAMAGED, ErrorReply
 from quorumcache.redis_store.structures.node import ITEMS_MAX
-from quorumcache.redis_store.structures.tree import PagedMap, Pages, Section
+from quorumcache.redis_store.structures.tree import PagedMap, PageSource, Section
 
 Scored = tuple[bytes, float]
 _DOUBLE: Final = struct.Struct(">d")
@@ -38,14 +35,14 @@ def unpack_score(data: bytes) -> float:
     bits = int.from_bytes(data[:8])
     score: float = _DOUBLE.unpack((bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)).to_bytes(8))[0]
     if len(data) < 8 or math.isnan(score):
-        raise Fault(DAMAGED)
+        raise ErrorReply(DAMAGED)
     return score
 
 
 class SortedSet:
     """Members in the order of their scores. Members with equal scores are in the order of their bytes."""
 
-    def __init__(self, pages: Pages, body: bytes = b"") -> None:
+    def __init__(self, pages: PageSource, body: bytes = b"") -> None:
         self.tree = PagedMap(pages, body)
         self.by_member = Section(self.tree, b"m")
         self._by_score = Section(self.tree, b"s")

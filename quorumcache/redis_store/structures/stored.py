@@ -8,16 +8,16 @@ from typing import NoReturn
 from quorumcache.core.model import VALUE_BYTES_MAX
 from quorumcache.driver.values.envelope import LONG_STRING_MARK
 from quorumcache.redis_store.structures.long_string import LongString
-from quorumcache.redis_store.structures.tree import Decoded, PagedMap, Pages
+from quorumcache.redis_store.structures.tree import Decoded, PagedMap, PageSource
 
 
-def page_numbers(pages: Pages, body: bytes) -> list[int]:
+def page_numbers(pages: PageSource, body: bytes) -> list[int]:
     """Return the numbers of all pages below a root's `body`. Only the branches of a tree are read."""
     return (LongString if body.startswith(LONG_STRING_MARK) else PagedMap)(pages, body).page_numbers()
 
 
 class ReadOnlyPages:
-    """The `Pages` of a value that is only read. `load(numbers)` returns the contents of pages, or raises an error."""
+    """The `PageSource` of a value that is only read. `load(numbers)` returns the contents of pages, or raises."""
 
     record_bytes_max = VALUE_BYTES_MAX
 

@@ -3,10 +3,10 @@
 | section | key | value |
 |---|---|---|
 | e | entry id | the entry's fields and values |
-| f | empty | `Totals` |
-| g | group | `Position` |
+| f | empty | `StreamTotals` |
+| g | group | `GroupPosition` |
 | h, group, c | consumer | `Consumer` |
-| h, group, p | id of a pending entry | `Delivery` |
+| h, group, p | id of a pending entry | `PendingDelivery` |
 | h, group, q, consumer | id of a pending entry | empty |
 
 An entry is *pending* from its delivery to a consumer until XACK. An id has 16 bytes: milliseconds, then a sequence
@@ -19,11 +19,8 @@ from typing import Annotated, Final
 
 import msgspec
 
-from quorumcache.redis_store.errors import (
-    DAMAGED,
-    Fault,
-)
-from quorumcache.redis_store.structures.tree import Item, PagedMap, Pages, Section, decoded
+from quorumcache.redis_store.errors import DAMAGED, ErrorReply
+from quorumcache.redis_store.structures.tree import Item, PagedMap, PageSource, Section, decoded
 
 Id = Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
 _Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -32,7 +29,7 @@ ID_MAX: Final = b"\xff" * 16
 _STREAM_COUNT_MAX: Final = (1 << 63) - 1
 
 
-class Totals(msgspec.Struct, array_like=True):
+class StreamTotals(msgspec.Struct, array_like=True):
     """The facts that outlive a stream's entries."""
 
     last_id: Id = ID_MIN
@@ -41,7 +38,7 @@ class Totals(msgspec.Struct, array_like=True):
     added: _Count = 0
 
 
-class Position(msgspec.Struct, array_like=True):
+class GroupPosition(msgspec.Struct, array_like=True):
     """How far a group has read."""
 
     last_id: Id
@@ -56,7 +53,7 @@ class Consumer(msgspec.Struct, array_like=True):
     active_ms: int = -1
 
 
-class Delivery(msgspec.Struct, array_like=True):
+class PendingDelivery(msgspec.Struct, array_like=True):
     """The latest delivery of a pending entry, and the number of its deliveries."""
 
     consumer: bytes
@@ -65,10 +62,10 @@ class Delivery(msgspec.Struct, array_like=True):
 
 
 _FIELDS: Final = msgspec.msgpack.Decoder(list[bytes])
-_STREAM_TOTALS: Final = msgspec.msgpack.Decoder(Totals)
-_POSITION: Final = msgspec.msgpack.Decoder(Position)
+_STREAM_TOTALS: Final = msgspec.msgpack.Decoder(StreamTotals)
+_POSITION: Final = msgspec.msgpack.Decoder(GroupPosition)
 _CONSUMER: Final = msgspec.msgpack.Decoder(Consumer)
-_DELIVERY: Final = msgspec.msgpack.Decoder(Delivery)
+_DELIVERY: Final = msgspec.msgpack.Decoder(PendingDelivery)
 _encode = msgspec.msgpack.encode
 
 
@@ -80,18 +77,18 @@ def _between(section: Section, low: bytes, high: bytes, count: int, *, reverse: 
     start, stop = section.rank(low), section.rank(high + b"\0")
     found = section.items(max(start, stop - count), stop) if reverse else section.items(start, min(stop, start + count))
     if any(len(id_) != len(ID_MIN) for id_, _ in found):
-        raise Fault(DAMAGED)
+        raise ErrorReply(DAMAGED)
     return found[::-1] if reverse else found
 
 
 class Stream:
     """Entries in the order of their ids. After a change of `totals`, call `write_totals`."""
 
-    def __init__(self, pages: Pages, body: bytes = b"") -> None:
+    def __init__(self, pages: PageSource, body: bytes = b"") -> None:
         self.tree = PagedMap(pages, body)
         self.entries = Section(self.tree, b"e")
         self.positions = Section(self.tree, b"g")
-        self.totals = decoded(_STREAM_TOTALS, self.tree.get(b"f") or b"") if body else Totals()
+        self.totals = decoded(_STREAM_TOTALS, self.tree.get(b"f") or b"") if body else StreamTotals()
 
     def write_totals(self) -> None:
         self.tree.put(b"f", _encode(self.totals))
@@ -117,14 +114,14 @@ class Stream:
         """Return the id of the first or last entry, or `ID_MIN` if there is none."""
         return next((id_ for id_, _ in _between(self.entries, ID_MIN, ID_MAX, 1, reverse=last)), ID_MIN)
 
-    def group(self, name: bytes) -> Group | None:
+    def group(self, name: bytes) -> ConsumerGroup | None:
         data = self.positions.get(name)
-        return None if data is None else Group(self, name, decoded(_POSITION, data))
+        return None if data is None else ConsumerGroup(self, name, decoded(_POSITION, data))
 
-    def groups(self) -> list[Group]:
-        return [Group(self, name, decoded(_POSITION, data)) for name, data in self.positions.items()]
+    def groups(self) -> list[ConsumerGroup]:
+        return [ConsumerGroup(self, name, decoded(_POSITION, data)) for name, data in self.positions.items()]
 
-    def put_position(self, group: bytes, position: Position) -> None:
+    def put_position(self, group: bytes, position: GroupPosition) -> None:
         """Create a group, or move it."""
         self.positions.put(group, _encode(position))
 
@@ -146,10 +143,10 @@ class Stream:
         return None
 
 
-class Group:
+class ConsumerGroup:
     """A consumer group of `stream`."""
 
-    def __init__(self, stream: Stream, name: bytes, position: Position) -> None:
+    def __init__(self, stream: Stream, name: bytes, position: GroupPosition) -> None:
         self.stream = stream
         self.name = name
         self.position = position
@@ -167,7 +164,7 @@ class Group:
             else:
                 read = stream.added_until(id_) if id_ in (first, ids[-1]) else None
             last_id = id_
-        self.position = Position(last_id, read)
+        self.position = GroupPosition(last_id, read)
         stream.put_position(self.name, self.position)
 
     def lag(self) -> int | None:
@@ -208,16 +205,18 @@ class Group:
             return self._deliveries
         return Section(self.stream.tree, self._prefix + b"q" + _with_length(consumer))
 
-    def pending(self, low: bytes, high: bytes, count: int, consumer: bytes | None = None) -> dict[bytes, Delivery]:
+    def pending(
+        self, low: bytes, high: bytes, count: int, consumer: bytes | None = None
+    ) -> dict[bytes, PendingDelivery]:
         """Return up to `count` deliveries with ids from `low` to `high` inclusive."""
         return self.deliveries([id_ for id_, _ in _between(self.pending_ids(consumer), low, high, count)])
 
-    def deliveries(self, ids: list[bytes]) -> dict[bytes, Delivery]:
+    def deliveries(self, ids: list[bytes]) -> dict[bytes, PendingDelivery]:
         """Return the deliveries of all `ids` that are pending."""
         self._deliveries.prefetch(ids)
         return {id_: decoded(_DELIVERY, data) for id_ in ids if (data := self._deliveries.get(id_)) is not None}
 
-    def deliver(self, deliveries: dict[bytes, Delivery]) -> None:
+    def deliver(self, deliveries: dict[bytes, PendingDelivery]) -> None:
         """Make entries pending, or replace their earlier deliveries."""
         self.acknowledge(list(deliveries))
         for (id_, delivery), key in zip(deliveries.items(), self._consumer_keys(deliveries), strict=True):
@@ -233,7 +232,7 @@ class Group:
             self.stream.tree.pop(key)
         return len(found)
 
-    def _consumer_keys(self, deliveries: dict[bytes, Delivery]) -> list[bytes]:
+    def _consumer_keys(self, deliveries: dict[bytes, PendingDelivery]) -> list[bytes]:
         """Return the keys of `deliveries` in their consumers' sections, and load the pages of these keys."""
         keys = [self._prefix + b"q" + _with_length(each.consumer) + id_ for id_, each in deliveries.items()]
         self.stream.tree.prefetch(keys)

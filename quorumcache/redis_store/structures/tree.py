@@ -29,8 +29,8 @@ from typing import Annotated, Final, Protocol, TypeVar
 
 import msgspec
 
-from quorumcache.redis_store.errors import DAMAGED, Fault
-from quorumcache.redis_store.structures.node import ITEMS_MAX, Edit, Node, PageNumber, split
+from quorumcache.redis_store.errors import DAMAGED, ErrorReply
+from quorumcache.redis_store.structures.node import ITEMS_MAX, Edit, PageNumber, TreeNode, split
 
 #: A larger node is split, if it has enough items. Each write has a high fixed cost, which small pages would pay often.
 PAGE_BYTES = 8192
@@ -55,19 +55,19 @@ class Decoded(msgspec.Struct):
     """The decoded parts of a tree. They stand for `body`, which is None while they have changes that are not saved."""
 
     body: bytes | None
-    top: Node
+    top: TreeNode
     #: Has an entry for each edited page, and for each page above it.
     edits: dict[int, list[Edit]]
     #: Numbers that the type keeps beside its items.
     summary: tuple[int, ...] = ()
     #: The pages that were read, with their edits applied.
-    nodes: dict[int, Node] = {}
+    nodes: dict[int, TreeNode] = {}
     #: The children of all branches that were read. `Tree._check` refuses a page with two parents, because a writer
     #: could use shared pages to make a few stored bytes unfold into a huge tree.
     named: set[int] = set()
 
 
-class Pages(Protocol):
+class PageSource(Protocol):
     """The pages of one value. `get` and `prefetch` may raise to have pages loaded. The command then runs again."""
 
     @property
@@ -98,31 +98,33 @@ def decoded(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
     try:
         return decoder.decode(data)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise Fault(DAMAGED) from error
+        raise ErrorReply(DAMAGED) from error
 
 
 class _Body(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    top: Node
+    top: TreeNode
     edits: dict[PageNumber, list[Edit]]
     summary: tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)], ...] = ()
 
 
-_PAGE: Final = msgspec.msgpack.Decoder(Node)
+_PAGE: Final = msgspec.msgpack.Decoder(TreeNode)
 _BODY: Final = msgspec.msgpack.Decoder(_Body)
 #: Stands for the top node, which is in no page.
 _TOP: Final = 0
 #: The way down to a leaf: each branch, and the index of the child to take.
-_Path = list[tuple[Node, int]]
+_Path = list[tuple[TreeNode, int]]
 
 
 class Tree:
     """The part that maps and lists share: access by position, reading and saving. Positions count from 0."""
 
-    def __init__(self, pages: Pages, body: bytes = b"") -> None:
+    def __init__(self, pages: PageSource, body: bytes = b"") -> None:
         self._pages = pages
         earlier = parts = pages.take_decoded()
         if parts is None or parts.body != body:
-            parts = Decoded(body, *msgspec.structs.astuple(decoded(_BODY, body))) if body else Decoded(body, Node(), {})
+            parts = (
+                Decoded(body, *msgspec.structs.astuple(decoded(_BODY, body))) if body else Decoded(body, TreeNode(), {})
+            )
         self._parts = parts
         self._top, self._edits, self._nodes, self._named = parts.top, parts.edits, parts.nodes, parts.named
         if parts is not earlier:
@@ -173,7 +175,7 @@ class Tree:
         self._delete(_TOP, self._top, start, stop)
         self._count -= stop - start
         if not self._count:
-            self._top = Node()
+            self._top = TreeNode()
 
     def page_numbers(self) -> list[int]:
         """Return the numbers of all pages. Reads no leaves."""
@@ -199,23 +201,23 @@ class Tree:
     def _limited(self, size_bytes: int) -> int:
         return min(size_bytes, max(TOP_BYTES, self._pages.record_bytes_max // _RECORD_PART))
 
-    def _without_edits(self, top: Node) -> Node:
+    def _without_edits(self, top: TreeNode) -> TreeNode:
         """Write all edited pages, and `top` too if it is large. Return the new top node."""
         self._prefetch(self._edits)
         self._write_edited(top)
         while top.size_bytes() > TOP_BYTES:
-            parent = Node(top.height + 1, children=[0], counts=[self._count])
+            parent = TreeNode(top.height + 1, children=[0], counts=[self._count])
             self._write(parent, 0, top)
             top = parent
         return top
 
-    def _check(self, node: Node) -> None:
+    def _check(self, node: TreeNode) -> None:
         expected = len(self._named) + len(node.children)
         self._named.update(node.children)
         if not node.is_well_formed() or len(self._named) != expected:
-            raise Fault(DAMAGED)
+            raise ErrorReply(DAMAGED)
 
-    def _child(self, branch: Node, index: int) -> Node:
+    def _child(self, branch: TreeNode, index: int) -> TreeNode:
         page = branch.children[index]
         node = self._nodes.get(page)
         if node is None:
@@ -224,7 +226,7 @@ class Tree:
             for edit in self._edits.get(page, ()):
                 node.apply(edit)
             if node.height != branch.height - 1 or node.count() != branch.counts[index]:
-                raise Fault(DAMAGED)
+                raise ErrorReply(DAMAGED)
             self._nodes[page] = node
         return node
 
@@ -232,7 +234,7 @@ class Tree:
         if missing := [page for page in dict.fromkeys(pages) if page not in self._nodes]:
             self._pages.prefetch(missing)
 
-    def _cover(self, ranges: Iterable[tuple[int, int]], height: int = 0) -> list[tuple[Node, int, int]]:
+    def _cover(self, ranges: Iterable[tuple[int, int]], height: int = 0) -> list[tuple[TreeNode, int, int]]:
         """Return the nodes of `height` that hold `ranges`, each with its part of a range. Loads a level at a time."""
         clamped = ((max(start, 0), min(stop, self._count)) for start, stop in ranges)
         level = [(self._top, start, stop) for start, stop in clamped if start < stop]
@@ -242,16 +244,16 @@ class Tree:
             level = [(self._child(node, index), start, stop) for node, index, start, stop in spans]
         return level
 
-    def _edit(self, page: int, node: Node, edit: Edit) -> None:
+    def _edit(self, page: int, node: TreeNode, edit: Edit) -> None:
         self._parts.body = None
         node.apply(edit)
         if page != _TOP:
             self._edits.setdefault(page, []).append(edit)
 
-    def _edit_leaf(self, path: _Path, leaf: Node, edit: Edit) -> None:
+    def _edit_leaf(self, path: _Path, leaf: TreeNode, edit: Edit) -> None:
         """Change the leaf at the end of `path`, and the counts above it. The leaf must keep an item."""
         if self._count + edit.added > ITEMS_MAX:
-            raise Fault("ERR the key holds too many items. Spread them over several keys")
+            raise ErrorReply("ERR the key holds too many items. Spread them over several keys")
         self._count += edit.added
         page = _TOP
         for branch, index in path:
@@ -259,7 +261,7 @@ class Tree:
             page = branch.children[index]
         self._edit(page, leaf, edit)
 
-    def _delete(self, page: int, node: Node, start: int, stop: int) -> None:
+    def _delete(self, page: int, node: TreeNode, start: int, stop: int) -> None:
         if not node.height:
             self._edit(page, node, Edit(start, start - stop))
             return
@@ -276,7 +278,7 @@ class Tree:
         self._nodes.pop(page, None)
         self._edits.pop(page, None)
 
-    def _write_edited(self, branch: Node) -> None:
+    def _write_edited(self, branch: TreeNode) -> None:
         for index, page in reversed(list(enumerate(branch.children))):
             if page in self._edits:
                 child = self._child(branch, index)
@@ -284,7 +286,7 @@ class Tree:
                 self._write_edited(child)
                 self._write(branch, index, child)
 
-    def _write(self, branch: Node, index: int, child: Node) -> None:
+    def _write(self, branch: TreeNode, index: int, child: TreeNode) -> None:
         """Store `child` at `index` of `branch`, in as many pages as it needs."""
         parts, separators = split(child, self._limited(PAGE_BYTES))
         old = [branch.children[index]] + [0] * len(separators)
@@ -297,9 +299,9 @@ class Tree:
 
 def _check_size(key: bytes, value: bytes) -> None:
     if len(key) > ITEM_KEY_BYTES_MAX:
-        raise Fault(f"ERR a field name or member has at most {ITEM_KEY_BYTES_MAX >> 10} KiB")
+        raise ErrorReply(f"ERR a field name or member has at most {ITEM_KEY_BYTES_MAX >> 10} KiB")
     if len(key) + len(value) > ITEM_BYTES_MAX:
-        raise Fault(f"ERR an item has at most {ITEM_BYTES_MAX >> 10:,} KiB. Split it, or store it elsewhere")
+        raise ErrorReply(f"ERR an item has at most {ITEM_BYTES_MAX >> 10:,} KiB. Split it, or store it elsewhere")
 
 
 class PagedMap(Tree):
@@ -343,7 +345,7 @@ class PagedMap(Tree):
         path, _, at, _ = self._find(key)
         return at + sum(sum(branch.counts[:index]) for branch, index in path)
 
-    def _find(self, key: bytes) -> tuple[_Path, Node, int, bytes | None]:
+    def _find(self, key: bytes) -> tuple[_Path, TreeNode, int, bytes | None]:
         """Return the path to the leaf for `key`, the leaf, the key's index there, and its value or None."""
         path, node = [], self._top
         while node.height:
@@ -369,7 +371,7 @@ class PagedList(Tree):
         path, leaf, at = self._find(position)
         self._edit_leaf(path, leaf, Edit(at, 0, [b""], [value]))
 
-    def _find(self, position: int) -> tuple[_Path, Node, int]:
+    def _find(self, position: int) -> tuple[_Path, TreeNode, int]:
         """Return the path to the leaf for `position`, the leaf, and the index there."""
         path, node = [], self._top
         while node.height:

@@ -78,8 +78,8 @@ class AuditLoad(Load):
             )
             try:
                 check_witnessed(digest, key, said, verifier)
-            except Malformed as fault:
-                self._convict(key, f"its signed answer is invalid: {fault}")
+            except Malformed as error:
+                self._convict(key, f"its signed answer is invalid: {error}")
                 return
             self.cluster.conspiracy.witnessed[digest, key, slot] = [*known, said][-_WITNESSED_MAX:]
             if last:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.core.client.coordinator import Coordinator
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
+from quorumcache.core.client.exact.room import RoomQuestion
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Room
-from quorumcache.core.client.room import RoomQuestion
 from quorumcache.core.messages import SILENCE_PROTOCOL
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, Malformed, slot_of
-from quorumcache.core.node.jobs import TICK_US
+from quorumcache.core.node.lifecycle.jobs import TICK_US
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 from sim.engine.loads.base import Load, Program, Step, Take, call, read
 from sim.world.clients import ClientProcess
 from sim.world.exact_client import EXACT
@@ -51,8 +51,8 @@ class EvictionLoad(Load):
         cluster, draw, client = self.cluster, self.draw, self.draw.choice(self.cluster.clients)
         self._rounds_count += 1
         slots = [slot_of(EXACT.encode(), b"cold %d %d" % (self._rounds_count, i)) for i in range(draw.randint(4, 20))]
-        written = yield _together(client, {slot: Change(PUT, _COLD) for slot in slots})
-        changes = {slot: Change(DELETE) if draw.random() < 0.8 else Change(PUT, b"warm") for slot in slots}
+        written = yield _together(client, {slot: Replacement(PUT, _COLD) for slot in slots})
+        changes = {slot: Replacement(DELETE) if draw.random() < 0.8 else Replacement(PUT, b"warm") for slot in slots}
         outcomes = yield _together(client, changes)
         if not isinstance(outcomes, dict) or not isinstance(written, dict):
             return
@@ -71,9 +71,9 @@ class EvictionLoad(Load):
         is_lossless = not cluster.exact_losses.affects(slot)
         if is_replaced and is_lossless and isinstance(found, Found) and found.salted[SALT_BYTES:] == _COLD:
             cluster.fail("evictions", f"a read of {slot[-12:]!r} finds a value that was deleted or replaced")
-        yield _together(draw.choice(cluster.clients), {slot: Change(PUT, b"again")})
+        yield _together(draw.choice(cluster.clients), {slot: Replacement(PUT, b"again")})
 
-    def _check_kept(self, process: NodeProcess, node: Node, slot: bytes, before: Held) -> None:
+    def _check_kept(self, process: NodeProcess, node: Node, slot: bytes, before: StoredEntry) -> None:
         instances, held = node.slots.instances, node.slots.current.get(slot)
         if process.node is not node or process.down or not instances.prefixes:
             return
@@ -82,17 +82,17 @@ class EvictionLoad(Load):
         if held is not None:
             try:
                 node.verifier.check_entry(held.entry(), with_value=bool(held.salted))
-            except Malformed as fault:
-                self.cluster.fail("evictions", f"readers refuse {slot[-12:]!r} of node {process.number}: {fault}")
+            except Malformed as error:
+                self.cluster.fail("evictions", f"readers refuse {slot[-12:]!r} of node {process.number}: {error}")
 
 
-def _together(client: ClientProcess, changes: dict[bytes, Change]) -> Step:
+def _together(client: ClientProcess, changes: dict[bytes, Replacement]) -> Step:
     """Return a step that queues all `changes` at once. Its outcome has their outcomes by slot."""
 
     def start(take: Take) -> None:
         outcomes: dict[bytes, Outcome] = {}
 
-        def begin(slot: bytes, change: Change) -> None:
+        def begin(slot: bytes, change: Replacement) -> None:
             def ended(outcome: Outcome) -> None:
                 outcomes[slot] = outcome
                 if len(outcomes) == len(changes):

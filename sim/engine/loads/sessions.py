@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import UNKNOWN, Failed
 from quorumcache.core.messages import SILENCE_PROTOCOL
 from quorumcache.core.model import PUT, slot_of
@@ -58,7 +58,7 @@ class SessionLoad(Load):
                 continue
             for info in client.configuration.nodes:
                 client.note_session(info.key, is_open=client.core.is_reachable(info.index))
-            outcome = yield call(client, lambda core, token: core.exact(_PROBED, lambda *_: Change(PUT), token))
+            outcome = yield call(client, lambda core, token: core.exact(_PROBED, lambda *_: Replacement(PUT), token))
             if isinstance(outcome, Failed) and outcome.kind == UNKNOWN and outcome is not NO_OUTCOME:
                 cluster.fail("silence", f"a compare-and-set was proposed to silent nodes: {outcome.detail}")
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Committed, Decided, Found, Listed, Versions, Written
 from quorumcache.core.model import DELETE, PUT, parse_header, slot_of, slot_parts
 from sim.engine import rights
@@ -109,5 +109,5 @@ class TenantLoad(Load):
                     self.cluster.fail("rights", f"node {node.number} holds a forbidden entry of {key!r}")
 
 
-def _replace(slot: bytes, change: Change, core: Coordinator, token: Take) -> None:
+def _replace(slot: bytes, change: Replacement, core: Coordinator, token: Take) -> None:
     core.exact(slot, lambda *_: change, token)

@@ -15,12 +15,12 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import header_expires_at, header_is_delete, header_is_mark, header_slot
 from quorumcache.errors import Unavailable
 from quorumcache.testing.behaviours import LIES, Silent
-from sim.product.agents import SimulatedAgent
-from sim.product.cluster import Cluster
 from sim.product.day.loops import ProgramProcess
 from sim.product.day.promises import Write
-from sim.product.nodes import NodeProgram
-from sim.product.stage import Stage
+from sim.product.world.agents import SimulatedAgent
+from sim.product.world.cluster import Cluster
+from sim.product.world.nodes import NodeProgram
+from sim.product.world.stage import Stage
 from sim.world.clock import START_US
 
 T = TypeVar("T")

@@ -11,8 +11,8 @@ from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.model import ABSENT_DIGEST, Malformed
 from sim.mutants.base import Patches
 from sim.product.lab.keys import NOTHING, Key
-from sim.product.nodes import NodeProgram
 from sim.product.user.lying import ProgramLiar
+from sim.product.world.nodes import NodeProgram
 
 AGREES: Final = "agrees"
 OUTVOTED: Final = "outvoted"

@@ -31,10 +31,10 @@ from quorumcache.frameworks.entries import Entries
 from quorumcache.testing.redirect import Redirect
 from quorumcache.wire.keys import SigningKey
 from sim.mutants.base import Patches
-from sim.product.outbox_files import simulate_outboxes
 from sim.product.user.loop import RUNNING_CLIENT, RUNNING_LIFE, Life, ProgramLoop
 from sim.product.user.places import BLOCKED_LINES, calling_lines
 from sim.product.user.simulation import Simulation
+from sim.product.world.outbox_files import simulate_outboxes
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from collections import Counter, defaultdict, deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from sim.product.process import Process
+from sim.product.world.process import Process
 from sim.world.clock import World
 from sim.world.costs import Costs
 

@@ -15,7 +15,7 @@ from quorumcache.testing.behaviours import BEHAVIOURS, LIES, Behaviour, Stale
 from sim.adversary.false_values import ChosenValue, FalseValues
 from sim.adversary.liar import Liar
 from sim.adversary.own_lies import reply_of
-from sim.product.environment import FastKey
+from sim.product.world.environment import FastKey
 from sim.settings import BadSetting, SimConfig, name_of
 from sim.world.clock import World
 

@@ -19,8 +19,8 @@ from quorumcache.wire import codec
 from quorumcache.wire.frame import Sealer
 from sim.call_costs import Meter
 from sim.mutants.base import Patches
-from sim.product.network import Socket
 from sim.product.user.simulation import Simulation
+from sim.product.world.network import Socket
 from sim.tracing import Lie, Sent, slots_of
 from sim.world.record import FAILED, KIND_OF, MISS, OK, UNKNOWN, Op, Record
 

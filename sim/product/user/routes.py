@@ -12,10 +12,10 @@ from urllib.parse import urlsplit
 
 from aiohttp import WSMessage, WSMsgType
 
-from sim.product.network import Network, Socket
 from sim.product.plan import plan_of
-from sim.product.process import current
 from sim.product.user.loop import RUNNING_CLIENT, ProgramLoop
+from sim.product.world.network import Network, Socket
+from sim.product.world.process import current
 from sim.world.clock import World
 from sim.world.links import Links, Route
 

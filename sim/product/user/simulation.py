@@ -21,16 +21,16 @@ from quorumcache.errors import Misuse, Unavailable
 from quorumcache.files.founding import NAMESPACES
 from quorumcache.wire.handshake import Channel
 from sim.mutants.base import Patches
-from sim.product.cluster import signed_by_admin
-from sim.product.environment import FastKey, replace_machine
-from sim.product.network import Socket
-from sim.product.nodes import Machine, NodeProgram
 from sim.product.user.cores import Cores
 from sim.product.user.idle import Idleness, IdlingProcess
 from sim.product.user.loop import RUNNING_CLIENT, RUNNING_LIFE, Life, ProgramLoop
 from sim.product.user.lying import ProgramLiar, lasting_lies
 from sim.product.user.routes import RoutedNetwork
 from sim.product.user.work import NodeWork, charge_work
+from sim.product.world.cluster import signed_by_admin
+from sim.product.world.environment import FastKey, replace_machine
+from sim.product.world.network import Socket
+from sim.product.world.nodes import Machine, NodeProgram
 from sim.settings import SimConfig
 from sim.world.clock import World
 

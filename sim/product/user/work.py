@@ -12,12 +12,12 @@ from quorumcache.core import messages as m
 from quorumcache.driver.runtime import requests as r
 from quorumcache.driver.runtime.engine import Engine
 from sim.mutants.base import Patches
-from sim.product.environment import FastKey
-from sim.product.network import Socket
-from sim.product.process import Process
-from sim.product.processor import keys_in
 from sim.product.user.cores import Cores
 from sim.product.user.loop import ProgramLoop
+from sim.product.world.environment import FastKey
+from sim.product.world.network import Socket
+from sim.product.world.process import Process
+from sim.product.world.processor import keys_in
 from sim.world.crypto import Ledger
 
 

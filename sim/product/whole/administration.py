@@ -17,16 +17,16 @@ from quorumcache.ops.backup import back_up
 from quorumcache.ops.backup_file import create_backup, open_backup
 from quorumcache.ops.restore import Restorer
 from quorumcache.testing.behaviours import Behaviour
-from sim.product.cluster import DATA_KEYS, Cluster
-from sim.product.environment import FastKey
-from sim.product.programs import until_done
-from sim.product.stage import HEALING_S_MAX
 from sim.product.whole import collections, values
+from sim.product.whole.action_run import ActionRun
 from sim.product.whole.model import Effect, Span
 from sim.product.whole.program import Program
 from sim.product.whole.records import MORE_SPACES, Family
-from sim.product.whole.turn import Turn
 from sim.product.whole.users import Users
+from sim.product.world.cluster import DATA_KEYS, Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.programs import until_done
+from sim.product.world.stage import HEALING_S_MAX
 
 _WRITES: Final = {
     "counters": collections.count,
@@ -140,7 +140,7 @@ class Administrator:
         for family in families * 3:
             await self._users.insist(_WRITES.get(family.space, values.set_value), family, program=guest)
         guest.process.kill()
-        t = Turn(records, guest, Family("all namespaces", 0), "revocation")
+        t = ActionRun(records, guest, Family("all namespaces", 0), "revocation")
         with t.writing({key: t.may(key, "is revoked", _revoked(each)) for each in families for key in each.keys}):
             await self._change(amend.revoke_writer, "guest")
         await self._stage.healed()
@@ -161,7 +161,7 @@ class Administrator:
         await asyncio.gather(take_part(), *(users.insist(_WRITES[space], family, key) for key in family.keys))
         calls = [self._stage.spawn(take_part()), self._stage.spawn(users.rush())]
         await asyncio.sleep(self._draw.uniform(0, 8 * self._stage.plan.latency_us / 1e6))
-        t = Turn(records, partner, family, "revocation")
+        t = ActionRun(records, partner, family, "revocation")
         with t.writing({key: collections.revoke_partner(t, key) for key in family.keys}):
             await self._cluster.change(lambda last: amend.revoke_writer(last, name))
         await asyncio.gather(*calls)
@@ -244,7 +244,7 @@ class Administrator:
     ) -> None:
         """Check the result of a call in a new program."""
 
-        async def probe(t: Turn) -> None:
+        async def probe(t: ActionRun) -> None:
             try:
                 result = await call(t.client)
             except PermissionDenied:

@@ -16,9 +16,9 @@ from quorumcache.core.model import PUT
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.redis_store.executor.store import raise_if_failed
-from sim.product.cluster import Cluster
-from sim.product.stage import HEALING_S_MAX, Stage
 from sim.product.whole.records import MORE_SPACES
+from sim.product.world.cluster import Cluster
+from sim.product.world.stage import HEALING_S_MAX, Stage
 
 _SPACE: Final = "ballast"
 #: So many values fill the room.

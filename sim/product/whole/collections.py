@@ -7,9 +7,9 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from quorumcache.client.collections.counter import AMOUNT_MAX
+from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import Life, Span, Step, Value
 from sim.product.whole.records import COLLECTIONS, NAMED, Key
-from sim.product.whole.turn import MISSING, Actions, Turn
 
 ACTIONS: Final = Actions()
 _NAMES: Final = ("x", "xy", "", "\udcff", "n1", "n2", "n3", "n4")
@@ -18,12 +18,12 @@ PARTNER: Final = "partner"
 _HANDLES: Final = {"counters": "counter", "sets": "set_", "maps": "map_", "siblings": "siblings"}
 
 
-def _handle(t: Turn, ttl: object = None) -> Any:
+def _handle(t: ActionRun, ttl: object = None) -> Any:
     client = t.client if t.flip(0.8) else t.program.within("default")
     return getattr(client, _HANDLES[t.family.space])(t.either(t.key.name), ttl=ttl)
 
 
-def _names(t: Turn, count: int | None = None) -> list[str]:
+def _names(t: ActionRun, count: int | None = None) -> list[str]:
     names = t.draw.sample(_NAMES, count or t.draw.choice((0, 1, 1, 1, 1, 2, 2, 3)))
     return [PARTNER + name for name in names] if t.program.writer == PARTNER else names
 
@@ -36,7 +36,7 @@ def _without(value: Value, names: Collection[Any], *more: tuple[Any, Any]) -> Va
     return value._replace(content=tuple(sorted([*(each for each in value.content if each[0] not in names), *more])))
 
 
-def _put(t: Turn, name: Any, content: Any, life: Life, replaced: Collection[Any] = ()) -> Step:
+def _put(t: ActionRun, name: Any, content: Any, life: Life, replaced: Collection[Any] = ()) -> Step:
     """Note the write of a field. It may create the key first, and is repeated if the key ends meanwhile (§6)."""
     key, names = t.key, (name, *replaced)
 
@@ -58,26 +58,26 @@ def _put(t: Turn, name: Any, content: Any, life: Life, replaced: Collection[Any]
     return step
 
 
-def revoke_partner(t: Turn, key: Key) -> Step:
+def revoke_partner(t: ActionRun, key: Key) -> Step:
     """Note that `key` loses the fields of `PARTNER`, and nothing else."""
     names = tuple(sorted(key.of_partner))
     return t.may(key, "loses the partner's fields", lambda old: old and _without(old, key.of_partner), names)
 
 
-def _busy_names(t: Turn, key: Key) -> list[Any]:
+def _busy_names(t: ActionRun, key: Key) -> list[Any]:
     """Return the fields that may have changed during the turn. A read sees each of them at a moment of its own."""
     span = t.copied or t.so_far
     return sorted({name for each in key.writes if each.step.span.overlaps(span) for name in each.names})
 
 
-def saw_field(t: Turn, key: Key, name: Any, content: object) -> Step:
+def saw_field(t: ActionRun, key: Key, name: Any, content: object) -> Step:
     """Note the read of a field. `content` is MISSING, or True if the read only says that the field exists."""
     if content is True:
         return t.saw(key, {name: True}, lambda value: name in _fields(value))
     return t.saw(key, {name: content}, lambda value: bool(_fields(value).get(name, MISSING) == content))
 
 
-def _saw_all(t: Turn, key: Key, result: Any) -> None:
+def _saw_all(t: ActionRun, key: Key, result: Any) -> None:
     """Note the read of a whole key: a sum, a dict, or names."""
     if isinstance(result, int):
         result = _amounts_in(t, key, result)
@@ -94,7 +94,7 @@ def _saw_all(t: Turn, key: Key, result: Any) -> None:
     t.saw(key, found, fits)
 
 
-def _amounts_in(t: Turn, key: Key, total: int) -> list[int]:
+def _amounts_in(t: ActionRun, key: Key, total: int) -> list[int]:
     """Return the amounts that have this sum. Each is another power of two, with any sign."""
     found: list[int] = []
     for amount in sorted(key.known, key=abs):
@@ -105,7 +105,7 @@ def _amounts_in(t: Turn, key: Key, total: int) -> list[int]:
 
 
 @ACTIONS.on(*COLLECTIONS, weight=6)
-async def read(t: Turn) -> None:
+async def read(t: ActionRun) -> None:
     """Read a whole key."""
     handle, space = _handle(t), t.family.space
     if t.flip(0.3):
@@ -122,26 +122,26 @@ async def read(t: Turn) -> None:
 
 
 @ACTIONS.on(*COLLECTIONS, weight=1.5)
-async def ttl(t: Turn) -> None:
+async def ttl(t: ActionRun) -> None:
     """Read a time to live. A restore leaves out keys without fields."""
     if (left_s := await _handle(t).ttl()) is not None or not t.copied:
         t.saw_ttl(t.key, left_s)
 
 
 @ACTIONS.on(*COLLECTIONS, weight=0.5)
-async def _exists(t: Turn) -> None:
+async def _exists(t: ActionRun) -> None:
     t.saw_existence(t.key, await _handle(t).exists())
 
 
 @ACTIONS.on(*COLLECTIONS, weight=0.7)
-async def delete(t: Turn) -> None:
+async def delete(t: ActionRun) -> None:
     """Delete the whole key."""
     with t.writing(t.may(t.key, "is deleted", lambda old: None)):
         await _handle(t).delete()
 
 
 @ACTIONS.on(*COLLECTIONS)
-async def _expire(t: Turn) -> None:
+async def _expire(t: ActionRun) -> None:
     given, life = t.ttl()
     t.key.note_life(life)
     with t.writing(step := t.may(t.key, f"lives for {life.ttl_s}", lambda old: old and old._replace(life=life))):
@@ -150,7 +150,7 @@ async def _expire(t: Turn) -> None:
 
 
 @ACTIONS.on("counters", weight=10)
-async def count(t: Turn) -> None:
+async def count(t: ActionRun) -> None:
     """Add to a counter."""
     given, life = t.ttl()
     handle, size = _handle(t, given), 1 << len(t.key.known) if t.flip(0.95) else AMOUNT_MAX
@@ -163,19 +163,19 @@ async def count(t: Turn) -> None:
 
 
 @ACTIONS.on("counters")
-async def _counter_values(t: Turn) -> None:
+async def _counter_values(t: ActionRun) -> None:
     found = await t.client.counter_values(key.name for key in t.keys * 2)
     for key in t.keys:
         _saw_all(t, key, found[key.name])
 
 
 @ACTIONS.on(*NAMED, weight=8)
-async def add(t: Turn) -> None:
+async def add(t: ActionRun) -> None:
     """Add members to a set, or names to a map."""
     await _add(t, _names(t))
 
 
-async def _add(t: Turn, chosen: list[str]) -> None:
+async def _add(t: ActionRun, chosen: list[str]) -> None:
     (given, life), is_set = t.ttl(), t.family.space == "sets"
     handle, names = _handle(t, given), {t.either(name): name for name in chosen}
     items = {each: is_set or t.content() for each in names}
@@ -190,7 +190,7 @@ async def _add(t: Turn, chosen: list[str]) -> None:
 
 
 @ACTIONS.on(*NAMED, weight=4)
-async def _remove(t: Turn) -> None:
+async def _remove(t: ActionRun) -> None:
     def removal(name: str) -> Step:
         return t.may(t.key, f"[{name!r}] is removed", lambda old: old and _without(old, [name]), (name,))
 
@@ -199,20 +199,20 @@ async def _remove(t: Turn) -> None:
 
 
 @ACTIONS.on(*NAMED, weight=2)
-async def _contains(t: Turn) -> None:
+async def _contains(t: ActionRun) -> None:
     name = t.draw.choice(_NAMES)
     saw_field(t, t.key, name, await _handle(t).contains(t.either(name)) or MISSING)
 
 
 @ACTIONS.on(*NAMED, weight=2)
-async def _size(t: Turn) -> None:
+async def _size(t: ActionRun) -> None:
     size = await _handle(t).size()
     busy = _busy_names(t, t.key)
     t.saw(t.key, size, lambda value: 0 <= size - len(_fields(value).keys() - busy) <= len(busy))
 
 
 @ACTIONS.on(*NAMED)
-async def _scan(t: Turn) -> None:
+async def _scan(t: ActionRun) -> None:
     if t.flip():
         await _add(t, _names(t, 3))  # Few keys have enough names for a second page.
     handle, limit = _handle(t), t.draw.choice((1, 1, 2, 1000))
@@ -229,7 +229,7 @@ async def _scan(t: Turn) -> None:
 
 
 @ACTIONS.on("maps", weight=3)
-async def _get(t: Turn) -> None:
+async def _get(t: ActionRun) -> None:
     handle, names = _handle(t), _names(t)
     found = {names[0]: await handle.get(names[0], MISSING)} if len(names) == 1 else await handle.get_many(names)
     for name in names:
@@ -237,13 +237,13 @@ async def _get(t: Turn) -> None:
 
 
 @ACTIONS.on("maps")
-async def _list_names(t: Turn) -> None:
+async def _list_names(t: ActionRun) -> None:
     _saw_all(t, t.key, names := await _handle(t).names())
     t.expect(names == sorted(names), f"{names} are not sorted")
 
 
 @ACTIONS.on("siblings", weight=3)
-async def _read_context(t: Turn) -> None:
+async def _read_context(t: ActionRun) -> None:
     found = await _handle(t).read(skip_unreadable=t.flip())
     _saw_all(t, t.key, found.values)
     times = [each.time_us for each in found.values.siblings]
@@ -252,7 +252,7 @@ async def _read_context(t: Turn) -> None:
 
 
 @ACTIONS.on("siblings", weight=6)
-async def write_sibling(t: Turn) -> None:
+async def write_sibling(t: ActionRun) -> None:
     """Write a sibling, perhaps with the context of any program's earlier read."""
     (given, life), (replaced, context) = t.ttl(), t.draw.choice([((), None), *t.key.known[-2:]])
     content = b"<%d>" % next(t.records.numbers)
@@ -263,7 +263,7 @@ async def write_sibling(t: Turn) -> None:
 class _Merger:
     """A serializer that shows what a call reads and writes. Each value is a list of siblings, and gets a new name."""
 
-    def __init__(self, t: Turn) -> None:
+    def __init__(self, t: ActionRun) -> None:
         self._t = t
         self.read: list[bytes] = []
         self.steps: dict[None, Step] = {}
@@ -280,7 +280,7 @@ class _Merger:
 
 
 @ACTIONS.on("siblings", weight=4)
-async def _merge(t: Turn) -> None:
+async def _merge(t: ActionRun) -> None:
     async def join(values: list[list[bytes]]) -> list[bytes]:
         await asyncio.sleep(t.draw.uniform(0, 0.02))
         return [each for value in values for each in value]

@@ -10,9 +10,9 @@ from typing import Final
 
 from quorumcache.client import Change
 from quorumcache.errors import LockLost, Unavailable
+from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import Life, Span
 from sim.product.whole.records import VALUES
-from sim.product.whole.turn import MISSING, Actions, Turn
 from sim.product.whole.values import put
 
 ACTIONS: Final = Actions()
@@ -25,7 +25,7 @@ def _demand(is_done: object, text: str) -> None:
 
 
 @ACTIONS.on(*VALUES, weight=0)
-async def _load_once(t: Turn) -> None:
+async def _load_once(t: ActionRun) -> None:
     content, loads = b"<%d>" % next(t.records.numbers), list[int]()
 
     def loader() -> bytes:
@@ -48,7 +48,7 @@ async def _load_once(t: Turn) -> None:
 
 
 @ACTIONS.on(*VALUES, weight=0)
-async def _report_without_gap(t: Turn) -> None:
+async def _report_without_gap(t: ActionRun) -> None:
     content, name = b"<%d>" % next(t.records.numbers), t.key.name
 
     async def next_is(*right: object) -> None:
@@ -67,7 +67,7 @@ async def _report_without_gap(t: Turn) -> None:
 
 
 @ACTIONS.on("locks", weight=0)
-async def _renew_and_release(t: Turn) -> None:
+async def _renew_and_release(t: ActionRun) -> None:
     try:
         async with t.client.lock("renewed", _TTL_S, renew=True):
             await asyncio.sleep(3 * _TTL_S)

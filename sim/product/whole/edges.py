@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumcache.errors import Misuse
+from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.records import VALUES
-from sim.product.whole.turn import MISSING, Actions, Turn
 
 ACTIONS: Final = Actions()
 _KEY_BYTES_MAX: Final = 1024
@@ -21,7 +21,7 @@ _SAMPLES: Final[dict[Any, tuple[Any, ...]]] = {
 
 
 @ACTIONS.on(*VALUES, weight=0.2)
-async def _check_arguments(t: Turn) -> None:
+async def _check_arguments(t: ActionRun) -> None:
     client = t.client
     client.check("k" * _KEY_BYTES_MAX, b"", ttl=1e-6)
     wrong: dict[str, Callable[[], None]] = {
@@ -39,7 +39,7 @@ async def _check_arguments(t: Turn) -> None:
 
 
 @ACTIONS.on("default", weight=0.2)
-async def _visit(t: Turn) -> None:
+async def _visit(t: ActionRun) -> None:
     """Connect, store an object under the longest key, and close."""
     serializer, key = t.draw.choice(list(_SAMPLES)), str(next(t.records.numbers)).ljust(_KEY_BYTES_MAX)
     value = t.draw.choice(_SAMPLES[serializer])

@@ -9,9 +9,9 @@ from typing import Final
 
 from quorumcache.client import ABSENT, Transaction
 from quorumcache.errors import InvalidValue
+from sim.product.whole.action_run import MISSING, ActionRun, Actions, has
 from sim.product.whole.model import Condition, Effect, Life, Step, Value
 from sim.product.whole.records import Key, Write
-from sim.product.whole.turn import MISSING, Actions, Turn, has
 
 ACTIONS: Final = Actions()
 _AMOUNTS: Final = (1, 1, 7, -3, 0, 1 << 64)
@@ -36,7 +36,7 @@ def _adding(by: int, life: Life) -> Effect:
 
 
 @ACTIONS.on("exact", weight=4)
-async def _cas(t: Turn) -> None:
+async def _cas(t: ActionRun) -> None:
     key, content, (ttl, life) = t.key, t.content(), t.ttl()
     expected = t.draw.choice([MISSING, *(each for each in key.known[-2:] if each is not None)])
     fits, text = has(expected), f"from {expected!r:.40} to {content!r:.40} for {life.ttl_s}"
@@ -54,7 +54,7 @@ async def _cas(t: Turn) -> None:
 
 
 @ACTIONS.on("exact", weight=4)
-async def _incr(t: Turn) -> None:
+async def _incr(t: ActionRun) -> None:
     by, (ttl, life) = t.draw.choice(_AMOUNTS), t.ttl()
     t.key = t.draw.choice((t.key, t.family.keys[-1]))  # Few calls put text into that key.
     try:
@@ -68,7 +68,7 @@ async def _incr(t: Turn) -> None:
 
 
 @ACTIONS.on("exact", weight=1.5)
-async def _append(t: Turn) -> None:
+async def _append(t: ActionRun) -> None:
     data = t.content() + b"." if t.flip(0.9) else b""
 
     def effect(old: Value | None) -> Value:
@@ -80,7 +80,7 @@ async def _append(t: Turn) -> None:
 
 
 @ACTIONS.on("exact", weight=2)
-async def _update(t: Turn) -> None:
+async def _update(t: ActionRun) -> None:
     content, (ttl, life), fails = t.content(), t.ttl(), t.flip(0.1)
     keeps_life = ttl is None and t.program.ttl_s is None
 
@@ -105,7 +105,7 @@ async def _update(t: Turn) -> None:
 class _Attempt:
     """One run of a transaction's function. It adds each call to the one `step` of the transaction."""
 
-    def __init__(self, t: Turn, step: Step, transaction: Transaction) -> None:
+    def __init__(self, t: ActionRun, step: Step, transaction: Transaction) -> None:
         self._t = t
         self._step = step
         self._transaction = transaction
@@ -172,7 +172,7 @@ class _Attempt:
 
 
 @ACTIONS.on("exact", weight=7)
-async def _transact(t: Turn) -> None:
+async def _transact(t: ActionRun) -> None:
     attempts: list[Transaction] = []
 
     async def attempt(transaction: Transaction) -> Transaction:

@@ -13,9 +13,9 @@ from quorumcache.core.node.node import Node
 from quorumcache.testing.behaviours import LIES, Behaviour
 from quorumcache.testing.false_replies import with_entries
 from sim.adversary.garbling import Garbler
-from sim.product.cluster import Cluster
 from sim.product.plan import OP_TIME_US, log_uniform
-from sim.product.process import Process
+from sim.product.world.cluster import Cluster
+from sim.product.world.process import Process
 
 _PLAIN_STEPS: Final = ("Read", "Prepare", "Commit", "Commit")
 _EXACT_STEPS: Final = ("Read", "Vote", "Lock", "Lock", "Commit", "Commit")

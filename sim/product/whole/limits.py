@@ -5,7 +5,9 @@ from __future__ import annotations
 from contextlib import ExitStack
 from typing import Final
 
-from quorumcache.client.collections import homes
+from quorumcache.client.collections import location
+from quorumcache.client.large_values import pages as large_pages
+from quorumcache.client.large_values import values as large_values
 from quorumcache.core.node.store import feed
 from quorumcache.core.proofs import lineage
 from quorumcache.core.types import FieldType
@@ -13,13 +15,12 @@ from quorumcache.driver import listing
 from quorumcache.driver.exact import compare_and_set, update
 from quorumcache.driver.runtime import connection, increments, window
 from quorumcache.ops import restore
-from quorumcache.redis_store import large_pages, large_values
 from quorumcache.redis_store.executor import sweeper
 from quorumcache.redis_store.structures import long_string
 from sim.mutants.base import Patches
-from sim.product.nodes import NodeProgram
-from sim.product.stage import Stage
-from sim.product.whole.turn import SMALL_BYTES_MAX
+from sim.product.whole.action_run import SMALL_BYTES_MAX
+from sim.product.world.nodes import NodeProgram
+from sim.product.world.stage import Stage
 from sim.world.small_limits import small_limits
 
 #: A run has a random half of these.
@@ -27,7 +28,7 @@ _FURTHER: Final[tuple[tuple[object, dict[str, int]], ...]] = (
     (lineage, {"LINE_MAX": 1, "_LINE_BYTES_MAX": lineage._LINE_ITEM.size}),
     (feed, {"CHANGED_SLOTS_MAX": 1}),
     (NodeProgram, {"piece_count": 1}),
-    (homes, {"_ROOTS_AT_ONCE": 2}),
+    (location, {"_ROOTS_AT_ONCE": 2}),
     (listing, {"LIMIT": 2}),
     (listing, {"PARTS_MAX": 1, "HEADS_MAX": 1}),
     (update, {"UPDATE_TRIES": 2}),

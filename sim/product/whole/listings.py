@@ -7,22 +7,22 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from quorumcache.errors import Misuse
+from sim.product.whole.action_run import ActionRun, Actions
 from sim.product.whole.records import COLLECTIONS, VALUES, Key
-from sim.product.whole.turn import Actions, Turn
 
 ACTIONS: Final = Actions()
 
 
-def _pattern(t: Turn) -> str:
+def _pattern(t: ActionRun) -> str:
     return t.family.prefix + t.draw.choice(("*", "a", "a?", "*b", "[a-c]*"))
 
 
-def _matching(t: Turn, pattern: str) -> list[Key]:
+def _matching(t: ActionRun, pattern: str) -> list[Key]:
     return [key for key in t.records.keys_of(t.family.space) if fnmatchcase(key.name, pattern)]
 
 
 @ACTIONS.on(*VALUES, *COLLECTIONS)
-async def _list(t: Turn) -> None:
+async def _list(t: ActionRun) -> None:
     pattern = _pattern(t) if t.flip(0.3) else None
     prefix = "" if pattern else t.draw.choice(("", t.family.prefix, t.key.name))
     if t.flip():
@@ -46,7 +46,7 @@ async def _list(t: Turn) -> None:
         t.saw_existence(key, key.name in found).sees_stale = True
 
 
-async def deleting(t: Turn, keys: Sequence[Key], call: Callable[[], Awaitable[int]]) -> None:
+async def deleting(t: ActionRun, keys: Sequence[Key], call: Callable[[], Awaitable[int]]) -> None:
     """Make a call that deletes `keys` and counts them. After any error, some may be deleted."""
     steps = {key: t.may(key, "is deleted if listed", lambda old: None) for key in keys}
     for step in steps.values():
@@ -60,7 +60,7 @@ async def deleting(t: Turn, keys: Sequence[Key], call: Callable[[], Awaitable[in
 
 
 @ACTIONS.on(*VALUES, *COLLECTIONS, weight=0.3)
-async def _delete_listed(t: Turn) -> None:
+async def _delete_listed(t: ActionRun) -> None:
     if t.is_calm and t.flip(0.3):
         await deleting(t, _matching(t, "*"), t.client.clear)
     elif t.flip():

@@ -11,9 +11,9 @@ from typing import Any, Final
 from quorumcache.driver.runtime.single_flight import Abandoned
 from sim.product.plan import OP_TIME_US, log_uniform
 from sim.product.whole import listings
+from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import FOR_EVER, Life, Span, Step
 from sim.product.whole.records import VALUES
-from sim.product.whole.turn import MISSING, Actions, Turn
 from sim.product.whole.values import put
 
 ACTIONS: Final = Actions()
@@ -26,7 +26,7 @@ class _SourceFailed(Exception):
 class _Ownership:
     """Checks when the loader of one call runs, and that its hidden error is counted."""
 
-    def __init__(self, t: Turn, options: dict[str, Any]) -> None:
+    def __init__(self, t: ActionRun, options: dict[str, Any]) -> None:
         self._t, self._is_background = t, options["background"]
         self._timeout_s = options["timeout"] or math.inf
         self._is_running = self._has_left = False
@@ -72,7 +72,7 @@ class _Ownership:
         self._t.expect(self._is_background or not self._is_running, "a loader outlives its caller")
 
 
-def _cached(t: Turn, loader: Callable[[], Awaitable[Any]], ending: str = "", **options: Any) -> Any:
+def _cached(t: ActionRun, loader: Callable[[], Awaitable[Any]], ending: str = "", **options: Any) -> Any:
     """Return a cached function whose argument is the rest of a key between the family's prefix and `ending`."""
 
     async def function(rest: str) -> Any:
@@ -81,7 +81,7 @@ def _cached(t: Turn, loader: Callable[[], Awaitable[Any]], ending: str = "", **o
     return t.client.cached(function, key=t.family.prefix + "{rest}" + ending, serializer="bytes", **options)
 
 
-def _options(t: Turn, life: Life) -> dict[str, Any]:
+def _options(t: ActionRun, life: Life) -> dict[str, Any]:
     choice = t.draw.choice
     return {
         "eagerness": choice((0, 0, 1, 1e6)),
@@ -97,7 +97,7 @@ def _options(t: Turn, life: Life) -> dict[str, Any]:
 
 
 @ACTIONS.on(*VALUES, weight=3)
-async def load(t: Turn) -> None:
+async def load(t: ActionRun) -> None:
     """Get a value from the cache or from a loader. A result is never stored over a write that began after its load."""
     key, (ttl, life) = t.key, t.ttl()
     options = _options(t, life)
@@ -139,7 +139,7 @@ def _ended_before(step: Step, span: Span) -> bool:
 
 
 @ACTIONS.on(*VALUES)
-async def invalidate(t: Turn) -> None:
+async def invalidate(t: ActionRun) -> None:
     """Let a cached function forget one result."""
     function, rest = _cached(t, lambda: asyncio.sleep(0)), t.key.name.removeprefix(t.family.prefix)
     t.expect(function.key_of(rest) in (t.key.name, t.key.name.encode()), f"the key is {function.key_of(rest)}")
@@ -148,7 +148,7 @@ async def invalidate(t: Turn) -> None:
 
 
 @ACTIONS.on(*VALUES, weight=0.5)
-async def _clear(t: Turn) -> None:
+async def _clear(t: ActionRun) -> None:
     ending = t.draw.choice(("", "a", "a", "b"))
     keys = [key for key in t.family.keys if key.name.endswith(ending)]
     await listings.deleting(t, keys, _cached(t, lambda: asyncio.sleep(0), ending).clear)

@@ -8,15 +8,15 @@ from typing import Final
 
 from quorumcache.client import Lock
 from quorumcache.errors import LockLost, Misuse
+from sim.product.whole.action_run import ActionRun, Actions
 from sim.product.whole.model import Span
 from sim.product.whole.records import Claim
-from sim.product.whole.turn import Actions, Turn
 
 ACTIONS: Final = Actions()
 _TTL_S: Final = 0.25
 
 
-async def _work(t: Turn, lock: Lock) -> None:
+async def _work(t: ActionRun, lock: Lock) -> None:
     """Check that no two holders have the lock at once, and that fencing tokens rise."""
     records, holder, own = t.records, next(t.records.numbers), list[Claim]()
 
@@ -43,12 +43,12 @@ async def _work(t: Turn, lock: Lock) -> None:
         give_up_claims()
 
 
-def _was_taken_over(t: Turn, token: int) -> bool:
+def _was_taken_over(t: ActionRun, token: int) -> bool:
     return any(each.token > token for each in t.records.claims)
 
 
 @ACTIONS.on("locks")
-async def _hold_shared(t: Turn) -> None:
+async def _hold_shared(t: ActionRun) -> None:
     lock = t.program.kept("lock", lambda: t.client.lock("lock", _TTL_S, wait=1))
     try:
         await lock.acquire()
@@ -61,7 +61,7 @@ async def _hold_shared(t: Turn) -> None:
 
 
 @ACTIONS.on("locks")
-async def _hold_own(t: Turn) -> None:
+async def _hold_own(t: ActionRun) -> None:
     with suppress(LockLost):
         async with t.client.lock("lock", _TTL_S, wait=t.draw.choice((0, 0.3, 0.3, None)), renew=t.flip()) as lock:
             await _work(t, lock)

@@ -13,7 +13,7 @@ from heapq import heappop, heappush
 from itertools import product
 from typing import Any, Final, NamedTuple
 
-from sim.product.history import NEVER
+from sim.product.checkers.history import NEVER
 from sim.product.plan import CLOCK_SKEW_US
 from sim.world.clock import START_US
 

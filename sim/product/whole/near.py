@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorumcache.client import NearCache
+from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import Span
 from sim.product.whole.records import VALUES, Key
-from sim.product.whole.turn import MISSING, Actions, Turn
 from sim.product.whole.values import put
 
 ACTIONS: Final = Actions()
@@ -24,7 +24,7 @@ class _Near:
     forgotten_us: dict[Key, int] = field(default_factory=dict)
 
 
-def _near(t: Turn) -> _Near:
+def _near(t: ActionRun) -> _Near:
     def make() -> _Near:
         staleness_s, most = t.draw.choice((0, 0, 0.3, 2)), t.draw.choice((2, 100))
         cache = t.client.near(staleness=staleness_s, entries_max=most, bytes_max=t.draw.choice((1000, 1 << 20)))
@@ -34,7 +34,7 @@ def _near(t: Turn) -> _Near:
 
 
 @ACTIONS.on(*VALUES, weight=7)
-async def _near_get(t: Turn) -> None:
+async def _near_get(t: ActionRun) -> None:
     near, name, keys = _near(t), t.key.name, [t.key]
     forgotten_us, oldest_us = dict(near.forgotten_us), t.now_us - round(near.staleness_s * 1e6)
     if t.flip():
@@ -50,7 +50,7 @@ async def _near_get(t: Turn) -> None:
 
 
 @ACTIONS.on(*VALUES, weight=3)
-async def _near_write(t: Turn) -> None:
+async def _near_write(t: ActionRun) -> None:
     near, (given, life), is_bulk, deletes = _near(t), t.ttl(), t.flip(0.3), t.flip(0.3)
     keys, cache, name = t.keys if is_bulk else [t.key], near.cache, t.key.name
     items: dict[str | bytes, bytes] = {key.name: MISSING if deletes else t.content() for key in keys}
@@ -66,7 +66,7 @@ async def _near_write(t: Turn) -> None:
 
 
 @ACTIONS.on(*VALUES, weight=0.5)
-async def _near_forget(t: Turn) -> None:
+async def _near_forget(t: ActionRun) -> None:
     near = _near(t)
     if t.flip():
         near.cache.forget(t.key.name)

@@ -9,11 +9,11 @@ from typing import Any, TypeVar
 
 from quorumcache.client import Client, DataKeys
 from quorumcache.errors import QuorumCacheError
-from sim.product.agents import SimulatedAgent
-from sim.product.cluster import DATA_SECRETS, Cluster
-from sim.product.environment import FastKey
-from sim.product.process import Process
 from sim.product.whole.records import Records
+from sim.product.world.agents import SimulatedAgent
+from sim.product.world.cluster import DATA_SECRETS, Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.process import Process
 
 T = TypeVar("T")
 

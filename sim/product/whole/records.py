@@ -7,10 +7,10 @@ from itertools import count
 from typing import Any, Final, NamedTuple
 
 from quorumcache.core.config import NamespaceInfo
-from sim.product.agents import SimulatedAgent
-from sim.product.cluster import Cluster
-from sim.product.history import NEVER
+from sim.product.checkers.history import NEVER
 from sim.product.whole.model import Life, Span, Step, unexplained
+from sim.product.world.agents import SimulatedAgent
+from sim.product.world.cluster import Cluster
 
 #: The namespaces in addition to those of every `Cluster`.
 MORE_SPACES: Final = (

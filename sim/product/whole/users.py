@@ -8,13 +8,13 @@ from typing import Final
 
 from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
 from sim.product.plan import log_uniform
-from sim.product.stage import HEALING_S_MAX, Died
 from sim.product.whole import collections, duties, edges, exact, listings, loaders, locks, near, values
+from sim.product.whole.action_run import Act, ActionRun
 from sim.product.whole.hazards import Hazards
 from sim.product.whole.model import Span
 from sim.product.whole.program import Program
 from sim.product.whole.records import VALUES, Family, Key, Records
-from sim.product.whole.turn import Act, Turn
+from sim.product.world.stage import HEALING_S_MAX, Died
 
 _PARTS: Final = (values, near, exact, collections, loaders, listings, locks, edges, duties)
 _ACTIONS: Final = [x for part in _PARTS for x in part.ACTIONS]
@@ -154,7 +154,7 @@ class Users:
             calls = []
             for key in family.keys:
                 if key.writes:
-                    t = Turn(
+                    t = ActionRun(
                         self.records, self._pick() if _may_commit_late(key) else self._reader, family, "inspection"
                     )
                     t.key = key
@@ -166,11 +166,11 @@ class Users:
     def _some(self, acts: Sequence[Act], count: int) -> list[Act]:
         return self._draw.choices(acts, [self._weights[each] for each in acts], k=count)
 
-    def _turn(self, act: Act, program: Program, family: Family) -> Turn:
+    def _turn(self, act: Act, program: Program, family: Family) -> ActionRun:
         family.calls_count += 1
-        return Turn(self.records, program, family, act.__name__.strip("_"))
+        return ActionRun(self.records, program, family, act.__name__.strip("_"))
 
-    async def _run(self, act: Act, t: Turn, limit_s: float | None = None) -> bool:
+    async def _run(self, act: Act, t: ActionRun, limit_s: float | None = None) -> bool:
         """Run a turn, and cancel it after `limit_s`. Return whether it succeeded."""
 
         async def work() -> None:

@@ -7,13 +7,13 @@ from typing import Final
 
 from quorumcache.client import Change, Gap
 from quorumcache.errors import Unavailable
-from sim.product.history import NEVER
+from sim.product.checkers.history import NEVER
 from sim.product.plan import OP_TIME_US
+from sim.product.whole.action_run import MISSING, ActionRun
 from sim.product.whole.collections import saw_field
 from sim.product.whole.model import MARGIN_US, Span
 from sim.product.whole.program import Program
 from sim.product.whole.records import NAMED, VALUES, Key, Records, Write
-from sim.product.whole.turn import MISSING, Turn
 
 #: After the last write and fault, the watch gets this time to report the rest.
 _CATCHING_UP_S: Final = 10.0
@@ -25,7 +25,7 @@ class Watcher:
 
     def __init__(self, records: Records, space: str) -> None:
         self._records = records
-        self._t = t = Turn(
+        self._t = t = ActionRun(
             records, Program(records, records.draw.choice(("app", None))), records.family(space), "watch"
         )
         self._only = t.key.name if t.flip(0.2) else None

@@ -6,7 +6,6 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
 
-from sim.product.stage import Stage
 from sim.product.workloads import (
     agents,
     backends,
@@ -44,6 +43,7 @@ from sim.product.workloads import (
     whole,
     windows,
 )
+from sim.product.world.stage import Stage
 
 #: Further names of the workload `whole`, each with the settings that it stands for.
 PARTS_OF_WHOLE: Final[dict[str, dict[str, Any]]] = {

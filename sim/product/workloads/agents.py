@@ -15,10 +15,10 @@ from quorumcache.core.client.write_queue import WriteQueue
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import slot_parts
 from quorumcache.errors import CannotOpen, ConfigurationMismatch, OutcomeUnknown, Unavailable
-from sim.product.agents import RESTART_S, SimulatedAgent
-from sim.product.cluster import Cluster
 from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
-from sim.product.stage import HEALING_S_MAX, Died, Stage
+from sim.product.world.agents import RESTART_S, SimulatedAgent
+from sim.product.world.cluster import Cluster
+from sim.product.world.stage import HEALING_S_MAX, Died, Stage
 
 T = TypeVar("T")
 

@@ -17,10 +17,10 @@ from quorumcache.client import Client, SyncClient
 from quorumcache.errors import Unavailable
 from quorumcache.frameworks.backend import Backend
 from quorumcache.frameworks.entries import Entries, value_of
-from sim.product.cluster import Cluster
-from sim.product.process import current
-from sim.product.programs import Programs
-from sim.product.stage import Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.process import current
+from sim.product.world.programs import Programs
+from sim.product.world.stage import Stage
 
 #: Longer than any run.
 _KEPT_S: Final = 3600.0

@@ -11,14 +11,14 @@ from quorumcache.errors import QuorumCacheError
 from quorumcache.ops.backup import back_up
 from quorumcache.ops.backup_file import create_backup, open_backup
 from quorumcache.ops.restore import Restorer
-from sim.product.cluster import Cluster
-from sim.product.environment import FastKey
-from sim.product.gateways import Gateways, words
-from sim.product.history import Call, History
-from sim.product.pages import check_pages
-from sim.product.programs import until_done
-from sim.product.stage import Stage
+from sim.product.checkers.history import Call, History
+from sim.product.checkers.pages import check_pages
 from sim.product.workloads.collections import COLLECTION_KINDS, Group
+from sim.product.world.cluster import Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.gateways import Gateways, words
+from sim.product.world.programs import until_done
+from sim.product.world.stage import Stage
 
 _ACCOUNTS: Final = [b"account%d" % number for number in range(4)]
 _JOURNAL: Final = b"journal"

@@ -14,12 +14,12 @@ from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.driver.values.arguments import Key
 from quorumcache.errors import StoreFailed
-from sim.product.cluster import Cluster
+from sim.product.checkers.registers import Registers
 from sim.product.plan import CLOCK_SKEW_US, log_uniform
-from sim.product.process import current
-from sim.product.programs import Programs
-from sim.product.registers import Registers
-from sim.product.stage import Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.process import current
+from sim.product.world.programs import Programs
+from sim.product.world.stage import Stage
 
 _KEYS: Final = [f"row{number}" for number in range(12)]
 #: Time for the longest pause between two attempts to save, and for taking over the files of dead processes.

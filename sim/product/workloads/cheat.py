@@ -15,10 +15,10 @@ from quorumcache.ops.backup import back_up
 from quorumcache.ops.backup_file import create_backup, open_backup
 from quorumcache.ops.revocation import Keeper, Trust
 from quorumcache.ops.stored_keys import open_source
-from sim.product.cluster import Cluster
-from sim.product.environment import FastKey
-from sim.product.programs import until_done
-from sim.product.stage import Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.programs import until_done
+from sim.product.world.stage import Stage
 
 _HONEST, _CHEAT = "app", "leaked"
 _SHARED_SPACES: Final = ("counters", "sets", "maps", "siblings")

@@ -6,12 +6,12 @@ import asyncio
 from itertools import count
 from typing import Final
 
-from sim.product.cluster import Cluster
-from sim.product.gateways import Gateways, Words, words
-from sim.product.history import History
-from sim.product.pages import check_pages
+from sim.product.checkers.history import History
+from sim.product.checkers.pages import check_pages
 from sim.product.plan import log_uniform
-from sim.product.stage import Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Gateways, Words, words
+from sim.product.world.stage import Stage
 
 COLLECTION_KINDS: Final = ("list", "hash", "set", "zset")
 _MEMBERS: Final = 30

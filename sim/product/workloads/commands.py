@@ -9,13 +9,13 @@ from typing import Final
 import msgspec
 
 from quorumcache.redis_store.executor.store import write_records
-from sim.product.cluster import Cluster
-from sim.product.gateways import Gateways, Words, words
-from sim.product.history import Call, History
-from sim.product.pages import check_pages, open_database
+from sim.product.checkers.history import Call, History
+from sim.product.checkers.pages import check_pages, open_database
 from sim.product.plan import log_uniform
-from sim.product.stage import Stage
 from sim.product.workloads.collections import Group
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Gateways, Words, words
+from sim.product.world.stage import Stage
 
 #: Type -> commands. `_Varied._words_for` explains the words that begin with a dollar sign.
 _TEMPLATES: Final = {

@@ -16,7 +16,7 @@ from sim.product.day.loops import Cancellation
 from sim.product.day.promises import Call
 from sim.product.day.site import Server, Site
 from sim.product.plan import log_uniform
-from sim.product.stage import Stage
+from sim.product.world.stage import Stage
 
 #: The tasks of a small program repeat their calls, until they have made about so many.
 _CALLS_MIN: Final = 24

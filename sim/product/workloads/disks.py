@@ -6,10 +6,10 @@ from functools import partial
 from typing import Final
 
 from quorumcache.client import Client
-from sim.product.cluster import Cluster
-from sim.product.nodes import Machine
-from sim.product.programs import Programs
-from sim.product.stage import Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.nodes import Machine
+from sim.product.world.programs import Programs
+from sim.product.world.stage import Stage
 
 _WRITTEN_SPACES: Final = ("default", "exact")
 _TURNS: Final = 3

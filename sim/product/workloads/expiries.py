@@ -15,13 +15,13 @@ from quorumcache.ops.backup_file import create_backup, open_backup
 from quorumcache.ops.restore import Restorer
 from quorumcache.ops.revocation import Keeper, Trust
 from quorumcache.ops.stored_keys import open_source
-from sim.product.cluster import Cluster
-from sim.product.environment import FastKey
-from sim.product.gateways import Error, Gateways, Words, words
-from sim.product.pages import check_pages
+from sim.product.checkers.pages import check_pages
 from sim.product.plan import CLOCK_SKEW_US
-from sim.product.programs import until_done
-from sim.product.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.gateways import Error, Gateways, Words, words
+from sim.product.world.programs import until_done
+from sim.product.world.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
 
 #: The first word of a key -> a command that changes the key, and keeps its expiry time. Python makes the last two.
 _CHANGES: Final = {"number": "INCR", "text": "APPEND", "hash": "HSET", "list": "RPUSH", "map": "HSET", "set": "SADD"}

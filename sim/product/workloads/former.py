@@ -15,17 +15,17 @@ from quorumcache.core.client.outcome import Found
 from quorumcache.core.config.amend import retire_writer
 from quorumcache.core.model import Entry, header_slot, slot_of, stamp_of
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Instance
+from quorumcache.core.node.store.records import Instance
 from quorumcache.core.proofs.lineage import FIRST, successor_of
 from quorumcache.core.types.base import field_slot, generation_of, name_field
 from quorumcache.errors import Unavailable
 from quorumcache.ops.sessions import open_sessions
 from quorumcache.testing.behaviours import Behaviour
 from sim.adversary.former_keys import FormerKeys, plant
-from sim.product.cluster import Cluster
-from sim.product.environment import FastKey
-from sim.product.programs import Programs, until_done
-from sim.product.stage import Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.programs import Programs, until_done
+from sim.product.world.stage import Stage
 
 _CHECKER: Final = "former-keys"
 #: A correct node is this late in the last calls, so that clients have to look at the liar's answers.

@@ -7,13 +7,13 @@ from contextlib import suppress
 from typing import Final
 
 from quorumcache.client import Client
-from sim.product.cluster import Cluster
-from sim.product.gateways import Error, Gateways, words
-from sim.product.history import History
-from sim.product.pages import check_pages
-from sim.product.programs import Programs
-from sim.product.stage import USER_PATIENCE_S, Died, Stage
+from sim.product.checkers.history import History
+from sim.product.checkers.pages import check_pages
 from sim.product.workloads.collections import COLLECTION_KINDS, Group
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Error, Gateways, words
+from sim.product.world.programs import Programs
+from sim.product.world.stage import USER_PATIENCE_S, Died, Stage
 
 _QUOTAS_BYTES: Final = (65_536, 80_000)
 _KEPT: Final = b"kept" * 200

@@ -17,9 +17,9 @@ from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, get_or_set, p
 from quorumcache.client.loaders.run import BlockingLoader
 from quorumcache.errors import DeadlineExceeded
 from quorumcache.testing.behaviours import BEHAVIOURS
-from sim.product.agents import SimulatedAgent
-from sim.product.cluster import Cluster
-from sim.product.stage import Stage
+from sim.product.world.agents import SimulatedAgent
+from sim.product.world.cluster import Cluster
+from sim.product.world.stage import Stage
 
 _LIES: Final = (None, "stale", "refuses-everything", "wrong-answers")
 _CALLS_COUNT: Final = 10

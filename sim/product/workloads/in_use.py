@@ -17,10 +17,10 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import slot_of
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.testing.behaviours import BEHAVIOURS
-from sim.product.cluster import Cluster
-from sim.product.gateways import Gateways, Words, words
-from sim.product.nodes import Machine, NodeProgram
-from sim.product.stage import HEALING_S_MAX, Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Gateways, Words, words
+from sim.product.world.nodes import Machine, NodeProgram
+from sim.product.world.stage import HEALING_S_MAX, Stage
 
 _NODE_BYTES: Final = 600 << 10
 #: In each step, so many pages arrive, and each session is read. About 50 steps replace the content of a node.

@@ -18,10 +18,10 @@ from quorumcache.core.model import header_writer
 from quorumcache.core.node.node import Node
 from quorumcache.errors import OutcomeUnknown, PermissionDenied, Unavailable
 from quorumcache.testing.behaviours import Behaviour
-from sim.product.cluster import Cluster
-from sim.product.environment import FastKey
 from sim.product.plan import OP_TIME_US
-from sim.product.stage import Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.stage import Stage
 
 _CHECKER: Final = "no-blocked-key"
 _OP_TIME_S: Final = OP_TIME_US / 1e6

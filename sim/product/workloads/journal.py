@@ -15,13 +15,13 @@ from quorumcache.gateway.redis.execution.table import find
 from quorumcache.gateway.redis.protocol.encoding import encode
 from quorumcache.redis_store.keyspace.keys import Blocked
 from quorumcache.redis_store.structures import long_string
-from sim.product.cluster import Cluster
-from sim.product.gateways import Error, Gateways, Words, reply_in, words
+from sim.product.checkers.history import Call
+from sim.product.checkers.in_memory import InMemory
+from sim.product.checkers.pages import check_pages
 from sim.product.grammar import TEMPLATES, draw_command, templates
-from sim.product.history import Call
-from sim.product.in_memory import InMemory
-from sim.product.pages import check_pages
-from sim.product.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Error, Gateways, Words, reply_in, words
+from sim.product.world.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
 
 _JOURNAL_KEY: Final = b"order"
 #: The replies to these commands depend on the time, on chance, or on keys that the transaction does not use.

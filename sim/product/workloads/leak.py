@@ -13,14 +13,14 @@ from quorumcache.ops.backup_file import create_backup, open_backup
 from quorumcache.ops.restore import Restorer, revoked_in
 from quorumcache.ops.revocation import Keeper, Trust
 from quorumcache.ops.stored_keys import open_source
-from sim.product.cluster import Cluster
-from sim.product.environment import FastKey
-from sim.product.gateways import Gateways, words
-from sim.product.history import History
-from sim.product.pages import check_pages
-from sim.product.programs import until_done
-from sim.product.stage import Stage
+from sim.product.checkers.history import History
+from sim.product.checkers.pages import check_pages
 from sim.product.workloads.collections import COLLECTION_KINDS, Group
+from sim.product.world.cluster import Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.gateways import Gateways, words
+from sim.product.world.programs import until_done
+from sim.product.world.stage import Stage
 
 #: The writer `leaked` has the key of that name at first, and this key after the rotation.
 _NEW_KEY: Final = "rotated"

@@ -21,11 +21,11 @@ from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.ops.sessions import open_sessions
 from quorumcache.testing.behaviours import Behaviour
 from sim.adversary.former_keys import plant
-from sim.product.cluster import Cluster
-from sim.product.environment import FastKey
 from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
-from sim.product.programs import Programs
-from sim.product.stage import Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.programs import Programs
+from sim.product.world.stage import Stage
 
 _CHECKER: Final = "held-back-ends"
 _KINDS: Final = ("map", "set", "counter")

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 
-from sim.product.cluster import Cluster
-from sim.product.gateways import Gateways
-from sim.product.pages import check_pages
+from sim.product.checkers.pages import check_pages
 from sim.product.plan import OP_TIME_US
-from sim.product.stage import Stage
 from sim.product.workloads.collections import COLLECTION_KINDS, Group
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Gateways
+from sim.product.world.stage import Stage
 
 
 async def run(stage: Stage) -> None:

@@ -10,14 +10,14 @@ from itertools import count
 from typing import Any, Final
 
 from quorumcache.client import Client
-from sim.product.cluster import Cluster
-from sim.product.gateways import Error, Gateways, words
-from sim.product.pages import check_pages
+from sim.product.checkers.pages import check_pages
+from sim.product.checkers.registers import Registers
 from sim.product.plan import CLOCK_SKEW_US
-from sim.product.process import current
-from sim.product.programs import Programs
-from sim.product.registers import Registers
-from sim.product.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Error, Gateways, words
+from sim.product.world.process import current
+from sim.product.world.programs import Programs
+from sim.product.world.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
 
 _FIELD_NAMES: Final = [f"name-{number:02}" for number in range(10)]
 #: The value that stands for a member of a set.

@@ -14,12 +14,12 @@ from quorumcache.client.collections.sets import SetHandle
 from quorumcache.core.model import slot_of
 from quorumcache.core.types import FieldType
 from quorumcache.errors import Unavailable
-from sim.product.cluster import Cluster
-from sim.product.gateways import Gateways, words
-from sim.product.programs import Programs
-from sim.product.stage import HEALING_S_MAX, Died, Stage
 from sim.product.whole.model import Life, Span
 from sim.product.workloads.wear import hold_back_commits
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Gateways, words
+from sim.product.world.programs import Programs
+from sim.product.world.stage import HEALING_S_MAX, Died, Stage
 
 _MEMBERS: Final = [f"member-{number:02}" for number in range(12)]
 #: Only the check of watches writes these, because other calls may still be running then.

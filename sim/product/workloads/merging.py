@@ -6,8 +6,8 @@ import asyncio
 
 from quorumcache.client import Client
 from quorumcache.client.collections import crowding, siblings
-from sim.product.programs import Programs
-from sim.product.stage import Stage
+from sim.product.world.programs import Programs
+from sim.product.world.stage import Stage
 
 _NAME = "merged"
 _SMALL_BYTES_MAX = 24

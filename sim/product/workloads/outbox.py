@@ -19,15 +19,15 @@ from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.core.types.counter import encode_totals
 from quorumcache.driver.runtime.requests import WriteSlot
 from quorumcache.errors import OutcomeUnknown, Unavailable
-from sim.product.agents import SimulatedAgent
-from sim.product.cluster import Cluster
-from sim.product.environment import FastKey
-from sim.product.outbox_files import simulate_outboxes
-from sim.product.process import AWAIT, Process, current
-from sim.product.programs import Programs
-from sim.product.stage import HEALING_S_MAX, Stage
 from sim.product.workloads.outbox_clones import DIGITS, Clones, digit
 from sim.product.workloads.outbox_scripts import Scripts
+from sim.product.world.agents import SimulatedAgent
+from sim.product.world.cluster import Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.outbox_files import simulate_outboxes
+from sim.product.world.process import AWAIT, Process, current
+from sim.product.world.programs import Programs
+from sim.product.world.stage import HEALING_S_MAX, Stage
 
 _DAY_US: Final = 86_400_000_000
 #: The sign of the amounts for each kind of counter. Users delete the last kind.

@@ -11,12 +11,12 @@ from typing import Final
 
 from quorumcache.redis_store.structures import long_string
 from quorumcache.testing.byzantine import LIES
-from sim.product import overload
-from sim.product.cluster import Cluster
-from sim.product.crowds import CALL_KINDS, LARGE_PAGE_BYTES, SMALL_VALUE, Caller, Crowd
-from sim.product.overload import RECOVERY_S, Call
-from sim.product.processor import FiniteProcess
-from sim.product.stage import Stage
+from sim.product.checkers import overload
+from sim.product.checkers.overload import RECOVERY_S, Call
+from sim.product.workloads.crowds import CALL_KINDS, LARGE_PAGE_BYTES, SMALL_VALUE, Caller, Crowd
+from sim.product.world.cluster import Cluster
+from sim.product.world.processor import FiniteProcess
+from sim.product.world.stage import Stage
 
 _WARMING_S: Final = 1.0
 _MEASURING_S: Final = 3.0

@@ -8,11 +8,11 @@ from itertools import count
 from typing import Any, Final
 
 from quorumcache.redis_store.database import DatabaseNames
-from sim.product.cluster import Cluster
-from sim.product.gateways import Error, Gateways, words
-from sim.product.history import History
-from sim.product.registers import Registers
-from sim.product.stage import USER_PATIENCE_S, Died, Stage
+from sim.product.checkers.history import History
+from sim.product.checkers.registers import Registers
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Error, Gateways, words
+from sim.product.world.stage import USER_PATIENCE_S, Died, Stage
 
 _PLAIN_NAMES: Final = ("one", "two", "three")
 #: Commands in which a key changes its type, and their replies in Redis.

@@ -7,11 +7,11 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import chain, count
 
-from sim.product.cluster import Cluster
-from sim.product.gateways import Gateways, words
-from sim.product.history import Call, History
-from sim.product.pages import check_pages
-from sim.product.stage import Stage
+from sim.product.checkers.history import Call, History
+from sim.product.checkers.pages import check_pages
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Gateways, words
+from sim.product.world.stage import Stage
 
 
 class _Queue:

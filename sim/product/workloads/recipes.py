@@ -12,7 +12,7 @@ from typing import Any, Final
 from sim.product.day.actions import COMMIT, FIELD
 from sim.product.day.promises import LINE_TRIPS, SKEW_S
 from sim.product.day.site import Server, Site
-from sim.product.stage import Stage
+from sim.product.world.stage import Stage
 
 #: Only a checkout has this file.
 PAGE: Final = Path(__file__).resolve().parents[3] / "docs/python/recipes.md"

@@ -18,9 +18,9 @@ from quorumcache.redis_store.executor import sweeper
 from quorumcache.redis_store.listings import stored_keys
 from quorumcache.redis_store.structures import long_string
 from quorumcache.testing.behaviours import Behaviour
-from sim.product.cluster import Cluster
 from sim.product.plan import OP_TIME_US
-from sim.product.stage import Died, Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.stage import Died, Stage
 
 _KEYS_COUNT: Final = 4
 _SMALL_BYTES_MAX: Final = 40

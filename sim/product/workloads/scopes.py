@@ -17,13 +17,13 @@ from quorumcache.core.config.amend import revoke_writer
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.driver.namespace.scope import context_without_scope
 from quorumcache.errors import LockLost, OutcomeUnknown, QuorumCacheError, Unavailable
-from sim.product.agents import SimulatedAgent
-from sim.product.cluster import Cluster
-from sim.product.history import NEVER
+from sim.product.checkers.history import NEVER
 from sim.product.plan import CLOCK_SKEW_US
-from sim.product.process import current
-from sim.product.programs import Programs
-from sim.product.stage import Stage
+from sim.product.world.agents import SimulatedAgent
+from sim.product.world.cluster import Cluster
+from sim.product.world.process import current
+from sim.product.world.programs import Programs
+from sim.product.world.stage import Stage
 
 #: The promised age of a read.
 _AGE_US_MAX: Final = 1_000_000

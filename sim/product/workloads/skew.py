@@ -13,10 +13,10 @@ from itertools import count
 from quorumcache.client import Client
 from quorumcache.errors import Unavailable
 from sim.checkers.serializability import is_serializable
-from sim.product.cluster import Cluster
-from sim.product.gateways import Error, Gateways, words
-from sim.product.programs import Programs
-from sim.product.stage import USER_PATIENCE_S, Died, Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Error, Gateways, words
+from sim.product.world.programs import Programs
+from sim.product.world.stage import USER_PATIENCE_S, Died, Stage
 from sim.world.record import Access
 
 #: Key -> its next value, or None to delete it.

@@ -6,11 +6,11 @@ import asyncio
 from typing import Final
 
 from quorumcache.redis_store.structures import long_string
-from sim.product.cluster import Cluster
-from sim.product.gateways import Gateways, Words, words
-from sim.product.pages import check_pages
-from sim.product.stage import Stage
+from sim.product.checkers.pages import check_pages
 from sim.product.workloads.collections import Group
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Gateways, Words, words
+from sim.product.world.stage import Stage
 
 _TINY_PAGE_BYTES: Final = 32
 _SHORT_BYTES_MAX: Final = 64

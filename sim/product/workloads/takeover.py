@@ -19,10 +19,10 @@ from quorumcache.redis_store.structures import long_string
 from quorumcache.testing.behaviours import Stale
 from quorumcache.testing.false_replies import entries_at
 from sim.adversary.takeover import DECOY, FORGED, FORGED_SUM, TRICKS, Takeover
-from sim.product.cluster import Cluster
-from sim.product.environment import FastKey
-from sim.product.programs import until_done
-from sim.product.stage import Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.programs import until_done
+from sim.product.world.stage import Stage
 
 _CHECKER: Final = "no-forgery"
 _TYPES: Final = ("register", "exact", "map", "set", "counter", "siblings")

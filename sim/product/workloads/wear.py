@@ -16,18 +16,18 @@ from quorumcache.core.client.fields import last_reads
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import header_slot, header_time, slot_of
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store import large_keys
+from quorumcache.core.node.store.fields import large_checkpoints as large_keys
 from quorumcache.core.node.upkeep import anti_entropy
 from quorumcache.core.types import FieldType, siblings
 from quorumcache.core.types.base import base_slot_of, is_base_slot
 from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.driver.runtime import increments
 from quorumcache.driver.runtime.requests import RenewNonce
-from sim.product.cluster import Cluster
 from sim.product.plan import OP_TIME_US
-from sim.product.programs import Programs
-from sim.product.stage import HEALING_S_MAX, Stage
 from sim.product.workloads.merging import MergedKey
+from sim.product.world.cluster import Cluster
+from sim.product.world.programs import Programs
+from sim.product.world.stage import HEALING_S_MAX, Stage
 
 _WORN_SPACES: Final = ("counters", "sets", "maps", "siblings")
 #: Each item is one bit of a counter.

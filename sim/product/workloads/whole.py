@@ -8,22 +8,22 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from quorumcache.client.large_values.layout import layout_of
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.model import SALT_BYTES
 from quorumcache.driver.namespace.paging import PAGE_PREFIX, is_root
 from quorumcache.errors import Unavailable
-from quorumcache.redis_store.large_layout import layout_of
 from quorumcache.redis_store.listings import stored_keys
-from sim.product.cluster import Cluster
-from sim.product.stage import Stage
+from sim.product.whole.action_run import ActionRun
 from sim.product.whole.administration import Administrator
 from sim.product.whole.ballast import Ballast
 from sim.product.whole.limits import draw_limits
 from sim.product.whole.records import COLLECTIONS, MORE_SPACES, VALUES, Records
-from sim.product.whole.turn import Turn
 from sim.product.whole.users import Users
 from sim.product.whole.values import set_value
 from sim.product.whole.watches import Watcher
+from sim.product.world.cluster import Cluster
+from sim.product.world.stage import Stage
 
 #: The namespaces for each of `FOCUSES` in plan.py. A run takes one of them, and any other.
 _SPACES: Final = {
@@ -38,7 +38,7 @@ _SPACES: Final = {
 _LOAD_S: Final = 3.0
 
 
-async def _sweep(t: Turn) -> None:
+async def _sweep(t: ActionRun) -> None:
     """Sweep. Raises Unavailable while pages remain that no root names."""
     await t.client.sweep()
     space = t.client._operations

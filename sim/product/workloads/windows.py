@@ -8,10 +8,10 @@ from typing import Final
 
 from quorumcache.client import Client
 from quorumcache.core.node.upkeep.compaction import Compaction
-from sim.product.cluster import Cluster
 from sim.product.plan import OP_TIME_US
-from sim.product.programs import Programs
-from sim.product.stage import Stage
+from sim.product.world.cluster import Cluster
+from sim.product.world.programs import Programs
+from sim.product.world.stage import Stage
 
 _RIVALS: Final = 6
 _SMALL_SETS: Final = 24

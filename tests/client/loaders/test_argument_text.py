@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorumcache.client.loaders.function_keys import Keys, Known
+from quorumcache.client.loaders.function_keys import FunctionKeys, Known
 from quorumcache.errors import Misuse
 
 numpy = pytest.importorskip("numpy")
@@ -20,7 +20,7 @@ class Batch:
 
 
 def key_of(value: Any) -> str | bytes:
-    return Keys(lambda value: None, "total:{value}", Known()).key_of((value,), {})
+    return FunctionKeys(lambda value: None, "total:{value}", Known()).key_of((value,), {})
 
 
 @pytest.mark.parametrize("wrap", [lambda array: array, lambda array: [array], lambda array: {"a": array}, Batch])

@@ -21,7 +21,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumcache import SyncClient
-from quorumcache.client.loaders.function_keys import KNOWN_FUNCTIONS_MAX, Keys, Known
+from quorumcache.client.loaders.function_keys import KNOWN_FUNCTIONS_MAX, FunctionKeys, Known
 from quorumcache.errors import Misuse
 from quorumcache.testing import LocalCluster
 
@@ -62,11 +62,11 @@ shop = module("shop.views")
 
 
 def key(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-    return Keys(function, None, Known()).key_of(args, kwargs)
+    return FunctionKeys(function, None, Known()).key_of(args, kwargs)
 
 
 def text(template: str, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-    return Keys(function, template, Known()).key_of(args, kwargs)
+    return FunctionKeys(function, template, Known()).key_of(args, kwargs)
 
 
 def test_keys_never_change() -> None:
@@ -148,14 +148,14 @@ def test_a_second_closure_is_refused_if_its_object_cannot_be_part_of_a_key() -> 
 
     known = Known()
     first, second = object(), SimpleNamespace()
-    mine = Keys(reports(first), None, known).key_of((1,), {})
-    assert Keys(reports(first), None, known).key_of((1,), {}) == mine
+    mine = FunctionKeys(reports(first), None, known).key_of((1,), {})
+    assert FunctionKeys(reports(first), None, known).key_of((1,), {}) == mine
     for _ in range(2):
         with pytest.raises(Misuse, match=r"already decorated with another 'database'.* give cached\(\.\.\.\) a key"):
-            Keys(reports(second), None, known).key_of((1,), {})
-    assert Keys(reports(second), "second:{day}", known).key_of((1,), {}) == "second:1"
+            FunctionKeys(reports(second), None, known).key_of((1,), {})
+    assert FunctionKeys(reports(second), "second:{day}", known).key_of((1,), {}) == "second:1"
     # Another client knows nothing of the first function, so it accepts the second.
-    assert Keys(reports(second), None, Known()).key_of((1,), {}) == mine
+    assert FunctionKeys(reports(second), None, Known()).key_of((1,), {}) == mine
 
 
 def test_the_number_of_remembered_functions_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,7 +166,7 @@ def test_the_number_of_remembered_functions_is_limited(monkeypatch: pytest.Monke
         return lambda: tenant
 
     known = Known()
-    distinct(*[Keys(report_for(tenant), None, known).key_of((), {}) for tenant in range(9)])
+    distinct(*[FunctionKeys(report_for(tenant), None, known).key_of((), {}) for tenant in range(9)])
     assert len(known) == 3
 
 
@@ -184,9 +184,9 @@ def test_two_nested_functions_with_one_name_and_different_code_are_refused() -> 
         return load
 
     known = Known()
-    Keys(make("a"), None, known).key_of((), {})
+    FunctionKeys(make("a"), None, known).key_of((), {})
     with pytest.raises(Misuse, match="already decorated with other code"):
-        Keys(make("b"), None, known).key_of((), {})
+        FunctionKeys(make("b"), None, known).key_of((), {})
 
 
 def test_lambdas_are_told_apart_by_their_code() -> None:
@@ -310,10 +310,10 @@ _texts = st.text("ab:.", max_size=4)
 def test_no_two_calls_share_the_key_of_a_template(template: str, one: tuple[str], other: tuple[str]) -> None:
     def load(a: str, b: str, c: str) -> None: ...
 
-    keys = Keys(load, template, Known())
+    keys = FunctionKeys(load, template, Known())
     assert (keys.key_of(one, {}) == keys.key_of(other, {})) == (one == other)
-    begin, pattern = Keys(load, "x" + template, Known()).all_keys()
-    made = Keys(load, "x" + template, Known()).key_of(one, {})
+    begin, pattern = FunctionKeys(load, "x" + template, Known()).all_keys()
+    made = FunctionKeys(load, "x" + template, Known()).key_of(one, {})
     assert str(made).startswith(begin)
     assert pattern.fullmatch(str(made).encode())
 
@@ -330,13 +330,13 @@ def test_a_template_refuses_memory_addresses() -> None:
 
 
 def test_all_keys_matches_the_results_of_one_function_only() -> None:
-    begin, pattern = Keys(shop.load, None, Known()).all_keys()
+    begin, pattern = FunctionKeys(shop.load, None, Known()).all_keys()
     assert begin == "shop.views.load"
     assert pattern.fullmatch(key(shop.load, 7).encode())
     assert not pattern.fullmatch(b"shop.views.load_more:5fbf4a7b7498584b5434ac8b4309afe4")
     for maker, reason in (("{user}:x", "begin with an argument"), (lambda user: "x", "a function of yours")):
         with pytest.raises(Misuse, match=reason):
-            Keys(shop.load, maker, Known()).all_keys()
+            FunctionKeys(shop.load, maker, Known()).all_keys()
 
 
 def test_closures_over_different_lambdas_have_different_keys() -> None:

@@ -21,7 +21,7 @@ from quorumcache import Client, DeadlineExceeded, Misuse, QueueFull, SyncClient,
 from quorumcache.cli.app import app
 from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.metrics import client_metrics
-from quorumcache.client.outbox import attendance, counters, courier, delivery, file, lives, tables
+from quorumcache.client.outbox import attendance, counters, courier, delivery, file, incarnations, tables
 from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
 from quorumcache.core.client.outcome import Written
 from quorumcache.core.config import NamespaceInfo, amend
@@ -32,7 +32,7 @@ from quorumcache.driver.namespace.operations import Operations
 from quorumcache.errors import ConfigurationError
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import SigningKey
-from sim.product.outbox_files import clone_outbox
+from sim.product.world.outbox_files import clone_outbox
 from tests.support import changing_cluster
 from tests.support.agents import LocalAgent
 from tests.support.monitoring import until
@@ -397,7 +397,7 @@ async def test_an_older_file_in_the_same_inode_does_not_count_again(
 def test_clones_agree_on_a_lease_for_15_days_and_it_always_lasts_15_more(accepted_day: float) -> None:
     day_us = 86_400_000_000
     times = {wait: int((accepted_day + wait) * day_us) for wait in range(-50, 100)}
-    ends = {wait: lives.lease_end_for(accepted_day * 86_400, now_us) for wait, now_us in times.items()}
+    ends = {wait: incarnations.lease_end_for(accepted_day * 86_400, now_us) for wait, now_us in times.items()}
     assert len({ends[wait] for wait in range(16)}) == 1
     assert all(15 * day_us <= ends[wait] - now_us <= 60 * day_us for wait, now_us in times.items())
 
@@ -483,7 +483,7 @@ async def test_an_image_that_starts_a_month_later_does_not_count_again(
     await leave_add(cluster, tmp_path / "a", 5)
     clone_outbox(tmp_path / "a", tmp_path / "b")
     await deliver(cluster, tmp_path / "a")
-    monkeypatch.setattr(counters, "lease_end_for", lambda *times: lives.lease_end_for(*times) + 1)
+    monkeypatch.setattr(counters, "lease_end_for", lambda *times: incarnations.lease_end_for(*times) + 1)
     assert await deliver(cluster, tmp_path / "b") == (100 * has_run + 5, [("undecided", 5)])
 
 

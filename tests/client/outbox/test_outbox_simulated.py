@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import sim
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.messages import Commit
 
 
@@ -46,9 +46,11 @@ def test_an_unconfirmed_write_to_a_new_key_does_not_outlast_its_removal(
 ) -> None:
     async def program(cluster: Any) -> None:
         cache, directory = await cluster.client(), tempfile.mkdtemp(dir=tmp_path)
-        outbox, send, late = cache.outbox(directory), Context.send, []
+        outbox, send, late = cache.outbox(directory), ClientContext.send, []
         with monkeypatch.context() as patch:
-            patch.setattr(Context, "send", lambda *call: late.append(call) if type(call[2]) is Commit else send(*call))
+            patch.setattr(
+                ClientContext, "send", lambda *call: late.append(call) if type(call[2]) is Commit else send(*call)
+            )
             key = getattr(cache.outbox(directory, max_age=max_age), kind)("k", ttl=500)
             await (key.add("a") if kind == "set_" else key.set("a", b"1"))
             for _ in range(200):

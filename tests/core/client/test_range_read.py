@@ -10,7 +10,7 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed, Found, Missed, Outcome
 from quorumcache.core.model import ABSENT_DIGEST, PUT, header_slot
-from quorumcache.core.node import fields
+from quorumcache.core.node.handlers.fields import rules as fields
 from quorumcache.core.types.base import base_slot_of, field_slot, name_field
 from quorumcache.core.types.digests import digest_of_field
 from quorumcache.core.types.ranges import COUNT, WHOLE, Range, range_of

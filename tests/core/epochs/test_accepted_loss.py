@@ -6,7 +6,7 @@ import pytest
 
 from quorumcache.core.client.outcome import Failed
 from quorumcache.core.config import amend
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.errors import ConfigurationError
 from tests.support.exact import exact_configuration, lock_slot, plus
 from tests.support.exact_epochs import ask, value

@@ -13,7 +13,7 @@ import pytest
 
 from quorumcache.core.client.outcome import Found, Missed, Written
 from quorumcache.core.config import SignedConfiguration, amend
-from quorumcache.core.node.ended_epoch import EndedEpoch
+from quorumcache.core.node.lifecycle.ended_epoch import EndedEpoch
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.epoch_state import carry
 from quorumcache.core.proofs.certificate import Verifier

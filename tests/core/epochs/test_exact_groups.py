@@ -15,7 +15,7 @@ from quorumcache.core.messages.verification import verify_lock
 from quorumcache.core.model import Malformed
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.epoch_state import carry
-from quorumcache.core.node.upkeep.exact_recovery import ExactRecovery
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.proofs import certificate
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.seals import check_movable

@@ -8,7 +8,7 @@ from quorumcache.core.client.outcome import Found, Written
 from quorumcache.core.client.pending_write import FieldWrite
 from quorumcache.core.messages.epochs import Shown, signed_of
 from quorumcache.core.model import PUT
-from quorumcache.core.node.membership import Membership
+from quorumcache.core.node.lifecycle.membership import Membership
 from tests.support.cluster import configuration_of, slot
 from tests.support.membership import Person, World, harmless, order, signed
 

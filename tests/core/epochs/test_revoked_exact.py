@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.exact.draft import Change, Swap
+from quorumcache.core.client.exact.draft import Replacement, Swap
 from quorumcache.core.client.outcome import UNKNOWN, Committed, Conflict, Decided, Failed, Found, Missed, Unchanged
 from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.client.watch import Subject, Told, Watching
@@ -136,7 +136,7 @@ def test_a_swap_from_before_the_revocation_loses() -> None:
     world = World(FIRST)
     theirs, good = ask(Person(world, "w3"), put(b"revoked")), Person(world, "w1")
     revoke(world)
-    tokens = [begin(good, Swap(theirs.header, Change(PUT, copy))) for copy in (b"sent", b"queued")]
+    tokens = [begin(good, Swap(theirs.header, Replacement(PUT, copy))) for copy in (b"sent", b"queued")]
     world.advance(1_000_000)
     assert not any(isinstance(good.outcomes[token], Decided) for token in tokens)
     assert read(good) is None
@@ -151,7 +151,7 @@ def test_no_transaction_commits_on_a_revoked_value_that_its_client_remembers(kno
 
     def commit(version: bytes) -> object:
         expected = dict(zip(slots, (version, b""), strict=True))
-        good.core.transactions.commit(expected, dict.fromkeys(slots, Change(PUT, b"new")), token := next(tokens))
+        good.core.transactions.commit(expected, dict.fromkeys(slots, Replacement(PUT, b"new")), token := next(tokens))
         world.advance(3_000_000)
         return good.outcomes[token]
 

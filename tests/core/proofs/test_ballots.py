@@ -16,8 +16,8 @@ from quorumcache.core.messages.verification import verify_lock
 from quorumcache.core.model import Certificate, Entry, Grant, Malformed
 from quorumcache.core.node.ballot_signer import BallotSigner
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Held
-from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.store.exact.instances import Instances
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.proofs.ballots import PROOF_BYTES_MAX, TOGETHER_MAX, signed_together, string_under
 from quorumcache.core.proofs.batch import Batch
 from quorumcache.core.proofs.certificate import Verifier, exact_grant_string, grant_string, intent_string, vote_string
@@ -324,7 +324,7 @@ def test_paths_count_as_memory() -> None:
 
 
 def stored_cost(cluster: Shared, entry: Entry, certificate: Certificate) -> int:
-    held = Held(b"", entry.header, entry.salted, Batch.of(certificate), 0, b"")
+    held = StoredEntry(b"", entry.header, entry.salted, Batch.of(certificate), 0, b"")
     return cluster.nodes[0].slots.cost_of(held.packed(lambda _: None))
 
 

@@ -14,7 +14,7 @@ from quorumcache.core.client.clock import STAMP_STEP_US
 from quorumcache.core.client.outcome import Written
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE, PUT, TIME_US_MAX, Malformed, header_slot, slot_of
-from quorumcache.core.node import misbehaviour
+from quorumcache.core.node.handlers import misbehaviour
 from quorumcache.core.node.node import Node
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.evidence import (

@@ -19,8 +19,8 @@ from quorumcache.gateway.redis.protocol.encoding import encode
 from quorumcache.gateway.redis.protocol.numbers import LATEST_MS
 from quorumcache.redis_store.keyspace.keys import Blocked
 from quorumcache.redis_store.structures import long_string, tree
+from sim.product.checkers.in_memory import InMemory
 from sim.product.grammar import TEMPLATES, draw_command, templates
-from sim.product.in_memory import InMemory
 from tests.support.real_redis import SERVER, Connection, Reply, read_reply, real_redis
 from tests.support.redis_gateway import WITH_EXACT
 

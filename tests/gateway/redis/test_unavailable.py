@@ -14,8 +14,8 @@ from quorumcache.client import Client
 from quorumcache.driver.runtime.window import COUNT_MAX, Window
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.state.pipelines import LongPipelines
-from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.executor.job import Job
+from quorumcache.redis_store.errors import ErrorReply
+from quorumcache.redis_store.executor.job import CommandJob
 from quorumcache.testing import LocalCluster
 from tests.support.overload import jam
 from tests.support.redis_gateway import WITH_EXACT, Raw, serving
@@ -39,9 +39,9 @@ def fail_some_keys(gateway: RedisGateway) -> None:
     """Let the jobs for the keys "down" and "doubt" fail."""
     submit, errors = gateway.executor.submit, {b"down": "UNAVAILABLE why", b"doubt": "OUTCOMEUNKNOWN why"}
 
-    def submit_or_fail(job: Job) -> None:
+    def submit_or_fail(job: CommandJob) -> None:
         if texts := [errors[key] for _, key in job.names.values() if key in errors]:
-            gateway.loop.call_soon(job.done, Fault(texts[0]))
+            gateway.loop.call_soon(job.done, ErrorReply(texts[0]))
         else:
             submit(job)
 

@@ -15,7 +15,7 @@ from quorumcache.errors import QuorumCacheError
 from quorumcache.ops.transfer import changes
 from quorumcache.ops.transfer.comparison import SHORTFALLS
 from quorumcache.ops.transfer.copier import KEPT
-from quorumcache.ops.transfer.follower import Follower
+from quorumcache.ops.transfer.follower import ServerFollower
 from quorumcache.ops.transfer.server import Command, Disturbed, Server
 from quorumcache.ops.transfer.writer import UNFINISHED
 from tests.support.redis_gateway import WITH_EXACT
@@ -119,9 +119,11 @@ async def test_an_import_that_does_not_mark_large_keys_is_caught(
 
 
 @contextlib.asynccontextmanager
-async def following(source: Peer, target: Peer, kind: type[Server] = Server) -> AsyncIterator[tuple[Follower, Any]]:
+async def following(
+    source: Peer, target: Peer, kind: type[Server] = Server
+) -> AsyncIterator[tuple[ServerFollower, Any]]:
     """Yield a follower that has made its first copy, and the counts of its report."""
-    async with paired(source.address, target.address, [], kind=kind) as pair, Follower(pair) as follower:
+    async with paired(source.address, target.address, [], kind=kind) as pair, ServerFollower(pair) as follower:
         await follower.copier.copy_all()
         yield follower, pair.report.counts
 
@@ -158,12 +160,12 @@ async def test_a_follower_loses_no_change(source: Peer, target: Peer, seed: int)
 async def test_a_follower_that_ignores_lost_messages_is_caught(
     source: Peer, target: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    take = changes.Changes.take
+    take = changes.ChangeCollector.take
 
-    async def careless(self: changes.Changes) -> set[bytes]:
+    async def careless(self: changes.ChangeCollector) -> set[bytes]:
         return await take(self) or set()
 
-    monkeypatch.setattr(changes.Changes, "take", careless)
+    monkeypatch.setattr(changes.ChangeCollector, "take", careless)
     with pytest.raises(AssertionError, match="a lost change"):
         await follow_with_faults(source, target, 0)
 
@@ -225,7 +227,7 @@ async def test_a_write_of_a_program_beside_the_imports_transaction_stays(
 
 async def test_a_follower_stops_if_another_server_answers(source: Peer, target: Peer) -> None:
     await source("SET", "key", 1)
-    async with paired(source.address, target.address, []) as pair, Follower(pair) as follower:
+    async with paired(source.address, target.address, []) as pair, ServerFollower(pair) as follower:
         await follower.copier.copy_all()
         pair.source.facts["run_id"] = "of the server before its restart"
         await source.run([("FLUSHALL",), ("CLIENT", "KILL", "TYPE", "pubsub")])

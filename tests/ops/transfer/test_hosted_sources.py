@@ -18,7 +18,7 @@ import pytest_asyncio
 
 from quorumcache.errors import InvalidProof, QuorumCacheError
 from quorumcache.net.http_server import free_ports
-from quorumcache.ops.transfer.follower import Follower
+from quorumcache.ops.transfer.follower import ServerFollower
 from tests.support.real_redis import real_redis
 from tests.support.redis_gateway import WITH_EXACT
 from tests.support.transfers import SAMPLE, Peer, paired, run_import
@@ -74,7 +74,7 @@ async def test_an_eviction_stops_the_import(cache: Peer, target: Peer) -> None:
 async def test_a_user_without_dangerous_commands_can_import(source: Peer, target: Peer) -> None:
     await source.run([*SAMPLE, ("ACL", "SETUSER", "app", "on", ">example", "~*", "&*", "+@all", "-@dangerous")])
     address = replace(source.address, user=b"app", password=b"example")
-    async with paired(address, target.address, []) as pair, Follower(pair) as follower:
+    async with paired(address, target.address, []) as pair, ServerFollower(pair) as follower:
         await follower.copier.copy_all()
         await source("SET", "late", 1)
         await follower.catch_up(is_thorough=True)
@@ -95,7 +95,7 @@ async def test_all_primaries_of_a_redis_cluster_are_copied_and_followed(target: 
 
         await increment_all()
         await run_import(peer.address, target.address)
-        async with paired(peer.address, target.address, []) as pair, Follower(pair) as follower:
+        async with paired(peer.address, target.address, []) as pair, ServerFollower(pair) as follower:
             await follower.copier.copy_all()
             await increment_all()
             await follower.catch_up(is_thorough=True)
@@ -166,7 +166,7 @@ async def test_a_named_replica_is_read_and_followed_in_place_of_its_primary(targ
         await until_shown(replica, b"state:ok", "CLUSTER", "INFO")
         await replica("CLUSTER", "REPLICATE", await primary("CLUSTER", "MYID"))
         await until_shown(replica, b"master_link_status:up", "INFO")
-        async with paired(replica.address, target.address, []) as pair, Follower(pair) as follower:
+        async with paired(replica.address, target.address, []) as pair, ServerFollower(pair) as follower:
             await follower.copier.copy_all()
             await primary.run([("SET", "b", "late"), ("WAIT", 1, 60_000)])
             await follower.catch_up(is_thorough=True)

@@ -14,8 +14,8 @@ from quorumcache.client import Client
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.ops.transfer import fingerprints
 from quorumcache.ops.transfer.export import EXPORTED, LEFT_OUT, Exporter
-from quorumcache.ops.transfer.pair import Selection
-from quorumcache.ops.transfer.report import Report
+from quorumcache.ops.transfer.pair import DatabaseSelection
+from quorumcache.ops.transfer.report import TransferReport
 from quorumcache.ops.transfer.server import Server
 from quorumcache.ops.transfer.writer import UNFINISHED
 from quorumcache.testing import LocalCluster
@@ -35,7 +35,7 @@ LARGE = [
 ]
 
 
-async def export(cluster: Peer, report: Report, to: Peer | None = None, kind: type[Server] = Server) -> bytes:
+async def export(cluster: Peer, report: TransferReport, to: Peer | None = None, kind: type[Server] = Server) -> bytes:
     """Return the export of a server, and load it into `to`."""
     output = bytearray()
 
@@ -179,7 +179,7 @@ async def test_a_database_that_the_cluster_lacks_needs_another_number(source: Pe
     assert list(await target.contents()) == [(3, b"key")]
     assert lines[0] == "Database 0 is not selected. Its keys: 1"
     with pytest.raises(Misuse, match="the same"):
-        Selection(DATABASES, {1: 0, 2: 0})
+        DatabaseSelection(DATABASES, {1: 0, 2: 0})
 
 
 @pytest.mark.thorough

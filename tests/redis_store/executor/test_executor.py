@@ -21,7 +21,7 @@ from quorumcache.driver.runtime.window import COUNT_MAX, EXACT_BYTES
 from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.redis_store.database import Database, DatabaseNames
 from quorumcache.redis_store.executor import batch, executor, priority, turns
-from quorumcache.redis_store.executor.job import Job
+from quorumcache.redis_store.executor.job import CommandJob
 from quorumcache.redis_store.keyspace.view import names_of
 from quorumcache.redis_store.records import PAGE_PREFIX, head_of, page_key
 from quorumcache.testing import LocalCluster
@@ -96,14 +96,14 @@ async def test_a_command_that_writes_pages_runs_once(two: Two, monkeypatch: pyte
     Otherwise it would run the command three times: on the value that it last wrote, on the value that it then reads,
     and for the commit.
     """
-    runs, run_jobs = [], batch.Batch._run_jobs
+    runs, run_jobs = [], batch.JobBatch._run_jobs
 
-    def counted(self: batch.Batch, now_us: int) -> Any:
+    def counted(self: batch.JobBatch, now_us: int) -> Any:
         runs.append(now_us)
         return run_jobs(self, now_us)
 
     await two.a.hset("paged", "first", 1)
-    monkeypatch.setattr(batch.Batch, "_run_jobs", counted)
+    monkeypatch.setattr(batch.JobBatch, "_run_jobs", counted)
     assert await two.a.hset("paged", mapping=LARGE) == len(LARGE)
     assert len(runs) == 1
     assert await two.b.hgetall("paged") == {b"first": b"1", **LARGE}
@@ -258,10 +258,13 @@ async def test_a_waiting_job_does_not_time_out_while_earlier_jobs_succeed(
     running: list[Callable[[bool], None]] = []
     replies: list[Any] = []
     monkeypatch.setattr(executor, "BATCH_MAX", 1)
-    monkeypatch.setattr(batch.Batch, "start", lambda self: running.append(self._ended))
+    monkeypatch.setattr(batch.JobBatch, "start", lambda self: running.append(self._ended))
     idle = RedisGateway(client, Settings())
     # Each job shares one key with the job before it.
-    jobs = [Job(names_of(idle.databases[0], [b"%d" % n, b"%d" % (n + 1)]), id, replies.append, True) for n in range(4)]
+    jobs = [
+        CommandJob(names_of(idle.databases[0], [b"%d" % n, b"%d" % (n + 1)]), id, replies.append, True)
+        for n in range(4)
+    ]
     for job in jobs:
         idle.executor.submit(job)
     for has_succeeded, failed_count in ((True, 0), (False, 1)):
@@ -278,7 +281,7 @@ async def test_a_full_window_causes_no_second_read_of_the_key(
 ) -> None:
     await two.a.set("crowded", 1)
     monkeypatch.setattr(client._operations.engine.window, "take_all", lambda count, cost_bytes: False)
-    monkeypatch.delattr(batch.Batch, "_commit")  # `_commit` would read the key again, so it must not be called.
+    monkeypatch.delattr(batch.JobBatch, "_commit")  # `_commit` would read the key again, so it must not be called.
     assert await two.a.incr("crowded") == 2
 
 

@@ -1,4 +1,4 @@
-"""A map moves to the exact namespace without losing a write, wherever a party dies or sleeps (homes.py)."""
+"""A map moves to the exact namespace without losing a write, wherever a party dies or sleeps (location.py)."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from quorumcache.gateway.redis.commands.plain.generic import delete_keys
 from quorumcache.gateway.redis.commands.plain.strings import write_strings
 from quorumcache.redis_store.collection import RedisCollection
 from quorumcache.redis_store.database import DatabaseNames
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor import commits, moves
-from quorumcache.redis_store.executor.batch import Batch
+from quorumcache.redis_store.executor.batch import JobBatch
 from quorumcache.redis_store.executor.loader import Loader
 from quorumcache.redis_store.executor.store import end_generation
 from quorumcache.redis_store.keyspace.view import Name
@@ -183,7 +183,7 @@ async def test_a_map_that_begins_while_a_gateway_creates_the_hash_joins_it(
 async def test_a_map_that_cannot_move_stays_writable(cluster: LocalCluster) -> None:
     (party,), key = await parties(cluster, 1), next(_KEYS)
     await party.client.map_(key).set("a", bytes(1 << 20))
-    with pytest.raises(Fault, match="an item has at most"):
+    with pytest.raises(ErrorReply, match="an item has at most"):
         await party.run("hset", key, "b", 2)
     await party.client.map_(key).set("b", b"3")
     assert (await party.run("hstrlen", key, "a"), await party.run("hget", key, "b")) == (1 << 20, b"3")
@@ -218,7 +218,7 @@ async def test_the_map_of_a_writer_that_could_not_follow_it_stays_in_its_fields(
             await app.map_(key).set("b", b"2")
         await gateway.client.map_("shared").set("a", b"1")
         for words in (("hset", "map", "a", 1), ("hset", "shared", "a", 2), ("set", "shared", 1)):
-            with pytest.raises(Fault, match="NOPERM this change would move the key"):
+            with pytest.raises(ErrorReply, match="NOPERM this change would move the key"):
                 await gateway.run(*words)
         await app.map_("shared").set("b", b"2")
         assert await seen_by_both(gateway, "shared") == await app.map_("shared").items() == {"a": b"1", "b": b"2"}
@@ -274,9 +274,9 @@ async def test_a_read_that_overlaps_a_whole_move_finds_the_key(
     await other.run("hset", key, "b", 2)
     if has_late_writer:
         await without_looks(other, key).set("c", b"3")
-    take, answers = Batch.set_result, [early]
+    take, answers = JobBatch.set_result, [early]
     monkeypatch.setattr(
-        Batch, "set_result", lambda self, found: take(self, [answers.pop() if answers else found[0], *found[1:]])
+        JobBatch, "set_result", lambda self, found: take(self, [answers.pop() if answers else found[0], *found[1:]])
     )
     assert await reader.run("hgetall", key) == {b"a": b"1", b"b": b"2"}
 
@@ -472,7 +472,7 @@ async def lost_write(cluster: LocalCluster, seed: int) -> str | None:
 
     async def end(party: Party, write: Write, work: asyncio.Future[Any]) -> None:
         await asyncio.wait([work])
-        if not isinstance(work.exception(), Fault | QuorumCacheError):
+        if not isinstance(work.exception(), ErrorReply | QuorumCacheError):
             work.result()
             write.ended = next(clock)
         await party.die()

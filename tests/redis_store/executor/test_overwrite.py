@@ -18,9 +18,9 @@ from quorumcache.gateway.redis.execution import jobs
 from quorumcache.gateway.redis.state.departures import Departures
 from quorumcache.gateway.redis.state.messaging.notifications import Notifications
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.executor.batch import Batch
+from quorumcache.redis_store.executor.batch import JobBatch
 from quorumcache.redis_store.executor.eviction import Eviction
-from quorumcache.redis_store.executor.overwrite import Overwrite
+from quorumcache.redis_store.executor.overwrite import OverwriteBatch
 from quorumcache.testing import LocalCluster
 from tests.support.redis_gateway import WITH_EXACT, Raw, refused, serving, words
 
@@ -71,7 +71,7 @@ async def test_a_set_needs_no_view_and_is_seen_by_watch(client: Client, monkeypa
         await r.set("watched", "same")
         await watching.watch("watched")
         with monkeypatch.context() as patch:
-            patch.delattr(Batch, "_run_jobs")
+            patch.delattr(JobBatch, "_run_jobs")
             assert await r.set("watched", "same")
         watching.multi()
         with refused("Watched variable changed"):
@@ -107,8 +107,10 @@ async def test_an_unknown_outcome_is_reported_or_found_out(
 ) -> None:
     async with Redis(port=gateway.port) as r:
         await r.set("unsure", "old")
-        take = Overwrite.set_result
-        monkeypatch.setattr(Overwrite, "set_result", lambda self, _: take(self, [Failed(UNKNOWN, "no confirmation")]))
+        take = OverwriteBatch.set_result
+        monkeypatch.setattr(
+            OverwriteBatch, "set_result", lambda self, _: take(self, [Failed(UNKNOWN, "no confirmation")])
+        )
         with refused("OUTCOMEUNKNOWN"):
             await r.set("unsure", "new")
         monkeypatch.setattr(Eviction, "expects_room", True)  # The batch then repeats its commit.

@@ -17,7 +17,7 @@ from quorumcache.core.client.transaction import resolve
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.core.messages.exact import CommitAll
 from quorumcache.driver.runtime.requests import ReadSlot
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor import checks, commits, loader, store
 from quorumcache.redis_store.executor.sweeper import Sweeper
 from quorumcache.redis_store.records import PAGE_PREFIX, id_in
@@ -146,7 +146,7 @@ async def test_no_page_is_lost_or_left_wherever_a_gateway_stops(new_party: NewPa
         if has_stopped and not dies:
             party.resume()
             await asyncio.wait([work])
-        is_acknowledged = work.done() and not isinstance(work.exception(), Fault)
+        is_acknowledged = work.done() and not isinstance(work.exception(), ErrorReply)
         await party.die(work)
         await other.run("pexpire", "k", 1_000_000)  # This finishes a lock that was left.
         assert await other.missing_pages("k") == await other.missing_pages("old") == 0, count

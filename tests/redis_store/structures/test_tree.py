@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.msgpack import encode
 
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.structures import tree
 from quorumcache.redis_store.structures.tree import ITEM_BYTES_MAX, ITEM_KEY_BYTES_MAX, PagedList, PagedMap
 from tests.support.pages import MemoryPages
@@ -121,9 +121,9 @@ def test_the_largest_items_fit_pages_of_one_mib_and_larger_ones_are_refused() ->
         paged.put(bytes(ITEM_KEY_BYTES_MAX - 1) + bytes([last]), bytes(ITEM_BYTES_MAX - ITEM_KEY_BYTES_MAX))
         assert len(paged.save()) < tree.TOP_BYTES
         assert max(map(len, pages.stored.values())) < (1 << 20) - 512
-    with pytest.raises(Fault, match="at most 511 KiB"):
+    with pytest.raises(ErrorReply, match="at most 511 KiB"):
         paged.put(bytes(ITEM_KEY_BYTES_MAX + 1))
-    with pytest.raises(Fault, match="at most 1,023 KiB"):
+    with pytest.raises(ErrorReply, match="at most 1,023 KiB"):
         paged.put(b"k", bytes(ITEM_BYTES_MAX))
 
 
@@ -146,7 +146,7 @@ LIES = {
 def test_bytes_of_a_lying_writer_give_a_clear_error(top: Any, page: Any) -> None:
     pages = MemoryPages()
     pages.stored[1] = encode(page)
-    with pytest.raises(Fault, match="damaged"):
+    with pytest.raises(ErrorReply, match="damaged"):
         PagedMap(pages, encode((top, {}))).items()
 
 
@@ -156,5 +156,5 @@ def test_edits_of_a_lying_writer_give_a_clear_error(edits: Any) -> None:
     pages.stored = {1: encode([1, [], [], [2], [1]]), 2: encode(LEAF)}
     top = [2, [], [], [1], [1]]
     assert PagedMap(pages, encode((top, {}))).items() == [(b"a", b"1")]
-    with pytest.raises(Fault, match="damaged"):
+    with pytest.raises(ErrorReply, match="damaged"):
         PagedMap(pages, encode((top, edits))).items()

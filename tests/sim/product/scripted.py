@@ -29,11 +29,11 @@ SCRIPTED = {
     "release-does-not-wait": ("client/test_scopes.py", "test_a_lock_is_released_after_the_deferred_writes"),
     "scope-keeps-uncertain-miss": ("client/test_scopes.py", "test_an_uncertain_miss_is_not_kept"),
     "large-value-swept-early": (
-        "client/values/test_large_values.py",
+        "client/large_values/test_values.py",
         "test_a_sweep_frees_the_pages_of_a_sleeping_writer_which_then_fails",
     ),
     "late-holder-releases": (
-        "client/exact/test_locks.py",
+        "driver/exact/test_locks.py",
         "test_a_late_holder_leaves_the_next_holder_of_one_object_alone",
     ),
     "lone-end-refused": (

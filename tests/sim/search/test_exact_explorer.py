@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.node import exact
+from quorumcache.core.node.handlers.exact import rules as exact
 from sim.search.copying import fingerprint
 from sim.search.exact_explorer import ExactExplorer
 from sim.search.explorer import Bounds

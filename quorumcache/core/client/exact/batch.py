@@ -12,9 +12,9 @@ from typing import Final
 import msgspec
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.exact.draft import (
-    Item,
+    ExactItem,
     Proposal,
     Swap,
     change_of,
@@ -85,12 +85,12 @@ class ExactBatch(Operation):
 
     def __init__(
         self,
-        context: Context,
+        context: ClientContext,
         group: Group,
-        items: list[Item],
+        items: list[ExactItem],
         now_us: int,
-        ended: Callable[[Item, Outcome, int], None],
-        alone: Callable[[Item, bool, int], object],
+        ended: Callable[[ExactItem, Outcome, int], None],
+        alone: Callable[[ExactItem, bool, int], object],
         after: Callable[[int], object],
         ahead: dict[Swap, EarlyVote],
     ) -> None:
@@ -120,7 +120,7 @@ class ExactBatch(Operation):
                 drafts = self._drafts_after([(b"", b"")] * len(items), now_us)
                 self._early = EarlyVote(context, group, drafts, now_us) if drafts else None
 
-    def open_items(self) -> list[Item]:
+    def open_items(self) -> list[ExactItem]:
         """Return the items in their present state, so that they can continue in the next epoch."""
         if isinstance(request := self._request, m.CommitAll):
             proofs = proofs_of(request.grants, self._to_sign.leaves)
@@ -195,7 +195,7 @@ class ExactBatch(Operation):
             context.patience.plan_needed(tally, most_us)
         self.deadline_us = min(tally.grace_end_us, self.end_us)
 
-    def _hand_over(self, items: list[Item], now_us: int, *, is_contended: bool) -> None:
+    def _hand_over(self, items: list[ExactItem], now_us: int, *, is_contended: bool) -> None:
         """Let `items` continue alone, or fail them if their time is over. The batch ends with its last item."""
         leaving = set(map(id, items))
         self._items = [item for item in self._items if id(item) not in leaving]
@@ -241,7 +241,7 @@ class ExactBatch(Operation):
         else:
             self._plan_wait()
 
-    def _settled(self) -> tuple[list[Item], list[Item], list[bytes]]:
+    def _settled(self) -> tuple[list[ExactItem], list[ExactItem], list[bytes]]:
         """Return the settled items, the other items, and the salted values of the settled items.
 
         An item is settled if q digests are equal, and the value matches them.
@@ -322,7 +322,7 @@ class ExactBatch(Operation):
                 self._take_over(early, now_us)
                 return
             early.close()
-        proposed, drafts, unchanged, size = list[Item](), [], [], 0
+        proposed, drafts, unchanged, size = list[ExactItem](), [], [], 0
         for item, value in zip(plain, salted, strict=True):
             change = change_of(item.change, item.replaced, value, cluster_us, context.configuration)
             if change is None:
@@ -422,7 +422,7 @@ class ExactBatch(Operation):
         """Hand over the items that prevent a quorum, and start the vote again for the others."""
         q = self._tally.needed
         best = sorted(self._tally.answers.values(), key=lambda codes: codes.count(0), reverse=True)[:q]
-        stay, leave = list[Item](), list[Item]()
+        stay, leave = list[ExactItem](), list[ExactItem]()
         for place, item in enumerate(self._items):
             item.may_be_locked |= self._phase == _LOCK_PHASE
             item.refusal = self._refusal_at(place)
@@ -438,7 +438,7 @@ class ExactBatch(Operation):
         self._hand_over(leave, now_us, is_contended=is_contended)
 
     def _refusal_at(self, place: int) -> int:
-        """Return `Item.refusal` for the item at `place`."""
+        """Return `ExactItem.refusal` for the item at `place`."""
         f, codes = self._context.configuration.f, [each[place] for each in self._tally.answers.values()]
         if codes.count(m.OUT_OF_TURN) > f:
             return m.OUT_OF_TURN
@@ -519,7 +519,7 @@ class ExactBatch(Operation):
 
     def _give_up(self, now_us: int) -> None:
         """Stop waiting for the commit. Items with q confirmations are decided, and the others continue alone."""
-        q, decided, rest = self._tally.needed, list[Item](), list[Item]()
+        q, decided, rest = self._tally.needed, list[ExactItem](), list[ExactItem]()
         for item, holders in zip(self._items, self._holders, strict=True):
             (decided if holders >= q else rest).append(item)
         for item in decided:
@@ -527,7 +527,7 @@ class ExactBatch(Operation):
         self._items = rest
         self._hand_over(rest, now_us, is_contended=False)
 
-    def _end_decided(self, item: Item, now_us: int) -> None:
+    def _end_decided(self, item: ExactItem, now_us: int) -> None:
         assert item.proposal is not None
         self._ended(item, Decided(item.proposal.header, item.proposal.salted), now_us)
 

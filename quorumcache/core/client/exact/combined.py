@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from quorumcache.core.client.exact.draft import Change, Changer, Unconditional
+from quorumcache.core.client.exact.draft import Changer, Replacement, Unconditional
 from quorumcache.core.client.expiry import Expiry, expiry_at
 from quorumcache.core.client.outcome import Decided, Outcome, Unchanged
 from quorumcache.core.model import DELETE, EXPIRY_AT, PUT, SALT_BYTES, encode_header, header_expires_at, slot_of
@@ -38,9 +38,9 @@ class Row:
     def __init__(self, changes: Sequence[Changer]) -> None:
         self._changes = changes
         #: For each change of the last call: its result, and the header and salted value that it saw.
-        self._made: list[tuple[Change | None, bytes, bytes]] = []
+        self._made: list[tuple[Replacement | None, bytes, bytes]] = []
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         self._made = []
         last = None
         for change in self._changes:
@@ -81,12 +81,12 @@ class Addition(msgspec.Struct, frozen=True):
     by: int
     expires_at_us: Expiry = 0
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         number = number_of(salted[SALT_BYTES:] if header else b"0")
         if number is None:
             return None
         expires_at_us = header_expires_at(header) if header else expiry_at(self.expires_at_us, cluster_us)
-        return Change(PUT, b"%d" % (number + self.by), expires_at_us)
+        return Replacement(PUT, b"%d" % (number + self.by), expires_at_us)
 
 
 def number_of(text: bytes) -> int | None:

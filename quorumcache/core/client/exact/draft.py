@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from quorumcache.core import merkle
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.outcome import is_gone
 from quorumcache.core.config import Configuration
 from quorumcache.core.messages.turns import TICKET_RANDOM_BYTES
@@ -39,7 +39,7 @@ _EARLY_STEP: Final = 256
 _ONE_HEADER: Final = b"\x01"
 
 
-class Change(msgspec.Struct, frozen=True):
+class Replacement(msgspec.Struct, frozen=True):
     """The new content of a slot: PUT or DELETE, the value, and its expiry time (0: never)."""
 
     kind: int
@@ -52,7 +52,7 @@ class Change(msgspec.Struct, frozen=True):
 
 #: Takes the current header, its salted value and cluster time in microseconds. Returns the change, or None to change
 #: nothing. Header and value are empty if the slot is absent, deleted or expired.
-Changer = Callable[[bytes, bytes, int], Change | None]
+Changer = Callable[[bytes, bytes, int], Replacement | None]
 
 
 class Unconditional(msgspec.Struct, frozen=True):
@@ -60,7 +60,7 @@ class Unconditional(msgspec.Struct, frozen=True):
 
     change: Changer
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         return self.change(header, salted, cluster_us)
 
 
@@ -69,7 +69,7 @@ class GivingWay(msgspec.Struct, frozen=True):
 
     change: Changer
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         return self.change(header, salted, cluster_us)
 
 
@@ -83,7 +83,7 @@ class Creating(msgspec.Struct, frozen=True):
     #: Returns True if the result of that call must no longer be used, although the slot is absent.
     is_outdated: Callable[[], bool] = bool
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         return self.change(header, salted, cluster_us)
 
 
@@ -94,13 +94,13 @@ class Swap(msgspec.Struct, frozen=True):
     """
 
     header: bytes
-    change: Change
+    change: Replacement
     #: The change of the swap that will probably follow this one. It has no salt, and may get early votes (early.py).
-    then: Change | None = None
+    then: Replacement | None = None
     #: Whether the swap ends as `Unchanged` if it is out of turn. It may still win later, so it has to be a first mark.
     gives_way: bool = False
 
-    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Change | None:
+    def __call__(self, header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
         return self.change if header == self.header else None
 
 
@@ -126,7 +126,7 @@ class Proposal(msgspec.Struct, frozen=True):
         return Entry(self.header, self.salted, certificate, 0, b"")
 
 
-class Item:
+class ExactItem:
     """One slot's change, which has to end by `end_us`.
 
     - `asked`: the callers. There are several if `change` is a row.
@@ -200,7 +200,7 @@ def visible(header: bytes, salted: bytes, cluster_us: int, configuration: Config
 
 def change_of(
     changer: Changer, header: bytes, salted: bytes, cluster_us: int, configuration: Configuration
-) -> Change | None:
+) -> Replacement | None:
     """Return the change that `changer` makes of a slot's current entry. Only a `Swap` changes a mark."""
     if type(changer) is not Swap:
         header, salted = visible(header, salted, cluster_us, configuration)
@@ -209,7 +209,7 @@ def change_of(
     return changer(header, salted, cluster_us)
 
 
-def first_ballot_us(context: Context, ballot_us: int, now_us: int) -> int:
+def first_ballot_us(context: ClientContext, ballot_us: int, now_us: int) -> int:
     """Return the time for a new header and its first ballot.
 
     `ballot_us` is the ballot time of the entry to replace, or 0. The result is just above `ballot_us`, by a margin that
@@ -231,7 +231,7 @@ def first_ballot_us(context: Context, ballot_us: int, now_us: int) -> int:
 
 
 def draft(
-    context: Context, slot: bytes, before: bytes, change: Change, time_us: int, floor_us: int, now_us: int
+    context: ClientContext, slot: bytes, before: bytes, change: Replacement, time_us: int, floor_us: int, now_us: int
 ) -> tuple[bytes, bytes]:
     """Return the header and salted value that replace the header `before`, which is empty for an absent slot.
 
@@ -256,7 +256,7 @@ def draft(
     return raw, salted
 
 
-def signed_alone(context: Context, group: bytes, header: bytes, salted: bytes) -> Proposal:
+def signed_alone(context: ClientContext, group: bytes, header: bytes, salted: bytes) -> Proposal:
     """Return the proposal of `header`, with the client's intent for its present epoch. `group` is an id."""
     assert context.writer is not None
     assert context.sign is not None

@@ -9,7 +9,7 @@ from typing import Final
 
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.exact.draft import Proposal
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.config import Group
@@ -22,7 +22,7 @@ _KEPT_PART: Final = 4
 
 
 def vote_for(
-    context: Context, request_id: int, group: Group, drafts: list[tuple[bytes, bytes]]
+    context: ClientContext, request_id: int, group: Group, drafts: list[tuple[bytes, bytes]]
 ) -> tuple[m.VoteAll, list[Proposal]]:
     """Sign `drafts`, each a header and its salted value. Return the request for their votes, and their proposals."""
     assert context.sign is not None
@@ -47,7 +47,7 @@ class EarlyVote(Operation):
 
     __slots__ = ("_context", "proposals", "replies", "request")
 
-    def __init__(self, context: Context, group: Group, drafts: list[tuple[bytes, bytes]], now_us: int) -> None:
+    def __init__(self, context: ClientContext, group: Group, drafts: list[tuple[bytes, bytes]], now_us: int) -> None:
         super().__init__(now_us, now_us + context.configuration.op_time_us // _KEPT_PART)
         self._context = context
         self.request, self.proposals = vote_for(context, context.new_id(self), group, drafts)

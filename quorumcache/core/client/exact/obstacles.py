@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.messages.verification import is_orphan_lock, verify_lock
 from quorumcache.core.model import Entry, Malformed, header_stamp, stamp_of, stamp_parts, stamp_time
 from quorumcache.core.proofs.lineage import is_ballot
@@ -39,7 +39,7 @@ class Obstacles:
         "rivals",
     )
 
-    def __init__(self, context: Context, slot: bytes) -> None:
+    def __init__(self, context: ClientContext, slot: bytes) -> None:
         self._context = context
         self._slot = slot
         self._forgotten: set[bytes] = set()  # Headers of entries that q nodes no longer have.

@@ -12,10 +12,10 @@ from functools import partial
 from typing import Any, Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.exact.batch import ExactBatch
 from quorumcache.core.client.exact.combined import ROW_MAX, Joining, Row
-from quorumcache.core.client.exact.draft import Asked, Changer, GivingWay, Item, Swap, Unconditional, signed_alone
+from quorumcache.core.client.exact.draft import Asked, Changer, ExactItem, GivingWay, Swap, Unconditional, signed_alone
 from quorumcache.core.client.exact.early import EarlyVote
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.silence import SilenceCheck, may_be_silent
@@ -48,7 +48,7 @@ class ExactQueue:
     """
 
     def __init__(
-        self, context: Context, last: LastEntries, unmark: Callable[[bytes, Callable[[Outcome], None]], None]
+        self, context: ClientContext, last: LastEntries, unmark: Callable[[bytes, Callable[[Outcome], None]], None]
     ) -> None:
         self._last = last
         self._unmark = unmark
@@ -56,7 +56,7 @@ class ExactQueue:
         self._context = context
         self._waiting: dict[bytes, deque[tuple[Changer, Any, int]]] = {}
         self._ready: list[tuple[bytes, Changer, Any]] = []
-        self._starting: list[Item] = []
+        self._starting: list[ExactItem] = []
         self._apart_us: dict[bytes, int] = {}  # slot -> until when it stays out of batches
         self._ahead: dict[Swap, EarlyVote] = {}
         self._tickets: dict[bytes, Ticket] = {}  # slot -> the ticket of the change that has the turn
@@ -131,7 +131,7 @@ class ExactQueue:
             self._next(slot, now_us)
         return self._start(now_us)
 
-    def resume(self, items: list[Item], now_us: int) -> None:
+    def resume(self, items: list[ExactItem], now_us: int) -> None:
         """Continue the `items` of one operation of an earlier epoch with their proposals. Call this before `add`."""
         context = self._context
         for item in items:
@@ -191,7 +191,7 @@ class ExactQueue:
             return due_us
         return max(due_us, heard_us + self._context.configuration.op_time_us)
 
-    def _first_item(self, slot: bytes, now_us: int, known: tuple[bytes, bytes] | None) -> Item:
+    def _first_item(self, slot: bytes, now_us: int, known: tuple[bytes, bytes] | None) -> ExactItem:
         """Take the first change of `slot` out of the queue, with those that join it."""
         waiting, tickets = self._waiting[slot], self._context.tickets
         change, token, due_us = waiting.popleft()
@@ -206,7 +206,7 @@ class ExactQueue:
             asked.append((another, its_token))
         if len(asked) > 1:
             change = Row([each for each, _ in asked])
-        item = Item(slot, change, asked, due_us, known)
+        item = ExactItem(slot, change, asked, due_us, known)
         item.began_us, item.end_us = now_us, end_us
         for _, each in asked:
             tickets.note_queued(each, False)
@@ -220,12 +220,12 @@ class ExactQueue:
             item.known, item.is_guess = guess, True
         return item
 
-    def _put_back(self, item: Item, asked: Asked) -> None:
+    def _put_back(self, item: ExactItem, asked: Asked) -> None:
         self._waiting[item.slot].extendleft((each, token, item.due_us) for each, token in reversed(asked))
         for _, token in asked:
             self._context.tickets.note_queued(token, True)
 
-    def _share_read(self, item: Item, outcome: Unchanged, now_us: int) -> None:
+    def _share_read(self, item: ExactItem, outcome: Unchanged, now_us: int) -> None:
         """End the next changes whose condition fails on the same value. They must have come before `item` began."""
         waiting, context = self._waiting[item.slot], self._context
         cluster_us = context.clock.time_us(now_us)
@@ -289,7 +289,7 @@ class ExactQueue:
         if (ticket := self._tickets.pop(slot, None)) is not None:
             leave(self._context, ticket, outcome)
 
-    def _lines_up(self, item: Item, now_us: int) -> bool:
+    def _lines_up(self, item: ExactItem, now_us: int) -> bool:
         """Let an item wait for a turn or give way, and return whether it does. Its proposal must be unable to win.
 
         A change with a condition waits only if others do, because the rival has probably made it needless. But a
@@ -322,7 +322,7 @@ class ExactQueue:
         if len(context.maybe_silent) <= context.configuration.f:
             return self._launch(starting, now_us)
         started: list[Operation] = []
-        groups: dict[bytes, list[Item]] = {}
+        groups: dict[bytes, list[ExactItem]] = {}
         for item in starting:
             groups.setdefault(context.configuration.group_of(item.slot).id, []).append(item)
         for group_id, items in groups.items():
@@ -334,16 +334,16 @@ class ExactQueue:
                 started += self._launch(items, now_us)
         return started
 
-    def _checked(self, passed: list[Item], refused: list[tuple[Item, Failed]], now_us: int) -> None:
+    def _checked(self, passed: list[ExactItem], refused: list[tuple[ExactItem, Failed]], now_us: int) -> None:
         self._launch(passed, now_us)
         for item, failed in refused:
             self._ended(item, failed, now_us)
         self._start(now_us)
 
-    def _launch(self, starting: list[Item], now_us: int) -> list[Operation]:
+    def _launch(self, starting: list[ExactItem], now_us: int) -> list[Operation]:
         """Start these items, in batches by group. Return their operations: batches, and single writes."""
         started: list[Operation] = []
-        groups: dict[bytes, tuple[Group, list[Item]]] = {}
+        groups: dict[bytes, tuple[Group, list[ExactItem]]] = {}
         for item in starting:
             is_apart = bool(self._apart_us) and self._is_apart(item.slot, now_us)
             # Only the vote of a batch respects the line.
@@ -366,7 +366,7 @@ class ExactQueue:
                 started.append(batch)
         return started
 
-    def _respects_line(self, item: Item) -> bool:
+    def _respects_line(self, item: ExactItem) -> bool:
         return type(item.change) is not Swap and has_line(self._context, item.slot)
 
     def _is_apart(self, slot: bytes, now_us: int) -> bool:
@@ -375,7 +375,7 @@ class ExactQueue:
             del self._apart_us[slot]
         return until_us > now_us
 
-    def _alone(self, item: Item, is_contended: bool, now_us: int) -> None:
+    def _alone(self, item: ExactItem, is_contended: bool, now_us: int) -> None:
         """Continue an item that has left its batch: in the slot's line, or else in a write of its own."""
         context = self._context
         if item.refusal == m.OUT_OF_TURN:
@@ -398,23 +398,23 @@ class ExactQueue:
             self._apart_us[item.slot] = now_us + context.configuration.op_time_us // _APART_PART
         self._write(item, now_us)
 
-    def _write(self, item: Item, now_us: int) -> Operation:
+    def _write(self, item: ExactItem, now_us: int) -> Operation:
         item.is_secret = False
         operation = ExactWrite(self._context, item, now_us, self._ended_alone, self._lines_up)
         self._context.schedule(operation)
         return operation
 
-    def _ended_together(self, item: Item, outcome: Outcome, now_us: int) -> None:
+    def _ended_together(self, item: ExactItem, outcome: Outcome, now_us: int) -> None:
         # The slot's next change can start from the decided entry, without a read. `_ended_alone` does not allow that,
         # because an entry that was decided outside a batch may already have been replaced.
         known = (outcome.header, outcome.salted) if isinstance(outcome, Decided) else None
         self._ended(item, outcome, now_us, known)
 
-    def _ended_alone(self, item: Item, outcome: Outcome, now_us: int) -> None:
+    def _ended_alone(self, item: ExactItem, outcome: Outcome, now_us: int) -> None:
         self._ended(item, outcome, now_us)
         self._start(now_us)
 
-    def _ended(self, item: Item, outcome: Outcome, now_us: int, known: tuple[bytes, bytes] | None = None) -> None:
+    def _ended(self, item: ExactItem, outcome: Outcome, now_us: int, known: tuple[bytes, bytes] | None = None) -> None:
         change = item.change
         if self._tickets:
             self._end_turn(item.slot, outcome)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.full_read import FullRead, vouchers_in
 from quorumcache.core.client.outcome import Failed
 from quorumcache.core.client.tally import LOST, WON
@@ -70,7 +70,7 @@ class EntryRead(FullRead):
 
     def __init__(
         self,
-        context: Context,
+        context: ClientContext,
         group: Group,
         slot: bytes,
         end_us: int,

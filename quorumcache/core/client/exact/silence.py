@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
-from quorumcache.core.client.exact.draft import Item
+from quorumcache.core.client.context import ClientContext
+from quorumcache.core.client.exact.draft import ExactItem
 from quorumcache.core.client.failures import rejection, too_few
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed
@@ -18,7 +18,7 @@ from quorumcache.core.client.tally import LOST, Tally
 from quorumcache.core.config import Group
 
 
-def may_be_silent(context: Context, group: Group) -> bool:
+def may_be_silent(context: ClientContext, group: Group) -> bool:
     """Return whether so many members of `group` may be silent that the client should ask them."""
     if len(context.maybe_silent) <= context.configuration.f:
         return False
@@ -36,11 +36,11 @@ class SilenceCheck(Operation):
 
     def __init__(
         self,
-        context: Context,
+        context: ClientContext,
         group: Group,
-        items: list[Item],
+        items: list[ExactItem],
         now_us: int,
-        ended: Callable[[list[Item], list[tuple[Item, Failed]], int], None],
+        ended: Callable[[list[ExactItem], list[tuple[ExactItem, Failed]], int], None],
     ) -> None:
         super().__init__(now_us, min(item.end_us for item in items))
         self._context = context
@@ -50,7 +50,7 @@ class SilenceCheck(Operation):
         self._id = context.new_id(self)
         self._ask(group.members)
 
-    def open_items(self) -> list[Item]:
+    def open_items(self) -> list[ExactItem]:
         """Return the items, so that they can begin again in the next epoch."""
         return self._items
 
@@ -83,7 +83,7 @@ class SilenceCheck(Operation):
     def _sort(self, now_us: int) -> None:
         context, tally = self._context, self._tally
         away = sum(node not in tally.answers and not context.is_reachable(node) for node in tally.members)
-        passed, refused, waiting = list[Item](), list[tuple[Item, Failed]](), list[Item]()
+        passed, refused, waiting = list[ExactItem](), list[tuple[ExactItem, Failed]](), list[ExactItem]()
         for item in self._items:
             shard = context.configuration.shard_of(item.slot)
             waits_us = [each.wait_us for each in tally.answers.values() if each.is_silent(shard)]

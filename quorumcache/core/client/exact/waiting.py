@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.outcome import Decided, Outcome
 from quorumcache.core.client.read import is_value_of
@@ -44,13 +44,13 @@ _POLL_US: Final = 2_000
 _POLL_DOUBLINGS_MAX: Final = 6
 
 
-def has_line(context: Context, slot: bytes) -> bool:
+def has_line(context: ClientContext, slot: bytes) -> bool:
     """Return whether enough nodes of the slot's group keep lines."""
     members = context.configuration.group_of(slot).members
     return len(context.speakers(members, TURNS_PROTOCOL)) >= context.configuration.q
 
 
-def new_ticket(context: Context, slot: bytes, wish: int, now_us: int, work_us: int = 0) -> Ticket:
+def new_ticket(context: ClientContext, slot: bytes, wish: int, now_us: int, work_us: int = 0) -> Ticket:
     """Return a ticket for the end of the slot's line. The caller's own code needs about `work_us`."""
     op_time_us = context.configuration.op_time_us
     rounds, part = (_WORK_ROUNDS, _WORK_PART) if wish == FOR_WORK else (_CHANGE_ROUNDS, _CHANGE_PART)
@@ -61,21 +61,21 @@ def new_ticket(context: Context, slot: bytes, wish: int, now_us: int, work_us: i
     return Ticket(slot, name, wish, context.clock.next_us(now_us), turn_us, needs_us)
 
 
-def renew(context: Context, ticket: Ticket, now_us: int) -> None:
+def renew(context: ClientContext, ticket: Ticket, now_us: int) -> None:
     """Let the turn for work of `ticket` begin again, unless it is over."""
     if ticket in context.tickets and now_us < ticket.until_us:
         ticket.until_us = now_us + ticket.turn_us
         _tell(context, ticket, LOOK)
 
 
-def leave(context: Context, ticket: Ticket, outcome: Outcome | None = None) -> None:
+def leave(context: ClientContext, ticket: Ticket, outcome: Outcome | None = None) -> None:
     """Give up the place of `ticket`. Nodes have done that already if the `outcome` of its change has the ticket."""
     is_used = isinstance(outcome, Decided) and ticket_in(header_stamp(outcome.header)) == ticket.name
     if context.tickets.close(ticket) and not is_used:
         _tell(context, ticket, LEAVE)
 
 
-def _tell(context: Context, ticket: Ticket, wish: int) -> None:
+def _tell(context: ClientContext, ticket: Ticket, wish: int) -> None:
     request = m.AskTurn(context.unrouted_id(), context.configuration.digest, ticket.slot, ticket.name, wish)
     context.send(ticket.nodes, request)
 
@@ -105,7 +105,7 @@ class Waiting(Operation):
     )
 
     def __init__(
-        self, context: Context, ticket: Ticket, until_us: int, now_us: int, ended: Callable[[Waiting, int], None]
+        self, context: ClientContext, ticket: Ticket, until_us: int, now_us: int, ended: Callable[[Waiting, int], None]
     ) -> None:
         configuration = context.configuration
         super().__init__(now_us, now_us + configuration.op_time_us)

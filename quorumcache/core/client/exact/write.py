@@ -14,11 +14,11 @@ from msgspec.structs import replace
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.blame import blame_text
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.exact.draft import (
-    Change,
-    Item,
+    ExactItem,
     Proposal,
+    Replacement,
     Swap,
     change_of,
     draft,
@@ -124,11 +124,11 @@ class ExactWrite(Operation):
 
     def __init__(
         self,
-        context: Context,
-        item: Item,
+        context: ClientContext,
+        item: ExactItem,
         now_us: int,
-        ended: Callable[[Item, Outcome, int], None],
-        lines_up: Callable[[Item, int], bool],
+        ended: Callable[[ExactItem, Outcome, int], None],
+        lines_up: Callable[[ExactItem, int], bool],
     ) -> None:
         super().__init__(now_us, item.end_us)
         self._context = context
@@ -172,7 +172,7 @@ class ExactWrite(Operation):
             self._proposal = item.proposal
             self._vote(self._ballot_at(header_time(item.proposal.header) + 1), now_us)
 
-    def open_items(self) -> list[Item]:
+    def open_items(self) -> list[ExactItem]:
         """Return the item in its present state, so that it can continue in the next epoch."""
         item, mine = self._item, self._mine
         item.proposal, item.replaced = mine, self._replaced
@@ -267,7 +267,7 @@ class ExactWrite(Operation):
         cluster_us = self._context.clock.time_us(now_us)
         return change_of(self._change, entry.header, entry.salted, cluster_us, self._context.configuration) is not None
 
-    def _changed(self, entry: Entry | None, now_us: int) -> Change | None:
+    def _changed(self, entry: Entry | None, now_us: int) -> Replacement | None:
         """Return the caller's change of `entry`. If there is none, end the operation as `Unchanged`."""
         cluster_us = self._context.clock.time_us(now_us)
         header, salted = (b"", b"") if entry is None else (entry.header, entry.salted)

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.fields.generations import Generations
 from quorumcache.core.client.fields.refusal import (
     GenerationConflict,
@@ -27,7 +27,7 @@ from quorumcache.core.client.operation import NEVER_US
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
 from quorumcache.core.client.refusal import BACKOFF_US, backoff_us, raise_time
-from quorumcache.core.client.write import ASKED, CERTIFIED, LEFT, CommitPart, Refused, WriteBatch
+from quorumcache.core.client.write import ASKED, CERTIFIED, LEFT, CommitPart, RefusedHeader, WriteBatch
 from quorumcache.core.config import Group
 from quorumcache.core.model import STAMP_BYTES, Certificate, Entry, stamp_time
 from quorumcache.core.types.base import is_base_slot
@@ -44,7 +44,7 @@ class FieldBatch(WriteBatch):
     __slots__ = ("_certified_bases", "_generations", "_gone", "_leads", "_polls_count", "_recommit_us", "_without_base")
 
     def __init__(
-        self, context: Context, generations: Generations, group: Group, writes: list[PendingWrite], now_us: int
+        self, context: ClientContext, generations: Generations, group: Group, writes: list[PendingWrite], now_us: int
     ) -> None:
         super().__init__(context, group, writes, now_us)
         self._generations = generations
@@ -98,7 +98,7 @@ class FieldBatch(WriteBatch):
             return False
         return write.creates.slot not in self._certified_bases
 
-    def _handle(self, refused: Refused, may_wait: bool, now_us: int) -> None:
+    def _handle(self, refused: RefusedHeader, may_wait: bool, now_us: int) -> None:
         context, configuration = self._context, self._context.configuration
         _, write, stamp, refusals, granted, judgement = refused
         generation = write.metadata[:STAMP_BYTES] or stamp
@@ -120,7 +120,7 @@ class FieldBatch(WriteBatch):
             is_touch = context.is_keyed(write.slot) and its_generation != above
             self._outbid(refused, [] if is_touch else judgement.proved, may_wait, now_us)
 
-    def _base_refused(self, refused: Refused, conflict: GenerationConflict, now_us: int) -> None:
+    def _base_refused(self, refused: RefusedHeader, conflict: GenerationConflict, now_us: int) -> None:
         """End a new base that another client's base or a floor blocks. Its fields look for the current generation."""
         context, configuration = self._context, self._context.configuration
         i, base, stamp, _, _, judgement = refused
@@ -136,7 +136,7 @@ class FieldBatch(WriteBatch):
 
     def _field_refused(
         self,
-        refused: Refused,
+        refused: RefusedHeader,
         write: FieldWrite,
         generation: bytes,
         conflict: GenerationConflict,

@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
-from quorumcache.core.client.fields.difference import Hints, Shown
+from quorumcache.core.client.context import ClientContext
+from quorumcache.core.client.fields.difference import BucketHints, Shown
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.config import Group
 from quorumcache.core.model import Entry, Malformed, digest_of, header_slot
@@ -47,7 +47,7 @@ def verify_once(pool: dict[bytes, Entry], verifier: Verifier, entry: Entry, base
     return found
 
 
-class View:
+class KeyView:
     """One node's report of a key.
 
     If `buckets` is None, `fields` has all requested entries by slot. Otherwise `buckets` has the outline's digests by
@@ -150,7 +150,7 @@ class _Listing:
         self.digests: list[bytes] = []
 
 
-class Comparison:
+class BucketComparison:
     """Compares the buckets in the range `here` of one key.
 
     Replies go to `owner`. `pool` has all verified entries by digest. Nodes need not list those, nor `hints`.
@@ -172,11 +172,11 @@ class Comparison:
     def __init__(
         self,
         owner: Operation,
-        context: Context,
+        context: ClientContext,
         group: Group,
         slot: bytes,
         pool: dict[bytes, Entry],
-        hints: Hints,
+        hints: BucketHints,
         here: Range,
     ) -> None:
         self._owner = owner
@@ -196,7 +196,7 @@ class Comparison:
         """Return the ids of the unanswered requests."""
         return list(self._listings)
 
-    def compare(self, holders: dict[int, View], now_us: int) -> tuple[dict[bytes, Shown], Tops] | None:
+    def compare(self, holders: dict[int, KeyView], now_us: int) -> tuple[dict[bytes, Shown], Tops] | None:
         """Return the fields of buckets on which q `holders` agree, and the highest entries of the other fields.
 
         If listings are missing, ask for them and return None.
@@ -240,7 +240,7 @@ class Comparison:
             self._list(node, bytes(sorted(numbers)), now_us)
         return None if missing else (settled, tops)
 
-    def _compare_whole(self, holders: dict[int, View], now_us: int) -> tuple[dict[bytes, Shown], Tops] | None:
+    def _compare_whole(self, holders: dict[int, KeyView], now_us: int) -> tuple[dict[bytes, Shown], Tops] | None:
         """Like `compare`, for types whose fields replace each other.
 
         A node may lack a field because a field in another bucket replaced it. So buckets from different times or
@@ -320,7 +320,7 @@ class Comparison:
         for listing in self._listings.values():
             self._send(listing)
 
-    def take(self, request_id: int, node: int, view: View | None, reply: m.FieldsReply, now_us: int) -> bool | None:
+    def take(self, request_id: int, node: int, view: KeyView | None, reply: m.FieldsReply, now_us: int) -> bool | None:
         """Take one page of a listing. Raises Malformed for a lie.
 
         Return None if nobody waits for the page, False if the node's view is out of date, and True otherwise.
@@ -360,7 +360,7 @@ class Comparison:
     def _field_with(self, digest: bytes) -> Shown | None:
         return self._pool.get(digest) or self._hints.by_digest.get(digest)
 
-    def _finish(self, listing: _Listing, view: View, now_us: int) -> bool:
+    def _finish(self, listing: _Listing, view: KeyView, now_us: int) -> bool:
         """Store a complete listing in `view`.
 
         Return False if the key's fields replace each other, and the key may have changed between the listing's pages.
@@ -391,7 +391,7 @@ class Comparison:
         return not (has_changed_between_pages and self._context.type_of(self._slot).replaces)
 
 
-def unanimous(views: Collection[View], q: int) -> View | None:
+def unanimous(views: Collection[KeyView], q: int) -> KeyView | None:
     """Return a view that q of `views` equal in base and all fields, or None. Outlines equal nothing."""
     whole = [view for view in views if view.buckets is None]
     for view in whole[: max(0, len(whole) - q + 1)]:
@@ -400,7 +400,7 @@ def unanimous(views: Collection[View], q: int) -> View | None:
     return None
 
 
-def _compare_fields(holders: dict[int, View]) -> tuple[dict[bytes, Shown], Tops]:
+def _compare_fields(holders: dict[int, KeyView]) -> tuple[dict[bytes, Shown], Tops]:
     """Return the fields that all `holders` show, and the highest entries of the other fields."""
     common, *others = [view.fields for view in holders.values()]
     for fields in others:

@@ -24,7 +24,7 @@ FEW: Final = 16
 _FEW_BYTES: Final = 16 << 10
 
 
-class Hints:
+class BucketHints:
     """The `hints` of one read. It is false if there are none."""
 
     __slots__ = ("_all", "_asks", "_offers", "_withheld", "by_digest")

@@ -14,10 +14,10 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.failures import rejection, too_few
-from quorumcache.core.client.fields.comparison import NO_RANK, Comparison, Tops, View, unanimous, verify_once
-from quorumcache.core.client.fields.difference import Hints, Shown, entry_count, plausible_count
+from quorumcache.core.client.fields.comparison import NO_RANK, BucketComparison, KeyView, Tops, unanimous, verify_once
+from quorumcache.core.client.fields.difference import BucketHints, Shown, entry_count, plausible_count
 from quorumcache.core.client.fields.last_reads import Hint
 from quorumcache.core.client.fields.relay import CheckpointRelay
 from quorumcache.core.client.full_read import commit_of, plain_vouchers, wait_before_miss_us
@@ -103,7 +103,7 @@ class FullKeyRead(Operation):
 
     def __init__(
         self,
-        context: Context,
+        context: ClientContext,
         group: Group,
         slot: bytes,
         wanted: tuple[bytes, ...] | None,
@@ -128,16 +128,16 @@ class FullKeyRead(Operation):
         self._wanted = wanted
         self._finish = finish
         self._progressed = False
-        self._tally: Tally[View] = Tally(group.members, context.configuration.q)
+        self._tally: Tally[KeyView] = Tally(group.members, context.configuration.q)
         self._answered: set[int] = set()
         self._pool: dict[bytes, Entry] = {}  # digest -> verified entry
         self._asked: dict[int, int] = {}  # request id -> node that was asked again for its view
         self._asks: dict[int, int] = {}  # node -> how often it was asked again
-        self._hints = Hints(context.last_reads.hints_of(slot) if self._is_whole else [])
+        self._hints = BucketHints(context.last_reads.hints_of(slot) if self._is_whole else [])
         self._unread: dict[int, m.Reply] = {}  # node -> its view, before its entries are verified
         self._entry_counts: dict[int, int] = {}  # node -> the number of entries in its last view
         self._waits_since_us = NEVER_US
-        self._comparison = Comparison(self, context, group, slot, self._pool, self._hints, here)
+        self._comparison = BucketComparison(self, context, group, slot, self._pool, self._hints, here)
         self._relay = CheckpointRelay(self, context, slot)
         #: The fields that q nodes hold, or None until the views are compared. `_open` has the other fields.
         self._settled: dict[bytes, Shown] | None = None
@@ -341,7 +341,7 @@ class FullKeyRead(Operation):
         self._tally.restart_grace(now_us)
         self.deadline_us = min(self.deadline_us, self._tally.grace_end_us)
 
-    def _view_of(self, reply: m.Reply) -> View | None:
+    def _view_of(self, reply: m.Reply) -> KeyView | None:
         """Return the view in `reply`, or None if the node has mistaken other fields for hints. Raises Malformed."""
         if isinstance(reply, m.ReadFullReply) and self._wanted is not None:
             if len(reply.answers) != 1 + len(self._wanted):
@@ -373,9 +373,9 @@ class FullKeyRead(Operation):
             self._add(view, entry, None)
         return view
 
-    def _bare_view(self, base: Entry | None, floor_us: int, clock_us: int) -> View:
+    def _bare_view(self, base: Entry | None, floor_us: int, clock_us: int) -> KeyView:
         is_unknown = floor_us >= self._context.configuration.first_floor_us(clock_us)
-        return View(self._base_of(base), floor_us, is_unknown=is_unknown)
+        return KeyView(self._base_of(base), floor_us, is_unknown=is_unknown)
 
     def _base_of(self, entry: Entry | None) -> Entry | None:
         if entry is None:
@@ -385,7 +385,7 @@ class FullKeyRead(Operation):
             raise Malformed("an entry of another slot")
         return entry
 
-    def _add(self, view: View, entry: Entry, slot: bytes | None) -> None:
+    def _add(self, view: KeyView, entry: Entry, slot: bytes | None) -> None:
         """Verify a field and add it to `view`. It has to be in `slot`, or anywhere in the key if `slot` is None."""
         entry = verify_once(self._pool, self._context.verifier, entry, self._slot)
         here = header_slot(entry.header)
@@ -465,7 +465,7 @@ class FullKeyRead(Operation):
         contents = contents_at(fields, self._context.clock.time_us(now_us), self._context.configuration.revoked)
         return Found(base.header, b"", base, *contents)
 
-    def _of_one_version(self, views: dict[int, View]) -> dict[int, View]:
+    def _of_one_version(self, views: dict[int, KeyView]) -> dict[int, KeyView]:
         """Return the views with the commonest checkpoint. If they are too few, spread the checkpoints."""
         versions = [view.version for view in views.values()]
         commonest = max(versions, key=versions.count, default=b"")
@@ -527,7 +527,7 @@ class FullKeyRead(Operation):
             self._base_id = self._commit([target], others)
         self._extend_grace(now_us)
 
-    def _fields_of(self, holders: dict[int, View], now_us: int) -> list[tuple[bytes, bytes]] | None:
+    def _fields_of(self, holders: dict[int, KeyView], now_us: int) -> list[tuple[bytes, bytes]] | None:
         """Return the fields as (header, salted value) once q nodes hold each of them. Until then, return None."""
         if self._settled is None:
             found = self._comparison.compare(holders, now_us)

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.fields.refusal import GenerationConflict
 from quorumcache.core.client.operation import Operation
@@ -96,7 +96,7 @@ class _Waiting(Operation):
 
     __slots__ = ("_base", "_context", "writes")
 
-    def __init__(self, context: Context, writes: list[FieldWrite], base: PendingWrite | None = None) -> None:
+    def __init__(self, context: ClientContext, writes: list[FieldWrite], base: PendingWrite | None = None) -> None:
         super().__init__(TIME_US_MAX, TIME_US_MAX)
         self._context = context
         self._base = base
@@ -133,7 +133,7 @@ class _Waiting(Operation):
 class Generations:
     """The bases that a client knows, and the writes that wait for one. `propose(units, now_us)` starts writes."""
 
-    def __init__(self, context: Context, propose: Callable[[list[list[PendingWrite]], int], object]) -> None:
+    def __init__(self, context: ClientContext, propose: Callable[[list[list[PendingWrite]], int], object]) -> None:
         self._propose = propose
         self._context = context
         self._known: OrderedDict[bytes, Entry] = OrderedDict()  # base slot -> base

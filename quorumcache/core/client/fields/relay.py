@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.model import Entry
@@ -15,7 +15,7 @@ class CheckpointRelay:
 
     __slots__ = ("_asked", "_base_slot", "_context", "_owner", "_spread", "requests")
 
-    def __init__(self, owner: Operation, context: Context, base_slot: bytes) -> None:
+    def __init__(self, owner: Operation, context: ClientContext, base_slot: bytes) -> None:
         self._owner = owner
         self._context = context
         self._base_slot = base_slot

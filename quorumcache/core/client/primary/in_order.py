@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.tally import Tally
 
@@ -13,7 +13,7 @@ class InOrder(Operation):
 
     __slots__ = ("_asked", "_context", "_order", "_silence_us", "_silent", "_tally", "_useless")
 
-    def __init__(self, context: Context, order: tuple[int, ...], needed: int, end_us: int, now_us: int) -> None:
+    def __init__(self, context: ClientContext, order: tuple[int, ...], needed: int, end_us: int, now_us: int) -> None:
         super().__init__(now_us, end_us)
         self._context = context
         # The next node takes over after this much silence. Nodes without a session go to the end of the order.

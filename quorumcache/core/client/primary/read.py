@@ -9,7 +9,7 @@ from typing import Any
 
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.failures import rejection
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed
 from quorumcache.core.client.primary.in_order import InOrder
@@ -25,7 +25,7 @@ class GetBatch(InOrder):
 
     def __init__(
         self,
-        context: Context,
+        context: ClientContext,
         order: tuple[int, ...],
         slots: list[bytes],
         tokens: list[list[Any]],

@@ -7,7 +7,7 @@ from itertools import repeat
 from typing import Any
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.pending_write import PendingWrite
 from quorumcache.core.client.primary.read import GetBatch
 from quorumcache.core.client.primary.write import PutBatch
@@ -18,7 +18,7 @@ from quorumcache.core.model import BATCH_COUNT_MAX
 class PrimaryRouter:
     """Starts the operations of namespaces in mode primary. `bool(router)` is False if there are none."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: ClientContext) -> None:
         self._context = context
         #: The slot prefix of a namespace -> how many nodes have to store a write.
         self._acks: dict[bytes, int] = {}

@@ -8,7 +8,7 @@ import msgspec
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.clock import STAMP_STEP_US
-from quorumcache.core.client.context import Context
+from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.draft import draft
 from quorumcache.core.client.failures import (
     refusal_text,
@@ -41,7 +41,7 @@ class PutBatch(InOrder):
     )
 
     def __init__(
-        self, context: Context, order: tuple[int, ...], ack: int, writes: list[PendingWrite], now_us: int
+        self, context: ClientContext, order: tuple[int, ...], ack: int, writes: list[PendingWrite], now_us: int
     ) -> None:
         configuration = context.configuration
         for write in writes:

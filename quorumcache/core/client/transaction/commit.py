@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from quorumcache.core.client.exact.draft import Change, Swap
+from quorumcache.core.client.exact.draft import Replacement, Swap
 from quorumcache.core.client.outcome import (
     NO_PERMISSION,
     TOO_LARGE,
@@ -19,7 +19,14 @@ from quorumcache.core.client.outcome import (
     Failed,
     Outcome,
 )
-from quorumcache.core.client.transaction.marks import WRITTEN_BYTES_MAX, Content, Identity, Mark, Seen, last_expiry_us
+from quorumcache.core.client.transaction.marks import (
+    WRITTEN_BYTES_MAX,
+    Content,
+    Mark,
+    Seen,
+    TransactionIdentity,
+    last_expiry_us,
+)
 from quorumcache.core.client.transaction.resolve import abort, marks_of, read_resolved, release, swap_all
 from quorumcache.core.client.transaction.steps import Actor, Program, Stop, Swaps
 from quorumcache.core.model import DELETE, SALT_BYTES, VALUE_BYTES_MAX, digest_of, slot_parts
@@ -30,11 +37,15 @@ OP_TIMES_MAX: Final = 2
 _UNCONFIRMED: Final = Failed(UNKNOWN, "the transaction was sent but not confirmed; all its writes count, or none")
 
 
-class Commit:
+class TransactionCommit:
     """Applies all `writes` if all slots in `expected` have these versions. `run` returns the program."""
 
     def __init__(
-        self, actor: Actor, expected: Mapping[bytes, bytes], writes: Mapping[bytes, Change], gives_way: bool = False
+        self,
+        actor: Actor,
+        expected: Mapping[bytes, bytes],
+        writes: Mapping[bytes, Replacement],
+        gives_way: bool = False,
     ) -> None:
         self._gives_way = gives_way
         self._actor = actor
@@ -81,7 +92,7 @@ class Commit:
             return (yield from self._confirm_reads()) or self._committed
         # Choose the slot with the smallest values. The anchor's mark is written twice, and also lists the other keys.
         anchor = min(written, key=lambda slot: (_size(before[slot].content) + _size(self._new[slot]), slot))
-        identity = actor.identity = Identity(
+        identity = actor.identity = TransactionIdentity(
             actor.writer,
             actor.random_bytes(SALT_BYTES),
             actor.cluster_us,
@@ -141,7 +152,7 @@ class Commit:
         return last_expiry_us(contents, actor.cluster_us + life_us)
 
     def _mark(
-        self, identity: Identity, anchor: bytes, written: list[bytes], expires_at_us: int
+        self, identity: TransactionIdentity, anchor: bytes, written: list[bytes], expires_at_us: int
     ) -> Program[Conflict | Failed | None]:
         """Put a mark into each of the `written` slots (rule 2). Return why that failed, or None."""
         before = self._before
@@ -208,7 +219,9 @@ class Commit:
         detail = f"nothing was written: the transaction took more than {limit_us / 1e6:g} s. If it is large, split it"
         return Failed(UNAVAILABLE, detail)
 
-    def _decide(self, identity: Identity, anchor: bytes, expires_at_us: int) -> Program[Conflict | Failed | None]:
+    def _decide(
+        self, identity: TransactionIdentity, anchor: bytes, expires_at_us: int
+    ) -> Program[Conflict | Failed | None]:
         """Commit with one swap of the anchor (rule 5). Return None if it won. Raises Stop if that stays unknown."""
         actor, pending = self._actor, self._marked[anchor]
         assert pending.mark is not None
@@ -230,7 +243,7 @@ class Commit:
             return None
         return Conflict({})
 
-    def _find_out(self, identity: Identity, anchor: bytes) -> Program[Conflict | None]:
+    def _find_out(self, identity: TransactionIdentity, anchor: bytes) -> Program[Conflict | None]:
         """Learn from the anchor whether an unconfirmed decision won. Abort the transaction if it is still open."""
         actor = self._actor
         del self._marked[anchor]

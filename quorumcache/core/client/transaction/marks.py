@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from quorumcache.core.client.exact.draft import Change
+from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Versioned
 from quorumcache.core.model import (
     DELETE,
@@ -50,7 +50,7 @@ class Content(msgspec.Struct, frozen=True, array_like=True):
         return 0 < self.expires_at_us <= cluster_us
 
 
-class Identity(msgspec.Struct, frozen=True, array_like=True):
+class TransactionIdentity(msgspec.Struct, frozen=True, array_like=True):
     """Names a transaction. All its marks have the same identity.
 
     `anchor` is the key whose mark holds the decision. `replaces` is the digest of the header before that mark.
@@ -66,15 +66,15 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
 class Mark(msgspec.Struct, frozen=True, array_like=True):
     """A slot's content before and after a transaction. Only the anchor's mark has `others` and `is_committed`."""
 
-    identity: Identity
+    identity: TransactionIdentity
     old: Content | None
     new: Content | None
     others: Annotated[tuple[_Key, ...], msgspec.Meta(max_length=WRITES_MAX)] = ()
     is_committed: bool = False
 
-    def change(self, expires_at_us: int) -> Change:
+    def change(self, expires_at_us: int) -> Replacement:
         """Return the change that stores this mark."""
-        return Change(PUT, _PREFIX + msgspec.msgpack.encode(self), expires_at_us, is_mark=True)
+        return Replacement(PUT, _PREFIX + msgspec.msgpack.encode(self), expires_at_us, is_mark=True)
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(Mark)
@@ -122,7 +122,7 @@ def seen_in(header: bytes, salted: bytes, entry: Entry | None = None) -> Seen:
         or mark.identity.writer != writer
         or last_expiry_us([mark.old, mark.new], expires_at_us) != expires_at_us
     ):
-        mark = Mark(Identity(writer, b"", 0, slot_parts(header_slot(header))[1], b""), None, None)
+        mark = Mark(TransactionIdentity(writer, b"", 0, slot_parts(header_slot(header))[1], b""), None, None)
     return Seen(header, None, mark)
 
 
@@ -137,11 +137,11 @@ def last_expiry_us(contents: list[Content | None], least_us: int) -> int:
     return max(times) if all(times) else 0
 
 
-def change_to(content: Content | None, *, may_delete: bool) -> Change:
+def change_to(content: Content | None, *, may_delete: bool) -> Replacement:
     """Return the change that stores `content` with its version.
 
     None becomes a tombstone. A client without the right to delete stores an expired value instead.
     """
     if content is None:
-        return Change(DELETE) if may_delete else Change(PUT, b"", 1)
-    return Change(PUT, content.salted[SALT_BYTES:], content.expires_at_us, content.salted[:SALT_BYTES])
+        return Replacement(DELETE) if may_delete else Replacement(PUT, b"", 1)
+    return Replacement(PUT, content.salted[SALT_BYTES:], content.expires_at_us, content.salted[:SALT_BYTES])

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from quorumcache.core.client.outcome import NO_PERMISSION, Decided, Failed, Found, Missed, Outcome, Versions
-from quorumcache.core.client.transaction.marks import Content, Identity, Mark, Seen
+from quorumcache.core.client.transaction.marks import Content, Mark, Seen, TransactionIdentity
 from quorumcache.core.client.transaction.steps import Actor, Program, Stop, Swaps
 from quorumcache.core.config.rights import WRITE
 from quorumcache.core.model import (
@@ -25,7 +25,7 @@ PATIENCE_PART: Final = 4
 HELD: Final = "an unfinished transaction holds the key"
 
 
-def read_value(actor: Actor, slot: bytes, committed: Identity | None = None) -> Program[Outcome]:
+def read_value(actor: Actor, slot: bytes, committed: TransactionIdentity | None = None) -> Program[Outcome]:
     """Read a slot that may have a mark. A value that is still inside a mark has no `entry`.
 
     The client knows that the transaction `committed` is committed, so it does not wait for that mark (rule 7).
@@ -79,11 +79,11 @@ def _without_marks(actor: Actor, seen: dict[bytes, Seen], *, may_peek: bool = Fa
     return seen
 
 
-def _overdue(actor: Actor, seen: Mapping[bytes, Seen], slots: list[bytes]) -> dict[Identity, list[bytes]]:
+def _overdue(actor: Actor, seen: Mapping[bytes, Seen], slots: list[bytes]) -> dict[TransactionIdentity, list[bytes]]:
     """Return the transactions that the client has waited for long enough, each with its marked slots (rule 7)."""
     patience_us = actor.configuration.op_time_us // PATIENCE_PART
     patience_us = max(patience_us, actor.commit_us)
-    overdue: dict[Identity, list[bytes]] = {}
+    overdue: dict[TransactionIdentity, list[bytes]] = {}
     for slot in slots:
         mark = seen[slot].mark
         if mark is not None and max(actor.spent_us, actor.cluster_us - mark.identity.began_us) >= patience_us:
@@ -91,12 +91,12 @@ def _overdue(actor: Actor, seen: Mapping[bytes, Seen], slots: list[bytes]) -> di
     return overdue
 
 
-def marks_of(identity: Identity, seen: Mapping[bytes, Seen]) -> dict[bytes, Mark]:
+def marks_of(identity: TransactionIdentity, seen: Mapping[bytes, Seen]) -> dict[bytes, Mark]:
     """Return the marks in `seen` that belong to one transaction."""
     return {slot: each.mark for slot, each in seen.items() if each.mark is not None and each.mark.identity == identity}
 
 
-def _resolve(actor: Actor, identity: Identity, slots: list[bytes]) -> Program[None]:
+def _resolve(actor: Actor, identity: TransactionIdentity, slots: list[bytes]) -> Program[None]:
     """Try once to remove a transaction's marks from `slots`. Raises Stop."""
     namespace = slot_parts(slots[0])[0]
     anchor = slot_of(namespace, identity.anchor)
@@ -112,7 +112,7 @@ def _resolve(actor: Actor, identity: Identity, slots: list[bytes]) -> Program[No
         yield from swap_all(actor, actor.store(seen, contents))
 
 
-def abort(actor: Actor, identity: Identity, anchor: bytes, seen: Seen) -> Program[bool]:
+def abort(actor: Actor, identity: TransactionIdentity, anchor: bytes, seen: Seen) -> Program[bool]:
     """Make sure that a transaction cannot commit later (rules 9 and 10). Return False if the anchor has changed.
 
     `seen` is the anchor's entry, which is not this transaction's committed mark. Raises Stop.
@@ -128,7 +128,7 @@ def abort(actor: Actor, identity: Identity, anchor: bytes, seen: Seen) -> Progra
     return (yield from swap_all(actor, actor.store({anchor: seen}, {anchor: content})))
 
 
-def release(actor: Actor, identity: Identity, anchor: bytes, seen: Mapping[bytes, Seen]) -> Program[None]:
+def release(actor: Actor, identity: TransactionIdentity, anchor: bytes, seen: Mapping[bytes, Seen]) -> Program[None]:
     """Replace all marks of a committed transaction by their new contents, the anchor's last (rule 6). Raises Stop."""
     marks = marks_of(identity, seen)
     last = actor.store(seen, {anchor: marks.pop(anchor).new})
@@ -157,7 +157,7 @@ def swap_all(actor: Actor, swaps: Swaps) -> Program[bool]:
     return have_won
 
 
-def _peek(actor: Actor, identity: Identity, slots: list[bytes]) -> Program[dict[bytes, Seen]]:
+def _peek(actor: Actor, identity: TransactionIdentity, slots: list[bytes]) -> Program[dict[bytes, Seen]]:
     """Return those of `slots` that still have the transaction's mark, with the content that counts (rule 11)."""
     anchor = slot_of(slot_parts(slots[0])[0], identity.anchor)
     decision = marks_of(identity, (yield from actor.read([anchor]))).get(anchor)

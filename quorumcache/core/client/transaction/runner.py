@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from quorumcache.core.client.clock import ClusterClock
-from quorumcache.core.client.exact.draft import Change, Changer, GivingWay, Swap
+from quorumcache.core.client.exact.draft import Changer, GivingWay, Replacement, Swap
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.failures import CLOSED
 from quorumcache.core.client.outcome import (
@@ -28,8 +28,15 @@ from quorumcache.core.client.outcome import (
     is_gone,
 )
 from quorumcache.core.client.transaction import resolve
-from quorumcache.core.client.transaction.commit import Commit
-from quorumcache.core.client.transaction.marks import WRITES_MAX, WRITTEN_BYTES_MAX, Identity, Seen, seen_in, version_of
+from quorumcache.core.client.transaction.commit import TransactionCommit
+from quorumcache.core.client.transaction.marks import (
+    WRITES_MAX,
+    WRITTEN_BYTES_MAX,
+    Seen,
+    TransactionIdentity,
+    seen_in,
+    version_of,
+)
 from quorumcache.core.client.transaction.steps import Actor, Pause, Program, Reads, Stop
 from quorumcache.core.client.transaction.streaks import Streaks
 from quorumcache.core.config import Configuration
@@ -57,7 +64,7 @@ class Callback(msgspec.Struct, frozen=True, eq=False):
     caller: Any = None
 
 
-class Host(Protocol):
+class TransactionHost(Protocol):
     """The part of `Coordinator` that transactions use."""
 
     configuration: Configuration
@@ -99,14 +106,14 @@ class _Job(msgspec.Struct, eq=False):
 class Transactions:
     """The open transactions of a client, and its operations that met a mark. In a new epoch, only `host` changes."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: TransactionHost) -> None:
         self.host = host
         #: Whether commits end before their release. A driver sets this if it waits for `releasing` before it closes.
         self.answers_early = False
         #: If set, the client acts only on marks whose header this accepts. To remove a mark is to sign its content.
         self.trusts_mark: Callable[[bytes], bool] | None = None
         #: The slots that still have a mark of a commit that has ended.
-        self.releasing: dict[bytes, Identity | None] = {}
+        self.releasing: dict[bytes, TransactionIdentity | None] = {}
         self._recent = LastEntries(host.configuration.op_time_us, _RECENT_PART)
         self._jobs: dict[_Job, None] = {}
         self._ready: list[_Job] = []
@@ -142,7 +149,7 @@ class Transactions:
     def commit(
         self,
         expected: Mapping[bytes, bytes],
-        writes: Mapping[bytes, Change],
+        writes: Mapping[bytes, Replacement],
         token: Any,
         lifetimes_us: Mapping[bytes, int] | None = None,
         gives_way: bool = False,
@@ -155,7 +162,7 @@ class Transactions:
         client's turn is a conflict.
         """
 
-        def writes_at(cluster_us: int) -> Mapping[bytes, Change]:
+        def writes_at(cluster_us: int) -> Mapping[bytes, Replacement]:
             if not lifetimes_us:
                 return writes
             return dict(writes) | {
@@ -164,7 +171,7 @@ class Transactions:
             }
 
         def run(actor: Actor) -> Program[Outcome]:
-            return (yield from Commit(actor, expected, writes_at(actor.cluster_us), gives_way).run())
+            return (yield from TransactionCommit(actor, expected, writes_at(actor.cluster_us), gives_way).run())
 
         slots = list({**expected, **writes})
         if (failed := self._refusal(slots, writes)) is not None:
@@ -178,7 +185,7 @@ class Transactions:
             is_small = sum(len(change.value) for change in writes.values()) <= _RELEASED_BYTES_MAX
             job.may_answer_early = self.answers_early and is_small
 
-    def _refusal(self, slots: list[bytes], writes: Mapping[bytes, Change]) -> Failed | None:
+    def _refusal(self, slots: list[bytes], writes: Mapping[bytes, Replacement]) -> Failed | None:
         for count, most, what in (
             (len(slots), _TRANSACTION_SLOTS_MAX, "keys"),
             (len(writes), WRITES_MAX, "writes"),
@@ -196,11 +203,11 @@ class Transactions:
         return None
 
     def _commit_one(
-        self, slot: bytes, version: bytes | None, change_at: Callable[[int], Change], token: Any, gives_way: bool
+        self, slot: bytes, version: bytes | None, change_at: Callable[[int], Replacement], token: Any, gives_way: bool
     ) -> None:
         """Commit a transaction of one slot as a plain compare-and-set."""
 
-        def if_expected(header: bytes, _salted: bytes, cluster_us: int) -> Change | None:
+        def if_expected(header: bytes, _salted: bytes, cluster_us: int) -> Replacement | None:
             return change_at(cluster_us) if version in (None, version_of(header)) else None
 
         def end(outcome: Outcome) -> None:

@@ -13,7 +13,7 @@ import msgspec
 
 from quorumcache.core.client.exact.draft import Swap
 from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed, Found, Missed, Outcome
-from quorumcache.core.client.transaction.marks import Content, Identity, Seen, change_to, seen_in
+from quorumcache.core.client.transaction.marks import Content, Seen, TransactionIdentity, change_to, seen_in
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE
 from quorumcache.core.messages.exact import TOGETHER_BYTES_MAX
@@ -87,7 +87,7 @@ class Actor:
         self.recent: dict[bytes, Seen] = {}
         self.recent_us = 0
         #: The identity of the program's own transaction, once it has one.
-        self.identity: Identity | None = None
+        self.identity: TransactionIdentity | None = None
         #: See `Transactions.trusts_mark`.
         self.trusts_mark: Callable[[bytes], bool] | None = None
         self._pause_us = MARK_POLL_US

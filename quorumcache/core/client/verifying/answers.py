@@ -18,7 +18,7 @@ from quorumcache.core.types.base import base_slot_of, generation_of
 from quorumcache.core.types.digests import bucket_of, slot_in, unpack
 from quorumcache.core.types.ranges import WHOLE, contents_in, range_of
 
-#: The approximate memory of each of the three tables of `Answers`, and of a row without its bytes.
+#: The approximate memory of each of the three tables of `CheckedAnswers`, and of a row without its bytes.
 TABLE_BYTES_MAX: Final = 16 << 20
 _ROW_BYTES: Final = 120
 
@@ -55,7 +55,7 @@ class Intents:
         self.by_digest = {intent.digest: intent for intent in intents}
 
 
-class Answers:
+class CheckedAnswers:
     """The answers that a client has checked in one epoch. The `check` methods raise Malformed and Unproven."""
 
     def __init__(self, verifier: AuthorVerifier) -> None:

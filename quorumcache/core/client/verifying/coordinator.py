@@ -16,7 +16,7 @@ from quorumcache.core.client.inquiry import Inquiry
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Outcome
 from quorumcache.core.client.ranking import LIE_WEIGHT
 from quorumcache.core.client.tally import Unreachable
-from quorumcache.core.client.verifying.answers import Answers, Intents, Unproven
+from quorumcache.core.client.verifying.answers import CheckedAnswers, Intents, Unproven
 from quorumcache.core.client.verifying.authors import AuthorVerifier
 from quorumcache.core.client.write_queue import Token
 from quorumcache.core.config import Configuration
@@ -53,7 +53,7 @@ class VerifyingCoordinator(Coordinator):
 
     def __init__(self, configuration: Configuration, verifier: Verifier, **options: Any) -> None:
         super().__init__(configuration, AuthorVerifier(verifier.verify, list(verifier.chain.values())), **options)
-        self._answers = Answers(self.verifier)
+        self._answers = CheckedAnswers(self.verifier)
         #: Request id -> node -> the read that asks it for values.
         self._value_reads: dict[int, dict[int, m.Read]] = {}
         self._forgers: set[int] = set()
@@ -71,7 +71,7 @@ class VerifyingCoordinator(Coordinator):
             super().send((node,), signed if self.speaks(node, m.SIGNED_READ_PROTOCOL) else request)
 
     def forget(self, request_id: int) -> None:
-        """See `Context.forget`."""
+        """See `ClientContext.forget`."""
         self._value_reads.pop(request_id, None)
         super().forget(request_id)
 
@@ -107,8 +107,8 @@ class VerifyingCoordinator(Coordinator):
                     answers.check_key(slot, digests[32 * i : 32 * i + 32], raw, value, intents)
                 elif raw:
                     answers.check_plain(slot, raw, intents)
-            except (Malformed, Unproven) as fault:
-                if isinstance(fault, Malformed):
+            except (Malformed, Unproven) as error:
+                if isinstance(error, Malformed):
                     self.note_lie(node, offence=FORGED_ENTRY)
                     intents.by_digest.clear()  # Check no further signature of a liar.
                 answers.forget(slot)
@@ -146,7 +146,7 @@ class VerifyingCoordinator(Coordinator):
         return not is_checkpoint(raw) or (isinstance(self.type_of(header_slot(raw)), Counter) and has_totals(raw))
 
     def note_lie(self, node: int, weight: float = LIE_WEIGHT, *, offence: str = INVALID_REPLY) -> None:
-        """See `Context.note_lie`."""
+        """See `ClientContext.note_lie`."""
         if offence == FORGED_ENTRY:
             self._forgers.add(node)
         super().note_lie(node, weight, offence=offence)

@@ -21,7 +21,7 @@ from quorumcache.core.model import (
     header_writer,
     slot_parts,
 )
-from quorumcache.core.node.store.held import Held, Promise
+from quorumcache.core.node.store.records import Promise, StoredEntry
 from quorumcache.core.types.base import is_base_slot
 
 _SECOND_US: Final = 1_000_000
@@ -123,7 +123,7 @@ class Allowances:
             return f"values of the writer {used.name} live at most {limits.ttl_s_max} s, and need a time to live"
         return ""
 
-    def denial(self, header: Header, held: Held | None) -> str:
+    def denial(self, header: Header, held: StoredEntry | None) -> str:
         """Return which limit the writer has reached with its stored entries, or an empty string.
 
         `held` is the slot's current entry. A deletion makes room, so it is never denied here. Only the limit on the
@@ -135,7 +135,7 @@ class Allowances:
         over = _over(used.limits, used.held, header, held)
         return f"the writer {used.name} is at its limit of {over}" if over else ""
 
-    def delay(self, header: Header, held: Held | None, now_us: int, here: Iterable[Promise] = ()) -> str:
+    def delay(self, header: Header, held: StoredEntry | None, now_us: int, here: Iterable[Promise] = ()) -> str:
         """Return which limit the writer has reached for the moment, or an empty string.
 
         That is its rate, or another limit if its open promises are counted too. `here` is the slot's open promises. The
@@ -157,7 +157,9 @@ class Allowances:
         over = _over(used.limits, both, header, held)
         return f"the writer {used.name} is near its limit of {over}, and has other open writes" if over else ""
 
-    def refusal(self, header: Header, held: Held | None, now_us: int, here: Iterable[Promise] = ()) -> tuple[int, str]:
+    def refusal(
+        self, header: Header, held: StoredEntry | None, now_us: int, here: Iterable[Promise] = ()
+    ) -> tuple[int, str]:
         """Return the code and reason if `denial` or `delay` refuses the header, otherwise 0 and an empty string."""
         if over := self.denial(header, held):
             return m.DENIED, over
@@ -195,7 +197,7 @@ def _add(sums: list[int], slot: bytes, size: int, sign: int, *, is_delete: bool)
         sums[1 if is_base_slot(slot) else 2] += sign
 
 
-def _over(limits: Limits, sums: list[int], header: Header, held: Held | None) -> str:
+def _over(limits: Limits, sums: list[int], header: Header, held: StoredEntry | None) -> str:
     """Return which limit `sums` and this header exceed together, or an empty string."""
     own = held is not None and header_writer(held.header) == header.writer
     more = len(header.raw) + header.size - (entry_size(held.header) if own and held is not None else 0)

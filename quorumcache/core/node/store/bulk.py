@@ -11,8 +11,8 @@ from typing import Final
 
 from quorumcache.core.model import DELETE
 from quorumcache.core.node.store.eviction import USES_MAX
-from quorumcache.core.node.store.held import Held, Promise
 from quorumcache.core.node.store.memory import batch_cost
+from quorumcache.core.node.store.records import Promise, StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs.batch import Batch
 
@@ -48,7 +48,7 @@ def may_store_all(slots: Slots) -> bool:
     return not slots.frozen and slots.allowances is None
 
 
-def store_all(slots: Slots, entries: Mapping[bytes, tuple[Held, Promise]], now_us: int) -> bool:
+def store_all(slots: Slots, entries: Mapping[bytes, tuple[StoredEntry, Promise]], now_us: int) -> bool:
     """Do the same as `slots.store` and `slots.settle_promises` for each entry. Ask `may_store_all` first.
 
     The entries belong to one batch and to plain slots. Each is newer than its slot's current entry, and has the slot's

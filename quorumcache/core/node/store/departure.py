@@ -6,8 +6,8 @@ where nothing changes them, and `Slots.hand_over` moves a few at a time.
 
 from __future__ import annotations
 
-from quorumcache.core.node.store.field_keys import Key
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.fields.key import Key
+from quorumcache.core.node.store.records import StoredEntry
 
 
 class Departure:
@@ -17,5 +17,5 @@ class Departure:
 
     def __init__(self, waiting: dict[int, list[bytes]]) -> None:
         self.waiting = waiting
-        self.current: dict[bytes, Held] = {}
+        self.current: dict[bytes, StoredEntry] = {}
         self.keys: dict[bytes, Key] = {}

@@ -20,14 +20,14 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from quorumcache.core.config import Configuration
-from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import Shard
 
 #: The most stranded keys of one shard.
 STRANDED_MAX: Final = 256
 
 
-class Tables(Protocol):
+class FloorTables(Protocol):
     """The parts of `Slots` that floors need."""
 
     configuration: Configuration
@@ -38,7 +38,7 @@ class Tables(Protocol):
 class NodeFloors:
     """The floors of one node in one epoch. Only `undo` lowers one."""
 
-    def __init__(self, tables: Tables) -> None:
+    def __init__(self, tables: FloorTables) -> None:
         self._tables = tables
         #: No shard's floor is above this time. Most stamps are above it, so their shard need not be looked up.
         self.max_us = max(shard.floor_us for shard in tables.shards)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from quorumcache.core.node.store.held import Held, Instance, Promise, Shard
+from quorumcache.core.node.store.records import Instance, Promise, Shard, StoredEntry
 from quorumcache.core.proofs.batch import Batch
 
 
@@ -36,13 +36,13 @@ class Journal:
     )
 
     def __init__(self) -> None:
-        self.entries: dict[bytes, Held | None] = {}
+        self.entries: dict[bytes, StoredEntry | None] = {}
         self.promises: dict[bytes, tuple[Promise, ...]] = {}
         self.instances: dict[bytes, Instance | None] = {}
         self.shards: dict[int, Shard] = {}
         self.floors: dict[int, tuple[int, int, int, Mapping[bytes, int]]] = {}
         self.released: list[Batch] = []
-        self.left: dict[int, list[Held]] = {}
+        self.left: dict[int, list[StoredEntry]] = {}
         self.reported_bytes = 0
         self.has_recovered = False
 

@@ -24,8 +24,8 @@ from quorumcache.core import merkle
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import BATCH_COUNT_MAX, HEADER_BYTES_MAX, Certificate, header_writer
 from quorumcache.core.node.store.eviction import USES_MAX, Contest, Place, Policy
-from quorumcache.core.node.store.held import PACKED, Promise
 from quorumcache.core.node.store.reap_queue import Plan
+from quorumcache.core.node.store.records import PACKED, Promise
 from quorumcache.core.proofs.batch import Batch, Origin
 from quorumcache.core.types import types_by_prefix
 

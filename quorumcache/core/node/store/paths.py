@@ -10,11 +10,13 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from quorumcache.core import merkle
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.memory import PATH_OVERHEAD_BYTES, Memory, Pool
+from quorumcache.core.node.store.records import StoredEntry
 
 
-def share_path(memory: Memory, current: Mapping[bytes, Held], slot: bytes, place_of: Callable[[bytes], bytes]) -> None:
+def share_path(
+    memory: Memory, current: Mapping[bytes, StoredEntry], slot: bytes, place_of: Callable[[bytes], bytes]
+) -> None:
     """Move the path of a plain entry that has just become current into its batch, if that saves memory."""
     held, slots = current[slot], [slot]
     batch = held.batch
@@ -39,5 +41,5 @@ def share_path(memory: Memory, current: Mapping[bytes, Held], slot: bytes, place
         held.path = None
 
 
-def _path_cost(held: Held) -> int:
+def _path_cost(held: StoredEntry) -> int:
     return PATH_OVERHEAD_BYTES + len(held.path or b"")

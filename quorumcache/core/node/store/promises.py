@@ -1,6 +1,6 @@
 """A node's open promises. Floors replace dropped ones (§3 and §7).
 
-node/prepare.py has the rules.
+node/handlers/prepare.py has the rules.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from quorumcache.core.model import (
     stamp_time,
 )
 from quorumcache.core.node.store.allowance import Allowances
-from quorumcache.core.node.store.field_keys import Key
+from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.store.floors import NodeFloors
-from quorumcache.core.node.store.held import Held, Promise, Shard
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import Memory, Pool
+from quorumcache.core.node.store.records import Promise, Shard, StoredEntry
 from quorumcache.core.types import FieldType, types_by_prefix
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
 from quorumcache.core.types.checkpoints import (
@@ -67,7 +67,7 @@ class Promises:
         self.frozen = False
         self.dropped_promises_count = 0
         #: Slot -> its current entry. Only `Slots` changes it.
-        self.current: dict[bytes, Held] = {}
+        self.current: dict[bytes, StoredEntry] = {}
         #: The keys with fields, by their base slots. `current` has their bases and fields too.
         self.keys: dict[bytes, Key] = {}
         #: The first bytes of a slot, which name its namespace -> the type, if its keys have fields.

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 
 #: A cleaning examines this many plans for each new one.
 CLEANED_EACH: Final = 16
@@ -41,7 +41,7 @@ class ReapQueue:
     def __iter__(self) -> Iterator[Plan]:
         return chain(self._heap, self._uncleaned)
 
-    def add(self, plan: Plan, current: Mapping[bytes, Held]) -> None:
+    def add(self, plan: Plan, current: Mapping[bytes, StoredEntry]) -> None:
         """Add `plan`. The node's `current` entries tell which other plans are void."""
         heap, uncleaned = self._heap, self._uncleaned
         heappush(heap, plan)

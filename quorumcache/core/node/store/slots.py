@@ -2,7 +2,8 @@
 
 To reap means to remove an expired entry or a tombstone.
 
-Promises are in promises.py, and floors in floors.py. The rules are in node/prepare.py and node/commit.py.
+Promises are in promises.py, and floors in floors.py. The rules are in node/handlers/prepare.py and
+node/handlers/commit.py.
 """
 
 from __future__ import annotations
@@ -25,13 +26,14 @@ from quorumcache.core.model import (
     header_is_delete,
     header_slot,
 )
-from quorumcache.core.node.store import large_keys
 from quorumcache.core.node.store.departure import Departure
+from quorumcache.core.node.store.exact.instances import Instances
+from quorumcache.core.node.store.exact.tombstone_batch import BURIED_BYTES, BatchedTombstone, graves_of
+from quorumcache.core.node.store.exact.tombstone_batches import TombstoneBatches
 from quorumcache.core.node.store.feed import Feed
-from quorumcache.core.node.store.field_keys import Key, digest_of_range
-from quorumcache.core.node.store.graveyard import Graveyard
-from quorumcache.core.node.store.held import PACKED, Held, Promise, Shard
-from quorumcache.core.node.store.instances import Instances
+from quorumcache.core.node.store.fields import large_checkpoints as large_keys
+from quorumcache.core.node.store.fields.checkpoint_state import CheckpointState, Rounds
+from quorumcache.core.node.store.fields.key import Key, digest_of_range
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import (
     ENTRY_OVERHEAD_BYTES,
@@ -44,9 +46,8 @@ from quorumcache.core.node.store.misses import Misses
 from quorumcache.core.node.store.paths import share_path
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.reap_queue import Plan, ReapQueue
-from quorumcache.core.node.store.tombstones import BURIED_BYTES, Buried, graves_of
-from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, USES_OVERHEAD_BYTES, Values
-from quorumcache.core.node.store.wear import Rounds, Wear
+from quorumcache.core.node.store.records import PACKED, Promise, Shard, StoredEntry
+from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, USES_OVERHEAD_BYTES, ValueStore
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
 from quorumcache.core.types.checkpoints import (
     WASTE_BYTES_MIN,
@@ -96,7 +97,7 @@ class Slots(Promises):
             promises_bytes_max=promises_bytes_max,
         )
         #: Which values are in memory, if storage keeps them. None if all are in memory.
-        self.values: Values | None = None
+        self.values: ValueStore | None = None
         #: Open votes and locks of compare-and-set. Without an exact namespace, it stays empty and is never silent.
         self.instances = Instances(self, configuration.exact_prefixes, silent=recovering)
         #: None unless some keys belong to shards that the node has left. No shard in `shards` lists these keys.
@@ -116,11 +117,11 @@ class Slots(Promises):
         #: After an absence: when the node last found that it lacks an exact entry, and when it last repaired one.
         self._lacked_us = self._repaired_us = 0
         self.reaped_count = 0
-        #: The base slots of the keys that have a `Wear`, and of some that no longer do.
+        #: The base slots of the keys that have a `CheckpointState`, and of some that no longer do.
         self.worn: dict[bytes, None] = {}
         self.rounds = Rounds(configuration)
         self.feed = Feed()
-        self.graveyard = Graveyard(self)
+        self.graveyard = TombstoneBatches(self)
         self._reap = ReapQueue()
         self.age_us = 2 * configuration.max_skew_us
 
@@ -136,13 +137,13 @@ class Slots(Promises):
         held = self.current.get(slot)
         return ABSENT_DIGEST if held is None else held.digest
 
-    def value_of(self, held: Held) -> bytes:
+    def value_of(self, held: StoredEntry) -> bytes:
         """Return the salted value for an answer. If it is not in memory, note that: the answer has to be made again."""
         if not held.salted and self.values is not None:
             self.values.lacks(held)
         return held.salted
 
-    def entry_of(self, held: Held) -> Entry:
+    def entry_of(self, held: StoredEntry) -> Entry:
         """Return the whole entry for an answer. See `value_of` for values that are not in memory."""
         self.value_of(held)
         return held.entry()
@@ -154,7 +155,7 @@ class Slots(Promises):
 
     # --- entries ---
 
-    def store(self, slot: bytes, held: Held, now_us: int) -> bool:
+    def store(self, slot: bytes, held: StoredEntry, now_us: int) -> bool:
         """Make `held` its slot's current entry.
 
         Return False if the node is full and no entry is old enough to evict.
@@ -168,7 +169,7 @@ class Slots(Promises):
             return self._store_any(slot, held, now_us)
         return self.store_plain(slot, held, now_us)
 
-    def store_reported(self, slot: bytes, held: Held, now_us: int) -> bool:
+    def store_reported(self, slot: bytes, held: StoredEntry, now_us: int) -> bool:
         """Do the same as `store` for an entry of a report. Its value needs no room if it can move to the disk.
 
         A shard, or even a key, may be larger than the memory. The reports hold its values anyway.
@@ -180,7 +181,7 @@ class Slots(Promises):
             self.journal.reported_bytes -= size
         return is_stored
 
-    def store_plain(self, slot: bytes, held: Held, now_us: int) -> bool:
+    def store_plain(self, slot: bytes, held: StoredEntry, now_us: int) -> bool:
         """Do the same as `store` for a plain key without fields, if all values are in memory.
 
         This is a short version of `_store_any`, because most entries come this way. bulk.py stores many at once.
@@ -215,7 +216,7 @@ class Slots(Promises):
         self.feed.note(held.header)
         return True
 
-    def _store_exact(self, slot: bytes, held: Held, now_us: int) -> bool:
+    def _store_exact(self, slot: bytes, held: StoredEntry, now_us: int) -> bool:
         """Do the same as `store` for a packed entry of an exact namespace."""
         before = self.current.get(slot)
         if not self.memory.fits(slot, _EXACT_COST_MAX + len(held.salted) + len(held.path or b"")):
@@ -227,7 +228,7 @@ class Slots(Promises):
         self.put_packed({slot: held})
         return True
 
-    def put_packed(self, entries: Mapping[bytes, Held]) -> None:
+    def put_packed(self, entries: Mapping[bytes, StoredEntry]) -> None:
         """Make packed exact `entries` current, by slot. The caller has found room for them."""
         only_sizes_count = self.values is None and self.allowances is None
         revoked = self.configuration.revoked
@@ -237,7 +238,7 @@ class Slots(Promises):
                 self.journal.entries.setdefault(slot, before)
             is_revoked = revoked and header[WRITER_AT] in revoked
             is_simple = only_sizes_count and not is_revoked
-            if is_simple and type(before) is Held and _differ_only_in_size(before, held):
+            if is_simple and type(before) is StoredEntry and _differ_only_in_size(before, held):
                 if change := _packed_bytes(held) - _packed_bytes(before):
                     self.memory.charge_exact(slot, change)
                 self.shard(slot).sum, self.current[slot] = b"", held
@@ -251,7 +252,7 @@ class Slots(Promises):
                 self._place(slot, held)
             self.feed.note(header)
 
-    def _store_any(self, slot: bytes, held: Held, now_us: int) -> bool:
+    def _store_any(self, slot: bytes, held: StoredEntry, now_us: int) -> bool:
         """Do the same as `store` for any key that is not exact, with or without values on disk."""
         before = self.current.get(slot)
         cost = self.cost_of(held) - (0 if before is None else self.cost_of(before))
@@ -304,16 +305,16 @@ class Slots(Promises):
             return 0
         return sum(map(self.cost_of, key.fields.values()))
 
-    def _place(self, slot: bytes, held: Held, end_min_us: int = 0) -> None:
+    def _place(self, slot: bytes, held: StoredEntry, end_min_us: int = 0) -> None:
         self._enter(slot, held)
-        if held.batch.origin.ballot == PACKED and type(held) is Held and held.header[KIND_AT] == DELETE:
+        if held.batch.origin.ballot == PACKED and type(held) is StoredEntry and held.header[KIND_AT] == DELETE:
             self.graveyard.waiting[slot] = None
         elif self.configuration.counts_as_tombstone(held.header):
             self.schedule_reap(slot, held, held.time_us)
         elif needs_reaping(held.header) and (self.type_of(slot) is None or is_base_slot(slot)):
             self.schedule_reap(slot, held, max(header_expires_at(held.header), held.time_us, end_min_us))
 
-    def _place_in_key(self, slot: bytes, base_slot: bytes, held: Held) -> None:
+    def _place_in_key(self, slot: bytes, base_slot: bytes, held: StoredEntry) -> None:
         """Make `held` the base or a field of its key. Remove the fields that a new generation ends."""
         key = self.keys.get(base_slot)
         if slot != base_slot:
@@ -326,7 +327,7 @@ class Slots(Promises):
             for gone in key.rebase(held):
                 self._forget_field(gone, base_slot)
 
-    def _forget_field(self, held: Held, base_slot: bytes) -> None:
+    def _forget_field(self, held: StoredEntry, base_slot: bytes) -> None:
         slot = header_slot(held.header)
         if self.journal is not None:
             self.journal.entries.setdefault(slot, held)
@@ -340,11 +341,11 @@ class Slots(Promises):
         base_slot = base_slot_of(slot)
         self._forget_field(self.keys[base_slot].remove(slot), base_slot)
 
-    def follow_wear(self, base_slot: bytes) -> Wear:
-        """Return the `Wear` of a key. The node remembers the key's past from the first call on."""
+    def follow_wear(self, base_slot: bytes) -> CheckpointState:
+        """Return the `CheckpointState` of a key. The node remembers the key's past from the first call on."""
         key = self.keys[base_slot]
         if key.wear is None:
-            key.wear, self.worn[base_slot] = Wear(max(key.newest_us, key.barrier_us)), None
+            key.wear, self.worn[base_slot] = CheckpointState(max(key.newest_us, key.barrier_us)), None
         return key.wear
 
     def note_waste(self, base_slot: bytes) -> None:
@@ -371,8 +372,8 @@ class Slots(Promises):
         kind, is_large = self.type_of(base_slot), len(self.keys[base_slot].fields) > large_keys.PIECE_FIELDS
         return kind if is_large and isinstance(kind, NamedFields) else None
 
-    def begin_sweep(self, base_slot: bytes) -> Wear:
-        """Let compaction drop the void fields of a set or map, and return the key's `Wear`."""
+    def begin_sweep(self, base_slot: bytes) -> CheckpointState:
+        """Let compaction drop the void fields of a set or map, and return the key's `CheckpointState`."""
         key, kind, wear = self.keys[base_slot], self.type_of(base_slot), self.follow_wear(base_slot)
         assert isinstance(kind, NamedFields)
         assert key.checkpoint is not None
@@ -622,7 +623,7 @@ class Slots(Promises):
             return self.large_kind(base_slot) is not None
         return slot in key.fields and kind.is_void(key.checkpoint, key.fields[slot].header)
 
-    def put_back(self, slot: bytes, held: Held | None) -> None:
+    def put_back(self, slot: bytes, held: StoredEntry | None) -> None:
         """Set the current entry of a slot, or clear it, even if the node is full. No floor rises.
 
         The base of a key has to come before its fields. The order of the slots' bytes ensures that.
@@ -653,7 +654,7 @@ class Slots(Promises):
                 key.raise_barrier(barrier_us)
             self._place(slot, held)
 
-    def _put_field_back(self, slot: bytes, base_slot: bytes, held: Held | None) -> None:
+    def _put_field_back(self, slot: bytes, base_slot: bytes, held: StoredEntry | None) -> None:
         key = self.keys.get(base_slot)
         if key is None:
             return  # Without its base, a field means nothing.
@@ -745,7 +746,7 @@ class Slots(Promises):
             for promise in self.promises:
                 self.allowances.promised(promise.header, 1)
 
-    def _release(self, held: Held, slot: bytes) -> None:
+    def _release(self, held: StoredEntry, slot: bytes) -> None:
         """Stop counting an entry that is no longer current."""
         if self.allowances is not None:
             self.allowances.entered(slot, held.header, -1)
@@ -758,7 +759,7 @@ class Slots(Promises):
         if self.memory.release(held.batch, slot) and self.journal is not None:
             self.journal.released.append(held.batch)
 
-    def _enter(self, slot: bytes, held: Held) -> None:
+    def _enter(self, slot: bytes, held: StoredEntry) -> None:
         """Make an entry current, and count it."""
         self.shard(slot).sum = b""
         self.current[slot] = held
@@ -772,9 +773,9 @@ class Slots(Promises):
         elif held.path:
             share_path(self.memory, self.current, slot, self.place_of)
 
-    def _count_exact(self, slot: bytes, held: Held | Buried, sign: int) -> None:
+    def _count_exact(self, slot: bytes, held: StoredEntry | BatchedTombstone, sign: int) -> None:
         """Count the memory of an exact entry that became current (`sign` 1) or is no longer current (-1)."""
-        if isinstance(held, Buried):
+        if isinstance(held, BatchedTombstone):
             self.graveyard.count(held.grave, sign)
             return
         is_hot = self.values is not None and self.values.may_leave(held)
@@ -796,7 +797,7 @@ class Slots(Promises):
                 listed.remove(slot)
                 listed.add(slot)
                 del current[slot]
-                current[slot] = cast("Held", Buried(grave, index))
+                current[slot] = cast("StoredEntry", BatchedTombstone(grave, index))
             self.memory.charge_exact(grave.slots[0], -freed)
             graveyard.add(grave, now_us)
         for slot, held in tombstones.items():
@@ -904,7 +905,7 @@ class Slots(Promises):
         """Return whether the key may be evicted: it is old enough (§7), and its shard is not recovering."""
         return self.newest_us(slot) < now_us - self.age_us and not self.shard(slot).recovering
 
-    def schedule_reap(self, slot: bytes, held: Held, ends_us: int) -> None:
+    def schedule_reap(self, slot: bytes, held: StoredEntry, ends_us: int) -> None:
         """Plan to remove the entry `held`, which expires or was deleted at `ends_us`.
 
         The removal comes `age_us` later, when no older entry can still arrive.
@@ -1016,10 +1017,10 @@ class Slots(Promises):
                 reaped += 1
         return reaped
 
-    def __iter__(self) -> Iterator[tuple[bytes, Held]]:
+    def __iter__(self) -> Iterator[tuple[bytes, StoredEntry]]:
         return iter(self.current.items())
 
-    def cost_of(self, held: Held) -> int:
+    def cost_of(self, held: StoredEntry) -> int:
         """Return the cost of an entry apart from its batch, with its value if that is in memory.
 
         This repeats `memory.entry_cost` to save a call, because storing an entry needs it twice.
@@ -1034,8 +1035,8 @@ class Slots(Promises):
             cost += REAP_OVERHEAD_BYTES
         return cost + HOT_OVERHEAD_BYTES if self.values is not None and self.values.may_leave(held) else cost
 
-    def _exact_cost(self, held: Held | Buried) -> int:
-        if isinstance(held, Buried):
+    def _exact_cost(self, held: StoredEntry | BatchedTombstone) -> int:
+        if isinstance(held, BatchedTombstone):
             return BURIED_BYTES
         header, values = held.header, self.values
         cost = EXACT_OVERHEAD_BYTES + len(header_slot(header)) + _packed_bytes(held)
@@ -1046,11 +1047,11 @@ class Slots(Promises):
         return cost
 
 
-def _packed_bytes(held: Held) -> int:
+def _packed_bytes(held: StoredEntry) -> int:
     return len(held.header) + len(held.salted) + len(held.path or b"")
 
 
-def _differ_only_in_size(before: Held, after: Held) -> bool:
+def _differ_only_in_size(before: StoredEntry, after: StoredEntry) -> bool:
     """Return whether two exact entries share their batch, and neither has to be reaped."""
     are_lasting = not needs_reaping(before.header) and not needs_reaping(after.header)
     return before.batch is after.batch and are_lasting

@@ -16,9 +16,9 @@ from typing import Final
 
 from quorumcache.core.model import SALT_BYTES, header_salted_bytes, header_slot
 from quorumcache.core.node.store.eviction import Place
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.memory import Pool
 from quorumcache.core.node.store.promises import Promises
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.types.checkpoints import (
     is_checkpoint,
 )
@@ -36,7 +36,7 @@ EXAMINED_VALUES_MAX: Final = 64
 _USES_TO_STAY: Final = 2
 
 
-class Values:
+class ValueStore:
     """The values of one node's entries. Values of at most `kept_bytes_max` bytes always stay in memory.
 
     - `missing`: the entries whose values an answer needed from disk.
@@ -63,9 +63,9 @@ class Values:
         self._slots = slots
         self.kept_bytes_max = kept_bytes_max
         # For each pool, the oldest first. In a plain dict, finding the first item is slow after many deletions.
-        self._hot: list[OrderedDict[Held, None]] = [OrderedDict() for _ in slots.memory.pools]
-        self._fetched: list[Held] = []
-        self.missing: dict[Held, None] = {}
+        self._hot: list[OrderedDict[StoredEntry, None]] = [OrderedDict() for _ in slots.memory.pools]
+        self._fetched: list[StoredEntry] = []
+        self.missing: dict[StoredEntry, None] = {}
         self.lacking_bytes = 0
         self.stored_bytes = self.exact_bytes = self.merged_bytes = 0
         self.stored_bytes_max = stored_bytes_max
@@ -79,14 +79,14 @@ class Values:
         """Return whether storage has room for `size` more bytes of entries."""
         return self.stored_bytes + size <= self.stored_bytes_max
 
-    def lacks(self, held: Held) -> None:
+    def lacks(self, held: StoredEntry) -> None:
         """Note that an answer needs the value of `held` from disk."""
         self.missing[held] = None
         self.lacking_bytes += header_salted_bytes(held.header)
 
     # --- called by `Slots` ---
 
-    def entered(self, slot: bytes, held: Held) -> None:
+    def entered(self, slot: bytes, held: StoredEntry) -> None:
         """Count an entry that became current."""
         self.stored_bytes += held.size
         if held.batch.origin.ballot:
@@ -99,7 +99,7 @@ class Values:
         if self.may_leave(held):
             self._hot[self._slots.memory.pool_of(slot).number][held] = None
 
-    def left(self, slot: bytes, held: Held) -> None:
+    def left(self, slot: bytes, held: StoredEntry) -> None:
         """Stop counting an entry that is no longer current."""
         self.stored_bytes -= held.size
         if held.batch.origin.ballot:
@@ -109,7 +109,7 @@ class Values:
             self.merged_bytes -= held.size
         self._hot[self._slots.memory.pool_of(slot).number].pop(held, None)
 
-    def replaced_all(self, pool: Pool, entered: list[Held], left: list[Held]) -> None:
+    def replaced_all(self, pool: Pool, entered: list[StoredEntry], left: list[StoredEntry]) -> None:
         """Do the same as `entered` and `left` for entries of plain keys without fields, all in `pool`."""
         hot = self._hot[pool.number]
         for held in left:
@@ -120,18 +120,18 @@ class Values:
             if len(held.salted) > self.kept_bytes_max:
                 hot[held] = None
 
-    def take_over(self, old: Values) -> None:
+    def take_over(self, old: ValueStore) -> None:
         """Take the state of `old`, which is given up. Both must have the same pools and entries."""
         self._hot, self._fetched, self.stored_bytes = old._hot, old._fetched, old.stored_bytes
         self.exact_bytes, self.merged_bytes = old.exact_bytes, old.merged_bytes
 
     # --- moving values between memory and disk ---
 
-    def may_leave(self, held: Held) -> bool:
+    def may_leave(self, held: StoredEntry) -> bool:
         """Return whether the value is in memory, and large enough to leave it. Commits need a checkpoint's value."""
         return len(held.salted) > self.kept_bytes_max and not is_checkpoint(held.header)
 
-    def is_large(self, held: Held) -> bool:
+    def is_large(self, held: StoredEntry) -> bool:
         """Return whether the value is large enough to leave memory, wherever it is."""
         return header_salted_bytes(held.header) > self.kept_bytes_max
 
@@ -166,19 +166,19 @@ class Values:
         while memory.bytes_used > memory.bytes_max and any(map(self.cool_one, memory.pools)):
             pass
 
-    def _cool(self, held: Held, hot: OrderedDict[Held, None]) -> None:
+    def _cool(self, held: StoredEntry, hot: OrderedDict[StoredEntry, None]) -> None:
         del hot[held]
         self._charge(held, -1)
         held.salted = b""
 
-    def _charge(self, held: Held, sign: int) -> None:
+    def _charge(self, held: StoredEntry, sign: int) -> None:
         slot, change = header_slot(held.header), sign * (len(held.salted) + HOT_OVERHEAD_BYTES)
         if held.batch.origin.ballot:
             self._slots.memory.charge_exact(slot, 0, change)
         else:
             self._slots.memory.charge(self._slots.place_of(slot), change)
 
-    def warm(self, held: Held, salted: bytes) -> None:
+    def warm(self, held: StoredEntry, salted: bytes) -> None:
         """Put a fetched value into memory for the next answers. `settle` decides whether it stays."""
         self.missing.pop(held, None)
         slot = header_slot(held.header)

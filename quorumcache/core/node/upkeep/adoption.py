@@ -17,10 +17,11 @@ from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import ABSENT_DIGEST, DELETE, Entry, Header, header_expires_at, header_time, header_writer
-from quorumcache.core.node import commit, fields
+from quorumcache.core.node.handlers import commit
+from quorumcache.core.node.handlers.fields import rules as fields
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeState
-from quorumcache.core.node.store.field_keys import Key
+from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 from quorumcache.core.types.base import generation_of, rank_of

@@ -2,8 +2,8 @@
 
 Each round is with one peer. The node compares the checksums of shards, then the keys of shards that differ, and then
 fetches entries. It stores them by the rules of commit, so a lying peer cannot plant anything. `bytes_per_s`, and pauses
-after useless rounds, bound the work that a liar can cause. node/reports.py has the peer's side, and exact_repair.py
-the further rules for exact namespaces.
+after useless rounds, bound the work that a liar can cause. node/handlers/reports.py has the peer's side, and
+exact/repair.py the further rules for exact namespaces.
 """
 
 from __future__ import annotations
@@ -13,13 +13,14 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import Entry, Header, Malformed, header_slot, parse_header, slot_parts, stamp_time
-from quorumcache.core.node import commit, fields
+from quorumcache.core.node.handlers import commit
+from quorumcache.core.node.handlers.fields import rules as fields
+from quorumcache.core.node.handlers.reports import RECOVERING_SUM, SUM_BYTES, SUM_WORK_MAX, sum_of
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.reports import RECOVERING_SUM, SUM_BYTES, SUM_WORK_MAX, sum_of
 from quorumcache.core.node.store.slots import needs_reaping
 from quorumcache.core.node.upkeep.budget import Budget
 from quorumcache.core.node.upkeep.catch_up import CatchUp
-from quorumcache.core.node.upkeep.exact_repair import ExactRepair
+from quorumcache.core.node.upkeep.exact.repair import ExactRepair
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of, work_of
 from quorumcache.core.node.upkeep.used_keys import UsedKeys

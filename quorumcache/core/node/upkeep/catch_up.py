@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from quorumcache.core.model import TIME_US_MAX, Header, header_is_delete
+from quorumcache.core.node.handlers.reports import time_at
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.reports import time_at
 from quorumcache.core.node.upkeep.adoption import may_take_from_one
 from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
 from quorumcache.core.quorum import reached_by

@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.model import TIME_US_MAX, Certificate, Grant, digest_of, header_expires_at
-from quorumcache.core.node import checkpoints
+from quorumcache.core.node.handlers.fields import checkpoints
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.field_keys import Key
-from quorumcache.core.node.store.held import Held
-from quorumcache.core.node.store.large_keys import take_piece
-from quorumcache.core.node.store.wear import Wear
+from quorumcache.core.node.store.fields.checkpoint_state import CheckpointState
+from quorumcache.core.node.store.fields.key import Key
+from quorumcache.core.node.store.fields.large_checkpoints import take_piece
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.proofs.certificate import grant_string, intent_string
 from quorumcache.core.quorum import full_bitmap
 from quorumcache.core.types.base import KEY_SIZE_MAX, FieldType
@@ -30,7 +30,7 @@ _PROPOSAL_WORK: Final = 128
 _OPEN_PROPOSALS_MAX: Final = 256
 #: While a node has sessions of earlier protocols, it leaves keys alone until they reach this part of their limits.
 _UPGRADE_PART: Final = 16
-#: `Wear.due_us` while the waste is being counted. It is as early as the 0 to which a write sets it.
+#: `CheckpointState.due_us` while the waste is being counted. It is as early as the 0 to which a write sets it.
 _UNCHANGED_US: Final = 1
 _ONLY_HEADER: Final = full_bitmap(1)
 
@@ -140,7 +140,7 @@ class Compaction:
         while checkpoints.sweep(self.node, base_slot):
             yield
 
-    def _proposing(self, kind: FieldType, key: Key, wear: Wear, base_slot: bytes, round_us: int) -> _Task:
+    def _proposing(self, kind: FieldType, key: Key, wear: CheckpointState, base_slot: bytes, round_us: int) -> _Task:
         """Do the same for a large key as `_look_at` does for a small one."""
         node, rounds = self.node, self.node.slots.rounds
         cut_us, is_bound = rounds.cut_us(round_us), wear.granted is not None or wear.is_unsure
@@ -232,7 +232,7 @@ class _Waste:
         #: Only expired and revoked fields count here.
         self._dead_bytes: Counter[int] = Counter()
 
-    def add(self, fields: list[Held]) -> None:
+    def add(self, fields: list[StoredEntry]) -> None:
         """Count some of the key's fields. Siblings have to come all at once."""
         times_us = self._kind.waste_times(self._key.as_read(held.header for held in fields))
         self._counts.update(map(self._cut_after, times_us))

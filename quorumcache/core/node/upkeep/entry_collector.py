@@ -9,14 +9,14 @@ from typing import Final
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Entry, Header, Malformed, stamp_time
-from quorumcache.core.node import commit, primary
+from quorumcache.core.node.handlers import commit, primary
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.memory import CERTIFICATE_OVERHEAD_BYTES
+from quorumcache.core.node.store.records import Shard
 from quorumcache.core.node.upkeep.entry_verdicts import (
     EntryReport,
     Reported,
-    Trust,
+    ReportTrust,
     doubts_count,
     is_lone_late_end,
     verdict_on_key,
@@ -24,7 +24,7 @@ from quorumcache.core.node.upkeep.entry_verdicts import (
     without_hearsay,
 )
 from quorumcache.core.node.upkeep.received_entries import SharedCertificates, check_entry, held_of, work_of
-from quorumcache.core.node.upkeep.shard_reports import ReportCollector, Round
+from quorumcache.core.node.upkeep.shard_reports import ReportCollector, ReportRound
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
 from quorumcache.core.types.revoked import is_dropped
 
@@ -42,7 +42,7 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
     def __init__(self, node: Node, first_id: int, before: Configuration | None, shards_at_once_max: int) -> None:
         super().__init__(node, first_id, before, shards_at_once_max)
         self._certificates = SharedCertificates()
-        self._trust = Trust(self._asked.f, self._is_orphan, node.slots.outlives_end)
+        self._trust = ReportTrust(self._asked.f, self._is_orphan, node.slots.outlives_end)
 
     def _since_us(self, shard: Shard) -> int:
         """Return the time of the oldest entries to ask for."""
@@ -52,7 +52,7 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
         page = request_id, self._asked.digest, shard.number, report.after, self._since_us(shard)
         return m.ReportRest(*page, b"".join(report.siblings)) if report.is_amid_siblings else m.Report(*page)
 
-    def _take(self, active: Round[EntryReport], report: EntryReport, reply: m.ReportReply) -> None:
+    def _take(self, active: ReportRound[EntryReport], report: EntryReport, reply: m.ReportReply) -> None:
         if reply.more and not reply.entries:
             raise Malformed("an empty page that is not the last")
         slots = self.node.slots
@@ -111,7 +111,7 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
         return same[0] if same is not None and same[1] == entry else check_entry(self.node, entry)
 
     def _kept(
-        self, active: Round[EntryReport], report: EntryReport, header: Header, entry: Entry
+        self, active: ReportRound[EntryReport], report: EntryReport, header: Header, entry: Entry
     ) -> tuple[Header, Entry]:
         """Return the header and entry to keep in `report`. Reports with the same header share them, to save memory."""
         same = report.verified.get(header.raw)

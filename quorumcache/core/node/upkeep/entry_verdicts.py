@@ -43,7 +43,7 @@ class EntryReport(PeerReport):
         return found is not None and found[0].digest == header.digest
 
 
-class Trust(NamedTuple):
+class ReportTrust(NamedTuple):
     """Up to `f` reporters may lie, and they can forge each entry that `is_orphan`."""
 
     f: int
@@ -52,7 +52,7 @@ class Trust(NamedTuple):
     outlives_end: Callable[[int, bytes, bytes], bool]
 
 
-class Verdict(NamedTuple):
+class EntryVerdict(NamedTuple):
     """The highest entries of a key, its base first, and the `reports` that count for them."""
 
     chosen: list[Reported]
@@ -61,7 +61,7 @@ class Verdict(NamedTuple):
     reports: list[EntryReport]
 
 
-def verdict_on_register(slot: bytes, reports: list[EntryReport], trust: Trust) -> Verdict | None:
+def verdict_on_register(slot: bytes, reports: list[EntryReport], trust: ReportTrust) -> EntryVerdict | None:
     """Return the highest entry of `slot` that is no hearsay, or None."""
     found = [report.entries[slot] for report in reports if slot in report.entries]
     if not found:
@@ -71,12 +71,12 @@ def verdict_on_register(slot: bytes, reports: list[EntryReport], trust: Trust) -
         return verdict_on_register(slot, others, trust)
     # Reports share the first certificate that arrived, so nobody vouches for its ballot.
     may_have_forged_ballot = bool(entry.certificate.ballot) and trust.is_orphan(entry)
-    return None if may_have_forged_ballot else Verdict([(header, entry)], [], reports)
+    return None if may_have_forged_ballot else EntryVerdict([(header, entry)], [], reports)
 
 
 def verdict_on_key(
-    kind: FieldType, base_slot: bytes, fields: list[bytes], reports: list[EntryReport], trust: Trust
-) -> Verdict | None:
+    kind: FieldType, base_slot: bytes, fields: list[bytes], reports: list[EntryReport], trust: ReportTrust
+) -> EntryVerdict | None:
     """Return the highest base of a key, and the highest entry of each of `fields` in its generation, or None."""
     reports = [each for each in reports if base_slot not in each.broken and base_slot not in each.crowded]
     bases = [report.entries[base_slot] for report in reports if base_slot in report.entries]
@@ -101,10 +101,10 @@ def verdict_on_key(
         chosen = [pair for pair in chosen if pair[0].raw in standing]
     if (others := without_hearsay([base, *chosen], reports, trust)) is not reports:
         return verdict_on_key(kind, base_slot, fields, others, trust)
-    return Verdict([base, *chosen], replaced, reports)
+    return EntryVerdict([base, *chosen], replaced, reports)
 
 
-def is_lone_late_end(base: Header, slots: Iterable[bytes], reports: list[EntryReport], trust: Trust) -> bool:
+def is_lone_late_end(base: Header, slots: Iterable[bytes], reports: list[EntryReport], trust: ReportTrust) -> bool:
     """Return whether at most f `reports` show `base`, and another one has an entry in `slots` that outlives its end."""
     others = [each for each in reports if not each.shows(base)]
     if len(reports) - len(others) > trust.f:
@@ -113,7 +113,7 @@ def is_lone_late_end(base: Header, slots: Iterable[bytes], reports: list[EntryRe
     return any(trust.outlives_end(header.time_us, generation_of(header.raw), base.raw) for header in shown)
 
 
-def without_hearsay(chosen: Iterable[Reported], reports: list[EntryReport], trust: Trust) -> list[EntryReport]:
+def without_hearsay(chosen: Iterable[Reported], reports: list[EntryReport], trust: ReportTrust) -> list[EntryReport]:
     """Find the first orphan in `chosen` that at most f `reports` show, and return the other reports.
 
     If there is none, return `reports` itself. The orphan may be forged, but it may also be a complete write. So

@@ -17,12 +17,12 @@ from quorumcache.core.config.model import Configuration
 from quorumcache.core.config.succession import all_nodes_rejoin, removed_namespaces
 from quorumcache.core.model import header_time, header_writer, stamp_time
 from quorumcache.core.node.store.departure import Departure
-from quorumcache.core.node.store.held import Held, Instance, Promise, Shard
+from quorumcache.core.node.store.exact.instances import NONE, Instances
 from quorumcache.core.node.store.index import SlotIndex
-from quorumcache.core.node.store.instances import NONE, Instances
 from quorumcache.core.node.store.memory import Memory, Pool
+from quorumcache.core.node.store.records import Instance, Promise, Shard, StoredEntry
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.store.values import Values
+from quorumcache.core.node.store.values import ValueStore
 from quorumcache.core.proofs.seals import drops_entries
 from quorumcache.core.types.revoked import is_dropped, is_revoked_between
 
@@ -166,7 +166,8 @@ def carry(old: Slots, new: Slots, key: bytes, now_us: int, counting: Container[b
     everything that differs from storage, except the configuration itself.
 
     `old` keeps its floors and the shards that the node leaves, to report them to joining nodes
-    (core/node/ended_epoch.py). It gets their entries from `new.hand_over`, without the values that storage has.
+    (core/node/lifecycle/ended_epoch.py). It gets their entries from `new.hand_over`, without the values that storage
+    has.
 
     1. A shard in which the node stays keeps its floor, entries and open promises, and goes on recovering if it was.
     2. A shard that the node joins recovers, with a floor 2 max_skew above `now_us`. The previous epoch was sealed
@@ -258,7 +259,7 @@ class _Left:
             # Be silent about shards in which the node stays. The next epoch's state reports those (membership.py).
             old.instances.silent = unsure.union(stays)
         if old.values is not None:
-            old.values = Values(old, old.values.stored_bytes_max, old.values.kept_bytes_max)
+            old.values = ValueStore(old, old.values.stored_bytes_max, old.values.kept_bytes_max)
         for number, shard in enumerate(old.shards):
             if number in stays:
                 old.shards[number] = Shard(number, shard.floor_us, shard.recovering)
@@ -293,7 +294,7 @@ def _revoke_exact_entries(slots: Slots, before: Configuration) -> None:
     after = slots.configuration
     if after.revoked_with_tombstones != before.revoked_with_tombstones:
         for slot, held in slots.current.items():
-            if type(held) is Held and is_revoked_between(before, after, held.header):  # Any other is in a grave.
+            if type(held) is StoredEntry and is_revoked_between(before, after, held.header):  # Any other is in a grave.
                 slots.schedule_reap(slot, held, held.time_us)
 
 

@@ -10,9 +10,9 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import DELETE, KIND_AT, Entry
-from quorumcache.core.node import commit
+from quorumcache.core.node.handlers import commit
+from quorumcache.core.node.handlers.reports import latest_at, time_at
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.reports import latest_at, time_at
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 

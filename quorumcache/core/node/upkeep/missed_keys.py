@@ -12,14 +12,14 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorumcache.core.model import Header, header_is_delete
-from quorumcache.core.node import commit, misbehaviour
+from quorumcache.core.node.handlers import commit, misbehaviour
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.suspects import CLIENT
 from quorumcache.core.node.upkeep.entry_collector import EntryCollector
 from quorumcache.core.node.upkeep.entry_verdicts import EntryReport, Reported
 from quorumcache.core.node.upkeep.received_entries import held_of
 from quorumcache.core.node.upkeep.recovery import SHARDS_AT_ONCE_MAX, settling_us
-from quorumcache.core.node.upkeep.shard_reports import Round
+from quorumcache.core.node.upkeep.shard_reports import ReportRound
 from quorumcache.core.types.base import generation_of, rank_of
 
 #: The most bytes of noted slots. Each peer has an equal share, so that a liar cannot crowd out the others. Keys in use
@@ -143,7 +143,7 @@ class MissedKeys(EntryCollector):
             del self._due[number]
             self._begin_round(self.node.slots.shards[number], partial(EntryReport, {}), now_us)
 
-    def _conclude(self, active: Round[EntryReport], reports: list[EntryReport], now_us: int) -> None:
+    def _conclude(self, active: ReportRound[EntryReport], reports: list[EntryReport], now_us: int) -> None:
         self._certificates.clear()
         number, count, place_of = active.shard.number, self.recovered_count, self.node.slots.place_of
         settled = {slot: None for slot, note in self._notes[number].items() if note.settled_us <= active.began_us}

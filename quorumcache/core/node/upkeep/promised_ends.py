@@ -7,7 +7,7 @@ meanwhile, that base might never spread, and its key would need all nodes.
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.node import commit
+from quorumcache.core.node.handlers import commit
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
 

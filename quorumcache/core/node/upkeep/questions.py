@@ -20,7 +20,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.suspects import SUSPECT_BYTES, Topic
 from quorumcache.core.node.upkeep.adoption import Adoption
 from quorumcache.core.node.upkeep.budget import Budget
-from quorumcache.core.node.upkeep.disputes import Disputes
+from quorumcache.core.node.upkeep.exact.disputes import Disputes
 from quorumcache.core.node.upkeep.leftovers import Leftovers
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.node.upkeep.promised_ends import PromisedEnds

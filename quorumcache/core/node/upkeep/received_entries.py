@@ -10,7 +10,7 @@ from typing import Final
 
 from quorumcache.core.model import Certificate, Entry, Header
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.store.records import StoredEntry
 
 #: The work of storing an entry, expressed as bytes of anti-entropy's budget.
 ENTRY_COST: Final = 1024
@@ -26,10 +26,12 @@ def check_entry(node: Node, entry: Entry) -> Header:
     return node.verifier.check_entry(entry, known=node.slots.memory.batch_with(entry.certificate))
 
 
-def held_of(node: Node, header: Header, entry: Entry) -> Held:
+def held_of(node: Node, header: Header, entry: Entry) -> StoredEntry:
     """Return an entry that `check_entry` accepted, in the form in which the node stores it."""
     batch = node.slots.memory.batch_with(entry.certificate) or node.verifier.batch_of(entry)
-    return Held(header.digest, header.raw, entry.salted, batch, entry.position, None if batch.leaves else entry.path)
+    return StoredEntry(
+        header.digest, header.raw, entry.salted, batch, entry.position, None if batch.leaves else entry.path
+    )
 
 
 class SharedCertificates:

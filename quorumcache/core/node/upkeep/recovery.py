@@ -14,10 +14,10 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.config.model import PRIMARY
 from quorumcache.core.model import header_is_delete, stamp_time
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.store.records import Shard
 from quorumcache.core.node.upkeep.entry_collector import EntryCollector
 from quorumcache.core.node.upkeep.entry_verdicts import EntryReport, doubts_count
-from quorumcache.core.node.upkeep.shard_reports import Round
+from quorumcache.core.node.upkeep.shard_reports import ReportRound
 from quorumcache.core.types.base import generation_of
 
 #: This is small, so that clients' requests do not wait behind many reports.
@@ -117,7 +117,7 @@ class Recovery(EntryCollector):
             if shard.recovering:
                 self._begin_round(shard, partial(EntryReport, {}), now_us)
 
-    def _needed(self, active: Round[EntryReport]) -> int:
+    def _needed(self, active: ReportRound[EntryReport]) -> int:
         """Return q, or f+1 if a loss is accepted. After a loss of state, wait for reports that can save a key.
 
         A node that joins does not wait for them, because the absent peer may be the dead node that it replaces.
@@ -131,10 +131,10 @@ class Recovery(EntryCollector):
             return len(reports) + 1
         return self._q
 
-    def _awaits_more(self, active: Round[EntryReport], now_us: int) -> bool:
+    def _awaits_more(self, active: ReportRound[EntryReport], now_us: int) -> bool:
         return self._awaits_leaver(active) or super()._awaits_more(active, now_us)
 
-    def _awaits_leaver(self, active: Round[EntryReport]) -> bool:
+    def _awaits_leaver(self, active: ReportRound[EntryReport]) -> bool:
         """Return whether a node that has left the shard may have writes of mode primary that no report shows (§10)."""
         if not any(info.mode == PRIMARY for info in self._asked.namespaces):
             return False
@@ -143,7 +143,7 @@ class Recovery(EntryCollector):
         awaited = (peer for peer, report in active.peers.items() if not report.complete and peer not in self._missing)
         return any(self._asked.nodes[peer].key not in staying for peer in awaited)
 
-    def _may_save_a_key(self, active: Round[EntryReport]) -> bool:
+    def _may_save_a_key(self, active: ReportRound[EntryReport]) -> bool:
         """Return whether the missing reports could end the doubt about a key that the floor keeps out of this node."""
         slots, reports = self.node.slots, active.complete
 
@@ -169,7 +169,7 @@ class Recovery(EntryCollector):
         """
         return self._recent_us if shard.number in self._reported else 0
 
-    def _conclude(self, active: Round[EntryReport], reports: list[EntryReport], now_us: int) -> None:
+    def _conclude(self, active: ReportRound[EntryReport], reports: list[EntryReport], now_us: int) -> None:
         self._certificates.clear()
         if not active.shard.recovering:
             return
@@ -180,7 +180,7 @@ class Recovery(EntryCollector):
             slots = dict.fromkeys(slot for report in reports for slot in report.entries)
             self._entries_in_one = len(slots)
             self.node.slots.end_recovery = None
-            if not self._may_take_exact(active.shard):  # exact_recovery.py takes those entries with their locks.
+            if not self._may_take_exact(active.shard):  # exact/recovery.py takes those entries with their locks.
                 slots = {slot: None for slot in slots if not self.node.configuration.is_exact(slot)}
             self._recover_all(slots, reports, now_us)
             self._rely_on_changes()

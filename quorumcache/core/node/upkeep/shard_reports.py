@@ -14,8 +14,8 @@ from quorumcache.core.config.model import Configuration
 from quorumcache.core.messages.floors import short_name
 from quorumcache.core.model import Entry, Malformed
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.held import Shard
 from quorumcache.core.node.store.memory import ENTRY_OVERHEAD_BYTES
+from quorumcache.core.node.store.records import Shard
 from quorumcache.core.node.upkeep.peer_requests import PeerRequests
 from quorumcache.core.node.upkeep.removed_entries import before_removed
 from quorumcache.core.types.base import base_slot_of
@@ -66,7 +66,7 @@ R = TypeVar("R", bound=PeerReport)
 P = TypeVar("P", bound=m.ReportReply | m.ExactReportReply)
 
 
-class Round(Generic[R]):
+class ReportRound(Generic[R]):
     """One attempt to collect the reports on a shard. `peers` has the report of each peer that was not caught lying."""
 
     def __init__(self, shard: Shard, peers: dict[int, R], began_us: int, end_us: int) -> None:
@@ -107,7 +107,7 @@ class ReportCollector(ABC, Generic[R, P]):
         self._before = before
         self._asked = node.configuration if before is None else before
         self._q = self._asked.q
-        self._rounds: dict[int, Round[R]] = {}
+        self._rounds: dict[int, ReportRound[R]] = {}
         self._requests = PeerRequests(first_id, self._asked)
         self._round_us = 2 * node.configuration.op_time_us
         #: Peer -> when its latest page arrived, of any shard.
@@ -175,10 +175,10 @@ class ReportCollector(ABC, Generic[R, P]):
             self.deadline_us = min(self.deadline_us, active.end_us)
 
     @property
-    def _oldest_round(self) -> Round[R]:
+    def _oldest_round(self) -> ReportRound[R]:
         return next(iter(self._rounds.values()))
 
-    def _ask_for_more(self, active: Round[R], now_us: int) -> None:
+    def _ask_for_more(self, active: ReportRound[R], now_us: int) -> None:
         """Ask for the next page of each report that has room for one."""
         allowed_bytes = self._allowed_bytes(active)
         for peer, report in active.peers.items():
@@ -186,7 +186,7 @@ class ReportCollector(ABC, Generic[R, P]):
             if has_unasked_page and report.unconfirmed_bytes <= allowed_bytes:
                 self._ask(peer, active, now_us)
 
-    def _allowed_bytes(self, active: Round[R]) -> int:
+    def _allowed_bytes(self, active: ReportRound[R]) -> int:
         """Return the most unconfirmed bytes with which a peer is asked for a further page.
 
         Correct peers may each have values that the others have evicted. One of any f+1 peers is correct, so a report
@@ -198,16 +198,16 @@ class ReportCollector(ABC, Generic[R, P]):
         sizes = sorted((report.unconfirmed_bytes for report in active.peers.values()), reverse=True)
         return max([room, *sizes[self._asked.f :]])
 
-    def _awaits_more(self, active: Round[R], now_us: int) -> bool:
+    def _awaits_more(self, active: ReportRound[R], now_us: int) -> bool:
         """Return whether a round with enough reports should wait for others beyond the grace time."""
         return self._may_still_report(active, now_us) and self._has_doubts(active.complete)
 
-    def _may_still_report(self, active: Round[R], now_us: int) -> bool:
+    def _may_still_report(self, active: ReportRound[R], now_us: int) -> bool:
         """Return whether a peer that has not finished its report has lately sent a page of any shard."""
         heard_us = (self._heard_us[peer] for peer in active.requests if peer in self._heard_us)
         return any(at_us > now_us - self._round_us for at_us in heard_us)
 
-    def _is_only_slow(self, active: Round[R]) -> bool:
+    def _is_only_slow(self, active: ReportRound[R]) -> bool:
         """Return whether `active` lacks reports, although enough peers have finished or are still sending pages."""
         since_us = active.end_us - self._round_us
         complete = {peer for peer, report in active.peers.items() if report.complete}
@@ -218,7 +218,7 @@ class ReportCollector(ABC, Generic[R, P]):
         """Return whether keys that had left before the asked epoch could have made the certificate of `entry`."""
         return self.node.verifier.needs_holders(entry.header, entry.certificate, entry.position, self._before)
 
-    def _needed(self, active: Round[R]) -> int:
+    def _needed(self, active: ReportRound[R]) -> int:
         """Return how many complete reports are enough. After that, the round ends within the grace time."""
         return self._q
 
@@ -231,7 +231,7 @@ class ReportCollector(ABC, Generic[R, P]):
         """Return the request for the next page of `report`."""
 
     @abstractmethod
-    def _take(self, active: Round[R], report: R, reply: P) -> None:
+    def _take(self, active: ReportRound[R], report: R, reply: P) -> None:
         """Check a page, and add it to `report`. Raises Malformed."""
 
     @abstractmethod
@@ -239,7 +239,7 @@ class ReportCollector(ABC, Generic[R, P]):
         """Return whether these complete `reports` show an entry that the node could take only with a further one."""
 
     @abstractmethod
-    def _conclude(self, active: Round[R], reports: list[R], now_us: int) -> None:
+    def _conclude(self, active: ReportRound[R], reports: list[R], now_us: int) -> None:
         """Use the complete `reports` of a round that has ended. They may be fewer than q."""
 
     def _begin_round(self, shard: Shard, new_report: Callable[[], R], now_us: int) -> None:
@@ -250,12 +250,12 @@ class ReportCollector(ABC, Generic[R, P]):
         """
         nodes, members = self._asked.nodes, self._asked.shard_groups[shard.number].members
         peers = {peer: new_report() for peer in members if nodes[peer].key != self.node.key}
-        active = self._rounds[shard.number] = Round(shard, peers, now_us, now_us + self._round_us)
+        active = self._rounds[shard.number] = ReportRound(shard, peers, now_us, now_us + self._round_us)
         active.needed = self._needed(active)
         for peer in peers:
             self._ask(peer, active, now_us)
 
-    def _end_round(self, active: Round[R], now_us: int) -> None:
+    def _end_round(self, active: ReportRound[R], now_us: int) -> None:
         self._missing.update(peer for peer in active.requests if self._heard_us.get(peer, -1) < active.began_us)
         self._requests.drop(active.requests.values())
         if len(active.complete) < active.needed:
@@ -271,11 +271,11 @@ class ReportCollector(ABC, Generic[R, P]):
         if journal is not None and (journal.entries or journal.instances or journal.floors):
             journal.has_recovered = True
 
-    def _ask(self, peer: int, active: Round[R], now_us: int) -> None:
+    def _ask(self, peer: int, active: ReportRound[R], now_us: int) -> None:
         request_id = active.requests[peer] = self._requests.begin(active.shard.number, peer, now_us)
         self._send(peer, request_id, active)
 
-    def _send(self, peer: int, request_id: int, active: Round[R]) -> None:
+    def _send(self, peer: int, request_id: int, active: ReportRound[R]) -> None:
         self.outbox.append(((peer,), self._request(request_id, active.shard, active.peers[peer])))
 
     def _count_unconfirmed(self, report: R, agreeing: list[R], size: int) -> None:

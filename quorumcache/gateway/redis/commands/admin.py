@@ -6,10 +6,10 @@ import secrets
 from hashlib import sha256
 
 from quorumcache.gateway.redis.commands.introspection import categories_of
-from quorumcache.gateway.redis.execution.table import COMMANDS, Call, command
+from quorumcache.gateway.redis.execution.table import COMMANDS, CommandCall, command
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.numbers import integer
-from quorumcache.redis_store.errors import Fault, shown, unknown_subcommand, wrong_arguments
+from quorumcache.redis_store.errors import ErrorReply, shown, unknown_subcommand, wrong_arguments
 
 
 @command(
@@ -19,7 +19,7 @@ from quorumcache.redis_store.errors import Fault, shown, unknown_subcommand, wro
     group="server",
     summary="Shows the commands of all clients.",
 )
-def monitor(call: Call) -> object:
+def monitor(call: CommandCall) -> object:
     call.session.gateway.activity.monitors[call.session.id] = call.session.push
     return OK
 
@@ -31,13 +31,13 @@ def monitor(call: Call) -> object:
     group="server",
     summary="Shows slow commands: GET, LEN, RESET.",
 )
-def slowlog(call: Call) -> object:
+def slowlog(call: CommandCall) -> object:
     entries, words = call.session.gateway.activity.slow_log, call.arguments[2:]
     match subcommand := shown(call.arguments[1]).upper():
         case "GET" if len(words) <= 1:
             count = integer(words[0]) if words else 10
             if count < -1:
-                raise Fault("ERR count should be greater than or equal to -1")
+                raise ErrorReply("ERR count should be greater than or equal to -1")
             return list(reversed(entries))[: None if count == -1 else count]
         case "LEN" if not words:
             return len(entries)
@@ -50,14 +50,14 @@ def slowlog(call: Call) -> object:
 
 
 @command("wait", 3, "no_script", group="generic", summary="Returns how many further nodes confirmed each write.")
-async def wait(call: Call) -> object:
+async def wait(call: CommandCall) -> object:
     """Return at once how many nodes confirm each write, minus one node that stands for Redis's master.
 
     This is a coroutine, so that it runs after the earlier writes of a pipeline.
     """
     integer(call.arguments[1])
     if integer(call.arguments[2]) < 0:
-        raise Fault("ERR timeout is negative")
+        raise ErrorReply("ERR timeout is negative")
     configuration = call.session.gateway.client.configuration
     names = {part.strings.namespace for _, part in call.database.parts}
     used = [info for info in configuration.namespaces if info.name in names]
@@ -65,7 +65,7 @@ async def wait(call: Call) -> object:
 
 
 @command("acl", -2, "admin no_script loading stale", group="server", summary="Describes the gateway's only user.")
-def acl(call: Call) -> object:
+def acl(call: CommandCall) -> object:
     gateway, words = call.session.gateway, call.arguments[2:]
     password = gateway.settings.password
     hashes = [] if password is None else [sha256(password.encode()).hexdigest().encode()]
@@ -85,17 +85,17 @@ def acl(call: Call) -> object:
         case "CAT" if len(words) == 1:
             names = [name for name, each in COMMANDS.items() if f"@{shown(words[0]).lower()}" in categories_of(each)]
             if not names:
-                raise Fault(f"ERR Unknown category '{shown(words[0])}'")
+                raise ErrorReply(f"ERR Unknown category '{shown(words[0])}'")
             return names
         case "GENPASS" if len(words) <= 1:
             bits = integer(words[0]) if words else 256
             if not 0 < bits <= 4096:
-                raise Fault("ERR ACL GENPASS argument must be the number of bits, a positive number up to 4096")
+                raise ErrorReply("ERR ACL GENPASS argument must be the number of bits, a positive number up to 4096")
             return secrets.token_hex(512)[: (bits + 3) // 4].encode()
         case "WHOAMI" | "USERS" | "LIST" | "GETUSER" | "CAT" | "GENPASS":
             raise wrong_arguments(f"acl|{subcommand}")
         case "SETUSER" | "DELUSER" | "LOAD" | "SAVE":
-            raise Fault(
+            raise ErrorReply(
                 "ERR a gateway has one user, with the rights of the gateway's key. "
                 "For other rights, start another gateway with its own --key and --password-file"
             )

@@ -10,13 +10,10 @@ from typing import Final, NamedTuple
 from quorumcache.gateway.redis.commands.paged import (
     is_first_of,
 )
-from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic
+from quorumcache.gateway.redis.execution.table import ONE_KEY, CommandCall, atomic
 from quorumcache.gateway.redis.protocol.numbers import at_least, index_range, integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.redis_store.errors import (
-    SYNTAX,
-    Fault,
-)
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.redis_store.keyspace.strings import String
 
@@ -32,7 +29,7 @@ _command = partial(atomic, group="bitmap")
 def _offset(word: bytes, unit: int = 1) -> int:
     offset = at_least(0, word, _BAD_OFFSET) * unit
     if offset > _OFFSET_MAX:
-        raise Fault(_BAD_OFFSET)
+        raise ErrorReply(_BAD_OFFSET)
     return offset
 
 
@@ -55,17 +52,17 @@ def _write(data: String, start: int, stop: int, number: int) -> None:
 
 
 @_command("getbit", 3, "readonly fast", ONE_KEY, summary="Returns one bit.")
-def getbit(call: Call, keys: Keys) -> int:
+def getbit(call: CommandCall, keys: Keys) -> int:
     at = _offset(call.arguments[2])
     return _read(String(keys, call.arguments[1]), at, at + 1)
 
 
 @_command("setbit", 4, "write denyoom", ONE_KEY, summary="Sets one bit, and returns its previous value.")
-def setbit(call: Call, keys: Keys) -> int:
+def setbit(call: CommandCall, keys: Keys) -> int:
     _, key, offset, bit = call.arguments
     at = _offset(offset)
     if bit not in (b"0", b"1"):
-        raise Fault("ERR bit is not an integer or out of range")
+        raise ErrorReply("ERR bit is not an integer or out of range")
     data = String(keys, key)
     data.grow(at // 8 + 1)
     old = _read(data, at, at + 1)
@@ -91,10 +88,10 @@ def _bit_range(data: String, first: int, last: int, unit: int) -> tuple[int, int
 
 
 @_command("bitcount", -2, "readonly", ONE_KEY, summary="Counts the bits that are 1.")
-def bitcount(call: Call, keys: Keys) -> int:
+def bitcount(call: CommandCall, keys: Keys) -> int:
     _, key, *words = call.arguments
     if len(words) not in (0, 2, 3):
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     first, last = map(integer, words[:2]) if words else (0, -1)
     unit, data = _unit(words[2:]), String(keys, key)
     start, stop = (0, 0) if last < first < 0 else _bit_range(data, first, last, unit)
@@ -103,12 +100,12 @@ def bitcount(call: Call, keys: Keys) -> int:
 
 
 @_command("bitpos", -3, "readonly", ONE_KEY, summary="Returns the position of the first 0 or 1.")
-def bitpos(call: Call, keys: Keys) -> int:
+def bitpos(call: CommandCall, keys: Keys) -> int:
     bit, words = integer(call.arguments[2]), call.arguments[3:]
     if bit not in (0, 1):
-        raise Fault("ERR The bit argument must be 1 or 0.")
+        raise ErrorReply("ERR The bit argument must be 1 or 0.")
     if len(words) > 3:
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     first, unit, has_end = integer(words[0]) if words else 0, _unit(words[2:]), len(words) > 1
     last, data = integer(words[1]) if has_end else -1, String(keys, call.arguments[1])
     if not keys.kind(call.arguments[1]):
@@ -124,13 +121,13 @@ def bitpos(call: Call, keys: Keys) -> int:
 
 
 @_command("bitop", -4, "write denyoom", (2, -1, 1), summary="Stores the AND, OR, XOR or NOT of strings.")
-def bitop(call: Call, keys: Keys) -> int:
+def bitop(call: CommandCall, keys: Keys) -> int:
     _, word, destination, *names = call.arguments
     operation = word.upper()
     if operation != b"NOT" and operation not in _OPERATORS:
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     if operation == b"NOT" and len(names) > 1:
-        raise Fault("ERR BITOP NOT must be called with a single source key.")
+        raise ErrorReply("ERR BITOP NOT must be called with a single source key.")
     sources = [keys.string(name) or b"" for name in names]
     size = max(map(len, sources))
     if operation == b"NOT":
@@ -178,11 +175,11 @@ def _field_steps(words: Words) -> Iterator[_FieldStep]:
         if words.accept(b"OVERFLOW", 1):
             overflow = words.take().upper()
             if overflow not in (b"WRAP", b"SAT", b"FAIL"):
-                raise Fault("ERR Invalid OVERFLOW type specified")
+                raise ErrorReply("ERR Invalid OVERFLOW type specified")
         elif words.accept(b"GET", 2) or words.accept(b"SET", 3) or words.accept(b"INCRBY", 3):
             kind, place = words.take(), words.take()
             if kind not in _FIELD_TYPES:
-                raise Fault(
+                raise ErrorReply(
                     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
                 )
             width = int(kind[1:])
@@ -190,16 +187,16 @@ def _field_steps(words: Words) -> Iterator[_FieldStep]:
             number = 0 if action == b"GET" else integer(words.take())
             yield _FieldStep(action, kind.startswith(b"i"), start, start + width, number, overflow)
         else:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
 
 
 @_command("bitfield", -2, "write denyoom", ONE_KEY, summary="Reads, sets and increments integers within a string.")
 @_command("bitfield_ro", -2, "readonly fast", ONE_KEY, summary="Reads integers within a string.")
-def bitfield(call: Call, keys: Keys) -> object:
+def bitfield(call: CommandCall, keys: Keys) -> object:
     key, steps = call.arguments[1], list(_field_steps(Words(call.arguments[2:])))
     written_bits = max((step.stop for step in steps if step.action != b"GET"), default=0)
     if written_bits and not call.command.is_write:
-        raise Fault("ERR BITFIELD_RO only supports the GET subcommand")
+        raise ErrorReply("ERR BITFIELD_RO only supports the GET subcommand")
     data = String(keys, key)
     data.grow((written_bits + 7) // 8)
     data.prefetch(_bytes_of(step.start, step.stop) for step in steps)

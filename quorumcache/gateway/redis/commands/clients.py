@@ -8,13 +8,13 @@ from itertools import pairwise
 from typing import Any, Final
 
 from quorumcache.core.model import KEY_BYTES_MAX
-from quorumcache.gateway.redis.execution.table import Call, command
+from quorumcache.gateway.redis.execution.table import CommandCall, command
 from quorumcache.gateway.redis.protocol.encoding import OK, Push
 from quorumcache.gateway.redis.protocol.numbers import integer
 from quorumcache.gateway.redis.protocol.parsing import ARGUMENTS_MAX
 from quorumcache.gateway.redis.state.messaging.tracking import Tracker
 from quorumcache.gateway.redis.state.session import PATTERNS_MAX, Session
-from quorumcache.redis_store.errors import SYNTAX, Fault, shown, unknown_subcommand, wrong_arguments
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply, shown, unknown_subcommand, wrong_arguments
 
 #: Subcommand -> the least and the most arguments.
 _SUBCOMMANDS: Final = {
@@ -31,9 +31,9 @@ _MODES: Final = frozenset(("bcast", "optin", "optout"))
 
 
 def set_name(session: Session, name: bytes) -> None:
-    """Name a connection. Raises Fault."""
+    """Name a connection. Raises ErrorReply."""
     if not all(33 <= byte <= 126 for byte in name):
-        raise Fault("ERR Client names cannot contain spaces, newlines or special characters.")
+        raise ErrorReply("ERR Client names cannot contain spaces, newlines or special characters.")
     session.name = name[:256]
 
 
@@ -74,7 +74,7 @@ def _line(session: Session) -> str:
 @command(
     "client", -2, "loading stale separate", group="connection", summary="Describes, configures and closes connections."
 )
-async def client(call: Call) -> object:
+async def client(call: CommandCall) -> object:
     session = call.session
     subcommand, words = call.arguments[1].upper().decode("ascii", "replace"), call.arguments[2:]
     least, most = _SUBCOMMANDS.get(subcommand, (0, ARGUMENTS_MAX))
@@ -97,7 +97,7 @@ async def client(call: Call) -> object:
             return "".join(f"{line}\n" for line in lines).encode()
         case "NO-EVICT" | "NO-TOUCH":
             if words[0].upper() not in (b"ON", b"OFF"):
-                raise Fault(SYNTAX)
+                raise ErrorReply(SYNTAX)
             return OK
         case "KILL":
             return _kill(session, words)
@@ -106,7 +106,7 @@ async def client(call: Call) -> object:
         case "REPLY":
             mode = shown(words[0]).lower()
             if mode not in ("on", "off", "skip"):
-                raise Fault(SYNTAX)
+                raise ErrorReply(SYNTAX)
             if (session.reply_mode, mode) != ("off", "skip"):
                 session.reply_mode = mode
             return OK
@@ -126,9 +126,9 @@ async def client(call: Call) -> object:
 def _set_info(session: Session, name: bytes, value: bytes) -> object:
     attribute = name.lower()
     if attribute not in (b"lib-name", b"lib-ver"):
-        raise Fault(f"ERR Unrecognized option '{shown(name)}'")
+        raise ErrorReply(f"ERR Unrecognized option '{shown(name)}'")
     if len(value) > 256 or not all(33 <= byte <= 126 for byte in value):
-        raise Fault(f"ERR {shown(attribute)} cannot contain spaces, newlines or special characters.")
+        raise ErrorReply(f"ERR {shown(attribute)} cannot contain spaces, newlines or special characters.")
     library, version = session.library
     session.library = (value.decode(), version) if attribute == b"lib-name" else (library, value.decode())
     return OK
@@ -139,30 +139,30 @@ def _listed(session: Session, words: list[bytes]) -> list[Session]:
     if len(words) > 1 and words[0].upper() == b"ID":
         return [sessions[number] for number in dict.fromkeys(map(integer, words[1:])) if number in sessions]
     if words and (len(words) != 2 or words[0].upper() != b"TYPE"):
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     return [each for each in sessions.values() if not words or _matches(each, "TYPE", words[1])]
 
 
 def _unblock(session: Session, words: list[bytes]) -> int:
     reason = words[1].upper() if words[1:] else b"TIMEOUT"
     if reason not in (b"TIMEOUT", b"ERROR"):
-        raise Fault("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+        raise ErrorReply("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     other = session.gateway.sessions.get(integer(words[0]))
     if other is None or other.unblock is None:
         return 0
-    other.unblock(Fault("UNBLOCKED client unblocked via CLIENT UNBLOCK") if reason == b"ERROR" else None)
+    other.unblock(ErrorReply("UNBLOCKED client unblocked via CLIENT UNBLOCK") if reason == b"ERROR" else None)
     return 1
 
 
 def _kill(session: Session, words: list[bytes]) -> object:
     if len(words) == 1:
         if not _kill(session, [b"ADDR", words[0], b"SKIPME", b"no"]):
-            raise Fault("ERR No such client")
+            raise ErrorReply("ERR No such client")
         return OK
     filters = {shown(name).upper(): value for name, value in zip(words[::2], words[1::2], strict=False)}
     skips = filters.pop("SKIPME", b"yes").lower()
     if len(words) % 2 or skips not in (b"yes", b"no"):
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     found = set(session.gateway.sessions.values())
     for name, value in filters.items():
         found &= {each for each in session.gateway.sessions.values() if _matches(each, name, value)}
@@ -176,7 +176,7 @@ def _kill(session: Session, words: list[bytes]) -> object:
 
 
 def _matches(session: Session, name: str, value: bytes) -> bool:
-    """Return whether a session passes one filter of CLIENT KILL or LIST. Raises Fault for an invalid filter."""
+    """Return whether a session passes one filter of CLIENT KILL or LIST. Raises ErrorReply for an invalid filter."""
     match name:
         case "ID":
             return session.id == integer(value)
@@ -186,13 +186,13 @@ def _matches(session: Session, name: str, value: bytes) -> bool:
             return time.monotonic() - session.began_s >= integer(value)
         case "USER":
             if value != b"default":
-                raise Fault(f"ERR No such user '{shown(value)}'")
+                raise ErrorReply(f"ERR No such user '{shown(value)}'")
             return True
         case "TYPE":
             if value.lower() not in (b"normal", b"pubsub", b"master", b"replica", b"slave"):
-                raise Fault(f"ERR Unknown client type '{shown(value)}'")
+                raise ErrorReply(f"ERR Unknown client type '{shown(value)}'")
             return value.lower() == (b"pubsub" if session.subscriptions else b"normal")
-    raise Fault(SYNTAX)
+    raise ErrorReply(SYNTAX)
 
 
 async def _switch_tracking(session: Session, words: list[bytes]) -> object:
@@ -205,7 +205,7 @@ async def _switch_tracking(session: Session, words: list[bytes]) -> object:
     elif words[0].lower() == b"off":
         notifications.tracking.end(session.id)
     else:
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     return OK
 
 
@@ -213,9 +213,9 @@ def _caching(session: Session, word: bytes) -> object:
     """Run CLIENT CACHING YES or NO."""
     mode = {b"yes": "optin", b"no": "optout"}.get(word.lower())
     if mode is None:
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     if session.tracker is None or mode not in session.tracker.flags:
-        raise Fault(
+        raise ErrorReply(
             f"ERR CLIENT CACHING {shown(word).upper()} is only valid when tracking is enabled in {mode.upper()} mode."
         )
     session.tracker.has_exception = True
@@ -239,21 +239,21 @@ def _tracker_of(session: Session, options: list[bytes]) -> Tracker:
         if option in _MODES or option == "noloop":
             flags.add(option)
         elif option not in ("prefix", "redirect") or (value := next(rest, None)) is None:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
         elif option == "prefix":
             prefixes.add(value)
         elif (redirect := integer(value)) not in session.gateway.sessions:
-            raise Fault("ERR The client ID you want redirect to does not exist")
+            raise ErrorReply("ERR The client ID you want redirect to does not exist")
     if len(flags & _MODES) > 1:
-        raise Fault("ERR You can use only one of BCAST, OPTIN and OPTOUT")
+        raise ErrorReply("ERR You can use only one of BCAST, OPTIN and OPTOUT")
     if before is not None and before.flags & _MODES != flags & _MODES:
-        raise Fault("ERR You can't switch the mode before disabling tracking for this client")
+        raise ErrorReply("ERR You can't switch the mode before disabling tracking for this client")
     if prefixes and "bcast" not in flags:
-        raise Fault("ERR PREFIX option requires BCAST mode to be enabled")
+        raise ErrorReply("ERR PREFIX option requires BCAST mode to be enabled")
     if len(prefixes) > PATTERNS_MAX or any(len(prefix) > KEY_BYTES_MAX for prefix in prefixes):
-        raise Fault(f"ERR a connection may track at most {PATTERNS_MAX} prefixes of {KEY_BYTES_MAX} bytes")
+        raise ErrorReply(f"ERR a connection may track at most {PATTERNS_MAX} prefixes of {KEY_BYTES_MAX} bytes")
     if any(longer.startswith(shorter) for shorter, longer in pairwise(sorted(prefixes))):
-        raise Fault("ERR Prefixes for a single client must not overlap.")
+        raise ErrorReply("ERR Prefixes for a single client must not overlap.")
     if "bcast" in flags and not prefixes:
         prefixes.add(b"")
     return Tracker(partial(_send, session, redirect), frozenset(flags), tuple(sorted(prefixes)), redirect)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from quorumcache.gateway.redis.execution.table import Call, command
+from quorumcache.gateway.redis.execution.table import CommandCall, command
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.parsing import STRING_ARGUMENT_BYTES_MAX
 from quorumcache.gateway.redis.state.messaging.notifications import parse_letters, show_letters
 from quorumcache.gateway.redis.state.shared import SharedState
 from quorumcache.redis_store.database import DATABASES
-from quorumcache.redis_store.errors import Fault, shown, unknown_subcommand, wrong_arguments
+from quorumcache.redis_store.errors import ErrorReply, shown, unknown_subcommand, wrong_arguments
 from quorumcache.redis_store.executor.eviction import POLICIES
 from quorumcache.redis_store.globs import Glob
 
@@ -19,7 +19,7 @@ _EVENTS: Final = "notify-keyspace-events"
 
 
 @command("config", -2, "admin loading stale separate", group="server", summary="Shows and changes settings: GET, SET.")
-async def config(call: Call) -> object:
+async def config(call: CommandCall) -> object:
     gateway, words = call.session.gateway, call.arguments[2:]
     match subcommand := shown(call.arguments[1]).upper():
         case "GET" if words:
@@ -37,7 +37,7 @@ async def config(call: Call) -> object:
         case "RESETSTAT" if not words:
             gateway.reset_counts()
         case "REWRITE":
-            raise Fault("ERR The server is running without a config file")
+            raise ErrorReply("ERR The server is running without a config file")
         case "GET" | "SET" | "RESETSTAT":
             raise wrong_arguments(f"config|{subcommand}")
         case _:
@@ -65,14 +65,14 @@ def _settings_of(gateway: SharedState) -> dict[str, str]:
     return {name: str(value) for name, value in values.items()}
 
 
-async def _set(call: Call, wanted: dict[str, str]) -> None:
+async def _set(call: CommandCall, wanted: dict[str, str]) -> None:
     """Change all of the settings, or none."""
     gateway, changes = call.session.gateway, []
     for name, text in wanted.items():
         try:
             changes += _changes(gateway, name, text)
         except ValueError as error:
-            raise Fault(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {error}") from None
+            raise ErrorReply(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {error}") from None
     for owner, attribute, value in changes:
         setattr(owner, attribute, value)
     if _EVENTS in wanted and gateway.channels.patterns:
@@ -102,7 +102,7 @@ def _changes(gateway: SharedState, name: str, text: str) -> list[tuple[object, s
             return [(gateway, "idle_s", _within(text, 0, 1 << 31))]
     present = _settings_of(gateway).get(name)
     if present is None:
-        raise Fault(f"ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
+        raise ErrorReply(f"ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
     if text.lower() != present:
         raise ValueError("can't set immutable config: see quorumcache gateway --help and quorumcache node --help")
     return []

@@ -5,19 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorumcache.gateway.redis.execution.table import (
-    ALL_KEYS,
-    ONE_KEY,
-    Call,
-    atomic,
-)
+from quorumcache.gateway.redis.execution.table import ALL_KEYS, ONE_KEY, CommandCall, atomic
 from quorumcache.gateway.redis.protocol.numbers import (
     deadline_ms,
 )
-from quorumcache.redis_store.errors import (
-    Fault,
-    shown,
-)
+from quorumcache.redis_store.errors import ErrorReply, shown
 from quorumcache.redis_store.keyspace.keys import Keys
 
 CONDITIONS: Final = (b"NX", b"XX", b"GT", b"LT")
@@ -28,12 +20,12 @@ def conditions_of(words: list[bytes]) -> set[bytes]:
     """Parse the options of EXPIRE."""
     for word in words:
         if word.upper() not in CONDITIONS:
-            raise Fault(f"ERR Unsupported option {shown(word)}")
+            raise ErrorReply(f"ERR Unsupported option {shown(word)}")
     conditions = {word.upper() for word in words}
     if b"NX" in conditions and len(conditions) > 1:
-        raise Fault("ERR NX and XX, GT or LT options at the same time are not compatible")
+        raise ErrorReply("ERR NX and XX, GT or LT options at the same time are not compatible")
     if {b"GT", b"LT"} <= conditions:
-        raise Fault("ERR GT and LT options at the same time are not compatible")
+        raise ErrorReply("ERR GT and LT options at the same time are not compatible")
     return conditions
 
 
@@ -55,7 +47,7 @@ def expiry_reply(name: str, at_ms: int, now_ms: int, rounding_ms: int = 500) -> 
 
 @_generic("del", -2, "write divisible counts_keys", ALL_KEYS, summary="Deletes keys.")
 @_generic("unlink", -2, "write fast divisible counts_keys", ALL_KEYS, summary="Deletes keys: the same as DEL here.")
-def del_(call: Call, keys: Keys) -> object:
+def del_(call: CommandCall, keys: Keys) -> object:
     found = [key for key in dict.fromkeys(call.arguments[1:]) if keys.delete(key)]
     for key in found:
         keys.notify("del", key)
@@ -70,12 +62,12 @@ def del_(call: Call, keys: Keys) -> object:
     ALL_KEYS,
     summary="Counts the keys that exist, and marks them as used.",
 )
-def exists(call: Call, keys: Keys) -> object:
+def exists(call: CommandCall, keys: Keys) -> object:
     return sum(keys.kind(key) is not None for key in call.arguments[1:])
 
 
 @_generic("type", 2, "readonly fast", ONE_KEY, summary="Returns the type of a key.")
-def type_(call: Call, keys: Keys) -> object:
+def type_(call: CommandCall, keys: Keys) -> object:
     return keys.kind(call.arguments[1]) or "none"
 
 
@@ -83,7 +75,7 @@ def type_(call: Call, keys: Keys) -> object:
 @_generic("pttl", 2, "readonly fast", ONE_KEY, summary="Returns a key's time to live in milliseconds.")
 @_generic("expiretime", 2, "readonly fast", ONE_KEY, summary="Returns when a key expires, in seconds.")
 @_generic("pexpiretime", 2, "readonly fast", ONE_KEY, summary="Returns when a key expires, in milliseconds.")
-def ttl(call: Call, keys: Keys) -> object:
+def ttl(call: CommandCall, keys: Keys) -> object:
     key = call.arguments[1]
     return expiry_reply(call.command.name, keys.expires_at_us(key) // 1000, keys.now_ms) if keys.kind(key) else -2
 
@@ -92,7 +84,7 @@ def ttl(call: Call, keys: Keys) -> object:
 @_generic("pexpire", -3, "write fast", ONE_KEY, summary="Sets a key's time to live in milliseconds.")
 @_generic("expireat", -3, "write fast", ONE_KEY, summary="Sets when a key expires, in seconds.")
 @_generic("pexpireat", -3, "write fast", ONE_KEY, summary="Sets when a key expires, in milliseconds.")
-def expire(call: Call, keys: Keys) -> object:
+def expire(call: CommandCall, keys: Keys) -> object:
     _, key, word, *options = call.arguments
     conditions, at_ms = conditions_of(options), deadline_ms(call.command.name, word, keys.now_ms)
     if conditions:
@@ -105,7 +97,7 @@ def expire(call: Call, keys: Keys) -> object:
 
 
 @_generic("persist", 2, "write fast", ONE_KEY, summary="Removes a key's expiry time.")
-def persist(call: Call, keys: Keys) -> object:
+def persist(call: CommandCall, keys: Keys) -> object:
     key = call.arguments[1]
     if not keys.expires_at_us(key):
         return 0

@@ -9,11 +9,7 @@ from typing import Final
 from quorumcache.gateway.redis.commands.generic import CONDITIONS, expiry_reply, may_expire
 from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
 from quorumcache.gateway.redis.commands.strings import as_float, checked_sum, float_words, pairs_of
-from quorumcache.gateway.redis.execution.table import (
-    ONE_KEY,
-    Call,
-    atomic,
-)
+from quorumcache.gateway.redis.execution.table import ONE_KEY, CommandCall, atomic
 from quorumcache.gateway.redis.protocol.encoding import OK, Pairs
 from quorumcache.gateway.redis.protocol.numbers import (
     DEADLINES,
@@ -21,10 +17,7 @@ from quorumcache.gateway.redis.protocol.numbers import (
     integer,
     negatable,
 )
-from quorumcache.redis_store.errors import (
-    SYNTAX,
-    Fault,
-)
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply
 from quorumcache.redis_store.keyspace.hashes import in_order, open_hash
 from quorumcache.redis_store.keyspace.items import read_items
 from quorumcache.redis_store.keyspace.keys import Keys
@@ -42,13 +35,13 @@ def field_of(keys: Keys, key: bytes, name: bytes) -> bytes | None:
     return read_items(keys, key, HASH).values([name])[0]
 
 
-def _all(call: Call, keys: Keys) -> dict[bytes, bytes]:
+def _all(call: CommandCall, keys: Keys) -> dict[bytes, bytes]:
     return read_items(keys, call.arguments[1], HASH).all()
 
 
 @_hash("hset", -4, "write denyoom fast", summary="Sets the values of fields.")
 @_hash("hmset", -4, "write denyoom fast", summary="Sets the values of fields.")
-def hset(call: Call, keys: Keys) -> object:
+def hset(call: CommandCall, keys: Keys) -> object:
     items = dict(pairs_of(call, 2))
     found = open_hash(keys, call.arguments[1], items)
     added = sum(found.set(name, value) for name, value in items.items())
@@ -57,7 +50,7 @@ def hset(call: Call, keys: Keys) -> object:
 
 
 @_hash("hsetnx", 4, "write denyoom fast", summary="Sets a field that does not exist.")
-def hsetnx(call: Call, keys: Keys) -> object:
+def hsetnx(call: CommandCall, keys: Keys) -> object:
     _, key, name, value = call.arguments
     found = open_hash(keys, key)
     if is_new := found.set(name, value):
@@ -66,7 +59,7 @@ def hsetnx(call: Call, keys: Keys) -> object:
 
 
 @_hash("hincrby", 4, "write denyoom fast", summary="Increments the integer value of a field.")
-def hincrby(call: Call, keys: Keys) -> object:
+def hincrby(call: CommandCall, keys: Keys) -> object:
     by = integer(call.arguments[3])
     return int(
         _change(call, keys, lambda old: b"%d" % checked_sum(integer(old, "ERR hash value is not an integer"), by))
@@ -74,12 +67,12 @@ def hincrby(call: Call, keys: Keys) -> object:
 
 
 @_hash("hincrbyfloat", 4, "write denyoom fast", summary="Increments a field's decimal value.")
-def hincrbyfloat(call: Call, keys: Keys) -> object:
+def hincrbyfloat(call: CommandCall, keys: Keys) -> object:
     by = as_float(call.arguments[3], if_infinite="ERR value is NaN or Infinity")
     return _change(call, keys, lambda old: float_words(as_float(old, "ERR hash value is not a float"), by))
 
 
-def _change(call: Call, keys: Keys, add: Callable[[bytes], bytes]) -> bytes:
+def _change(call: CommandCall, keys: Keys, add: Callable[[bytes], bytes]) -> bytes:
     found, name = open_hash(keys, call.arguments[1]), call.arguments[2]
     old = found.field(name)
     total = add(old.value if old else b"0")
@@ -89,7 +82,7 @@ def _change(call: Call, keys: Keys, add: Callable[[bytes], bytes]) -> bytes:
 
 
 @_hash("hdel", -3, "write fast", summary="Removes fields.")
-def hdel(call: Call, keys: Keys) -> object:
+def hdel(call: CommandCall, keys: Keys) -> object:
     _, key, *names = call.arguments
     found = open_hash(keys, key, names)
     if removed := sum(map(found.delete, names)):
@@ -98,43 +91,43 @@ def hdel(call: Call, keys: Keys) -> object:
 
 
 @_hash("hget", 3, "readonly fast", summary="Returns the value of a field.")
-def hget(call: Call, keys: Keys) -> object:
+def hget(call: CommandCall, keys: Keys) -> object:
     return field_of(keys, *call.arguments[1:])
 
 
 @_hash("hmget", -3, "readonly fast", summary="Returns the values of fields.")
-def hmget(call: Call, keys: Keys) -> object:
+def hmget(call: CommandCall, keys: Keys) -> object:
     _, key, *names = call.arguments
     return read_items(keys, key, HASH).values(names)
 
 
 @_hash("hexists", 3, "readonly fast", summary="Tells whether a field exists.")
-def hexists(call: Call, keys: Keys) -> object:
+def hexists(call: CommandCall, keys: Keys) -> object:
     return int(field_of(keys, *call.arguments[1:]) is not None)
 
 
 @_hash("hstrlen", 3, "readonly fast", summary="Returns the length of a field's value.")
-def hstrlen(call: Call, keys: Keys) -> object:
+def hstrlen(call: CommandCall, keys: Keys) -> object:
     return len(field_of(keys, *call.arguments[1:]) or b"")
 
 
 @_hash("hlen", 2, "readonly fast", summary="Returns the number of fields.")
-def hlen(call: Call, keys: Keys) -> object:
+def hlen(call: CommandCall, keys: Keys) -> object:
     return len(read_items(keys, call.arguments[1], HASH))
 
 
 @_hash("hgetall", 2, "readonly", summary="Returns all fields and values.")
-def hgetall(call: Call, keys: Keys) -> object:
+def hgetall(call: CommandCall, keys: Keys) -> object:
     return _all(call, keys)
 
 
 @_hash("hkeys", 2, "readonly", summary="Returns all fields.")
-def hkeys(call: Call, keys: Keys) -> object:
+def hkeys(call: CommandCall, keys: Keys) -> object:
     return list(_all(call, keys))
 
 
 @_hash("hvals", 2, "readonly", summary="Returns all values.")
-def hvals(call: Call, keys: Keys) -> object:
+def hvals(call: CommandCall, keys: Keys) -> object:
     return list(_all(call, keys).values())
 
 
@@ -142,7 +135,7 @@ def random_count(options: list[bytes]) -> int:
     """Parse the options of HRANDFIELD, and return how many fields they ask for."""
     count = negatable(options[0]) if options else 1
     if [option.upper() for option in options[1:]] not in ([], [b"WITHVALUES"]):
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     return count
 
 
@@ -154,7 +147,7 @@ def random_reply(options: list[bytes], items: Sequence[tuple[bytes, bytes | None
 
 
 @_hash("hrandfield", -2, "readonly", summary="Returns random fields.")
-def hrandfield(call: Call, keys: Keys) -> object:
+def hrandfield(call: CommandCall, keys: Keys) -> object:
     _, key, *options = call.arguments
     count, fields = random_count(options), open_hash(keys, key).fields
     picked = fields.items_at(random_positions(keys.random, len(fields), count))
@@ -163,7 +156,7 @@ def hrandfield(call: Call, keys: Keys) -> object:
 
 
 @_hash("hscan", -3, "readonly", summary="Lists fields and values page by page.")
-def hscan(call: Call, keys: Keys) -> object:
+def hscan(call: CommandCall, keys: Keys) -> object:
     cursor_of(call.arguments[2])
     found = open_hash(keys, call.arguments[1])
     if not found.tree:
@@ -176,9 +169,9 @@ def hscan(call: Call, keys: Keys) -> object:
 def _names(words: list[bytes], bad_count: str = "ERR Number of fields must be a positive integer") -> list[bytes]:
     """Parse `FIELDS count name...`."""
     if words[0].upper() != b"FIELDS":
-        raise Fault("ERR Mandatory argument FIELDS is missing or not at the right position")
+        raise ErrorReply("ERR Mandatory argument FIELDS is missing or not at the right position")
     if at_least(1, words[1], bad_count) != len(words) - 2:
-        raise Fault("ERR The `numfields` parameter must match the number of arguments")
+        raise ErrorReply("ERR The `numfields` parameter must match the number of arguments")
     return words[2:]
 
 
@@ -186,14 +179,14 @@ def _names(words: list[bytes], bad_count: str = "ERR Number of fields must be a 
 @_hash("hpexpire", -6, "write denyoom fast", summary="Sets the time to live of fields in milliseconds.")
 @_hash("hexpireat", -6, "write denyoom fast", summary="Sets when fields expire, in seconds.")
 @_hash("hpexpireat", -6, "write denyoom fast", summary="Sets when fields expire, in milliseconds.")
-def hexpire(call: Call, keys: Keys) -> object:
+def hexpire(call: CommandCall, keys: Keys) -> object:
     _, key, word, *words = call.arguments
     found, (unit_ms, is_absolute) = open_hash(keys, key), DEADLINES[call.command.name[1:]]
     if integer(word) < 0:
-        raise Fault("ERR invalid expire time, must be >= 0")
+        raise ErrorReply("ERR invalid expire time, must be >= 0")
     at_ms = integer(word) * unit_ms + (0 if is_absolute else keys.now_ms)
     if at_ms > _TIME_MS_MAX:
-        raise Fault(f"ERR invalid expire time in '{call.command.name}' command")
+        raise ErrorReply(f"ERR invalid expire time in '{call.command.name}' command")
     conditions = {words.pop(0).upper()} if words[0].upper() in CONDITIONS else set()
     names, replies = _names(words, "ERR Parameter `numFields` should be greater than 0"), []
     found.fields.prefetch(names)
@@ -216,7 +209,7 @@ def hexpire(call: Call, keys: Keys) -> object:
 @_hash("hpttl", -5, "readonly fast", summary="Returns the time to live of fields in milliseconds.")
 @_hash("hexpiretime", -5, "readonly fast", summary="Returns when fields expire, in seconds.")
 @_hash("hpexpiretime", -5, "readonly fast", summary="Returns when fields expire, in milliseconds.")
-def httl(call: Call, keys: Keys) -> object:
+def httl(call: CommandCall, keys: Keys) -> object:
     found = open_hash(keys, call.arguments[1], call.arguments[4:])
     return [
         expiry_reply(call.command.name[1:], field.expires_at_ms, keys.now_ms, 999) if field else _NO_FIELD
@@ -225,7 +218,7 @@ def httl(call: Call, keys: Keys) -> object:
 
 
 @_hash("hpersist", -5, "write fast", summary="Removes the expiry time of fields.")
-def hpersist(call: Call, keys: Keys) -> object:
+def hpersist(call: CommandCall, keys: Keys) -> object:
     found, replies = open_hash(keys, call.arguments[1], call.arguments[4:]), []
     for name in _names(call.arguments[2:]):
         field = found.field(name)

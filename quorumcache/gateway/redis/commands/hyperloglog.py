@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from quorumcache.gateway.redis.execution.table import ALL_KEYS, ONE_KEY, Call, atomic
+from quorumcache.gateway.redis.execution.table import ALL_KEYS, ONE_KEY, CommandCall, atomic
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.redis_store.structures.hyperloglog import REGISTERS, add, estimate, pack, unpack
@@ -26,7 +26,7 @@ def _save(keys: Keys, key: bytes, registers: bytearray) -> None:
 
 
 @_command("pfadd", -2, "write denyoom fast", ONE_KEY, summary="Adds items to a HyperLogLog.")
-def pfadd(call: Call, keys: Keys) -> int:
+def pfadd(call: CommandCall, keys: Keys) -> int:
     _, key, *items = call.arguments
     registers = _merged(keys, [key])
     before = registers.copy()
@@ -39,11 +39,11 @@ def pfadd(call: Call, keys: Keys) -> int:
 
 
 @_command("pfcount", -2, "readonly", ALL_KEYS, summary="Estimates the number of different items in HyperLogLogs.")
-def pfcount(call: Call, keys: Keys) -> int:
+def pfcount(call: CommandCall, keys: Keys) -> int:
     return estimate(_merged(keys, call.arguments[1:]))
 
 
 @_command("pfmerge", -2, "write denyoom", ALL_KEYS, summary="Adds the items of other HyperLogLogs to the first.")
-def pfmerge(call: Call, keys: Keys) -> object:
+def pfmerge(call: CommandCall, keys: Keys) -> object:
     _save(keys, call.arguments[1], _merged(keys, call.arguments[1:]))
     return OK

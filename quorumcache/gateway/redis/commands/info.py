@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from quorumcache.gateway.redis.execution.table import Call, atomic, command, plain
+from quorumcache.gateway.redis.execution.table import CommandCall, atomic, command, plain
 from quorumcache.gateway.redis.protocol import REDIS_VERSION
-from quorumcache.gateway.redis.state.counts import Totals
+from quorumcache.gateway.redis.state.counts import InfoTotals
 from quorumcache.gateway.redis.state.shared import SharedState
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.telemetry.timings import BOUNDS_S
@@ -36,12 +36,12 @@ _Facts = dict[str, object]
 
 
 @command("time", 1, "fast loading stale in_scripts", group="server", summary="Returns the cluster's time.")
-def time_(call: Call) -> object:
+def time_(call: CommandCall) -> object:
     seconds, microseconds = divmod(call.session.gateway.client.time_us, 1_000_000)
     return [b"%d" % seconds, b"%d" % microseconds]
 
 
-def _server(gateway: SharedState, _totals: Totals) -> _Facts:
+def _server(gateway: SharedState, _totals: InfoTotals) -> _Facts:
     configuration, uptime_s = gateway.client.configuration, int(time.monotonic() - gateway.began_s)
     return {
         "redis_version": REDIS_VERSION,
@@ -59,11 +59,11 @@ def _server(gateway: SharedState, _totals: Totals) -> _Facts:
     }
 
 
-def _clients(_gateway: SharedState, totals: Totals) -> _Facts:
+def _clients(_gateway: SharedState, totals: InfoTotals) -> _Facts:
     return {name: totals.numbers[name] for name in _OF_CLIENTS}
 
 
-def _memory(gateway: SharedState, _totals: Totals) -> _Facts:
+def _memory(gateway: SharedState, _totals: InfoTotals) -> _Facts:
     facts: _Facts = {}
     if (memory := gateway.memory.value) is not None:
         for name, size in (("used_memory", memory.used_bytes), ("maxmemory", memory.limit_bytes)):
@@ -77,7 +77,7 @@ def _memory(gateway: SharedState, _totals: Totals) -> _Facts:
     }
 
 
-def _stats(gateway: SharedState, totals: Totals) -> _Facts:
+def _stats(gateway: SharedState, totals: InfoTotals) -> _Facts:
     return {
         **{name: number for name, number in totals.numbers.items() if name not in (*_OF_CLIENTS, *_OF_PROCESSOR)},
         "pubsub_channels": len(gateway.channels.channels),
@@ -90,7 +90,7 @@ def _stats(gateway: SharedState, totals: Totals) -> _Facts:
     }
 
 
-def _commands(_gateway: SharedState, totals: Totals) -> _Facts:
+def _commands(_gateway: SharedState, totals: InfoTotals) -> _Facts:
     facts: _Facts = {}
     for name in sorted({*totals.calls, *totals.rejected}):
         calls = totals.calls.get(name, 0)
@@ -102,7 +102,7 @@ def _commands(_gateway: SharedState, totals: Totals) -> _Facts:
     return facts
 
 
-def _latencies(_gateway: SharedState, totals: Totals) -> _Facts:
+def _latencies(_gateway: SharedState, totals: InfoTotals) -> _Facts:
     return {
         f"latency_percentiles_usec_{name}": ",".join(
             f"p{percent:g}={1e6 * min(histogram.bound_s(percent / 100), BOUNDS_S[-1]):.3f}" for percent in _PERCENTILES
@@ -111,7 +111,7 @@ def _latencies(_gateway: SharedState, totals: Totals) -> _Facts:
     }
 
 
-def _keyspace(gateway: SharedState, _totals: Totals) -> _Facts:
+def _keyspace(gateway: SharedState, _totals: InfoTotals) -> _Facts:
     return {
         f"db{number}": f"keys={found.keys_count},expires={round(found.expiring_count)},"
         f"avg_ttl={round(found.lifetimes_ms / found.expiring_count) if found.expiring_count else 0}"
@@ -119,7 +119,7 @@ def _keyspace(gateway: SharedState, _totals: Totals) -> _Facts:
     }
 
 
-def _nodes(gateway: SharedState, _totals: Totals) -> _Facts:
+def _nodes(gateway: SharedState, _totals: InfoTotals) -> _Facts:
     configuration, unreachable = gateway.client.configuration, gateway.client.unreachable
     return {
         "f": configuration.f,
@@ -130,7 +130,7 @@ def _nodes(gateway: SharedState, _totals: Totals) -> _Facts:
 
 
 #: The sections of INFO. Redis does not have the last one, or the names that start with quorumcache_.
-_SECTIONS: Final[dict[str, Callable[[SharedState, Totals], _Facts]]] = {
+_SECTIONS: Final[dict[str, Callable[[SharedState, InfoTotals], _Facts]]] = {
     "Server": _server,
     "Clients": _clients,
     "Memory": _memory,
@@ -147,14 +147,14 @@ _SECTIONS: Final[dict[str, Callable[[SharedState, Totals], _Facts]]] = {
 }
 
 
-def _sections_of(call: Call) -> list[str]:
+def _sections_of(call: CommandCall) -> list[str]:
     wanted = {word.lower().decode("ascii", "replace") for word in call.arguments[1:]} or {"default"}
     if wanted & {"all", "everything"}:
         return list(_SECTIONS)
     return [name for name in _SECTIONS if name.lower() in wanted or ("default" in wanted and name not in _ON_REQUEST)]
 
 
-def _report(call: Call) -> bytes:
+def _report(call: CommandCall) -> bytes:
     gateway, sections = call.session.gateway, []
     totals = gateway.totals()
     for other in gateway.others.totals() if gateway.others else ():
@@ -167,12 +167,12 @@ def _report(call: Call) -> bytes:
 
 
 @atomic("info", -1, "loading stale", group="server", summary="Describes the gateway and its cluster.")
-def info_inside(call: Call, _keys: Keys) -> object:
+def info_inside(call: CommandCall, _keys: Keys) -> object:
     return _report(call)
 
 
 @plain("info")
-async def info(call: Call) -> object:
+async def info(call: CommandCall) -> object:
     """Do the same as INFO in a transaction or script, but first renew the figures that only the nodes know."""
     gateway, sections = call.session.gateway, _sections_of(call)
     slow = {"Keyspace": gateway.keyspace.refresh, "Memory": gateway.memory.refresh}

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from quorumcache.gateway.redis.execution.table import COMMANDS, OWN_FLAGS, Call, Command, command
-from quorumcache.redis_store.errors import Fault, unknown_subcommand, wrong_arguments
+from quorumcache.gateway.redis.execution.table import COMMANDS, OWN_FLAGS, Command, CommandCall, command
+from quorumcache.redis_store.errors import ErrorReply, unknown_subcommand, wrong_arguments
 
 _READ: Final = "RO access"
 _CHANGE: Final = "RW access update"
@@ -121,7 +121,7 @@ def _described(each: Command) -> list[Any]:
 @command(
     "command", -1, "loading stale", group="server", summary="Describes commands: COUNT, INFO, DOCS, LIST, GETKEYS."
 )
-def command_(call: Call) -> object:
+def command_(call: CommandCall) -> object:
     subcommand, words = b"".join(call.arguments[1:2]).upper(), call.arguments[2:]
     named = [COMMANDS.get(word.lower()) for word in words or COMMANDS]
     if subcommand == b"INFO" or len(call.arguments) == 1:
@@ -138,12 +138,12 @@ def command_(call: Call) -> object:
     if subcommand == b"GETKEYS" and words:
         each = named[0]
         if each is None:
-            raise Fault("ERR Invalid command specified")
+            raise ErrorReply("ERR Invalid command specified")
         if each.check(words) is not None:
-            raise Fault("ERR Invalid number of arguments specified for command")
+            raise ErrorReply("ERR Invalid number of arguments specified for command")
         keys = each.keys_of(words)
         if not keys and each.group != "scripting":
-            raise Fault("ERR The command has no key arguments")
+            raise ErrorReply("ERR The command has no key arguments")
         return keys
     if subcommand in (b"COUNT", b"LIST", b"GETKEYS"):
         raise wrong_arguments(f"command|{subcommand.decode()}")

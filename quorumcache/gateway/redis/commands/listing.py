@@ -13,24 +13,16 @@ from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.commands.picking import cursor_of, scan_options
 from quorumcache.gateway.redis.execution.jobs import run_function
-from quorumcache.gateway.redis.execution.table import (
-    Call,
-    atomic,
-    plain,
-)
+from quorumcache.gateway.redis.execution.table import CommandCall, atomic, plain
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.unavailable import is_unavailable
 from quorumcache.redis_store.database import STRING, Database, check_written
-from quorumcache.redis_store.errors import (
-    SYNTAX,
-    Fault,
-    fault_of,
-)
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply, fault_of
 from quorumcache.redis_store.globs import Glob
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.redis_store.keyspace.view import names_of
 from quorumcache.redis_store.listings import (
-    Listing,
+    DatabaseListing,
     all_keys,
     keys_of_shards,
     listings_of,
@@ -43,9 +35,9 @@ _TYPE_READS_MAX: Final = 16
 _CURSOR_BITS: Final = 17
 
 
-def _flushed(call: Call) -> list[Database]:
+def _flushed(call: CommandCall) -> list[Database]:
     if [word.upper() for word in call.arguments[1:]] not in ([], [b"SYNC"], [b"ASYNC"]):
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     return [call.database] if call.command.name == "flushdb" else list(call.session.gateway.databases.values())
 
 
@@ -53,12 +45,12 @@ def _flushed(call: Call) -> list[Database]:
 
 
 @atomic("keys", 2, "readonly", group="generic", summary="Returns the keys that match a pattern.")
-def keys_inside(call: Call, keys: Keys) -> object:
+def keys_inside(call: CommandCall, keys: Keys) -> object:
     return keys.matching(call.arguments[1])
 
 
 @atomic("scan", -2, "readonly", group="generic", summary="Lists keys page by page.")
-def scan_inside(call: Call, keys: Keys) -> object:
+def scan_inside(call: CommandCall, keys: Keys) -> object:
     cursor_of(call.arguments[1])
     options = scan_options(call.arguments[2:], b"TYPE")
     return [
@@ -68,18 +60,18 @@ def scan_inside(call: Call, keys: Keys) -> object:
 
 
 @atomic("dbsize", 1, "readonly fast", group="server", summary="Lists and counts the keys of the database.")
-def dbsize_inside(call: Call, keys: Keys) -> object:
+def dbsize_inside(call: CommandCall, keys: Keys) -> object:
     return len(keys.matching(b"*"))
 
 
 @atomic("randomkey", 1, "readonly", group="generic", summary="Returns a random key.")
-def randomkey_inside(call: Call, keys: Keys) -> object:
+def randomkey_inside(call: CommandCall, keys: Keys) -> object:
     return keys.random.choice(found) if (found := keys.matching(b"*")) else None
 
 
 @atomic("flushdb", -1, "write", group="server", summary="Deletes all keys of the database.")
 @atomic("flushall", -1, "write", group="server", summary="Deletes all keys of all databases.")
-def flush_inside(call: Call, keys: Keys) -> object:
+def flush_inside(call: CommandCall, keys: Keys) -> object:
     for each in map(keys.of, _flushed(call)):
         for key in each.matching(b"*"):
             each.delete(key)
@@ -91,12 +83,12 @@ def flush_inside(call: Call, keys: Keys) -> object:
 
 
 @plain("keys")
-async def keys_(call: Call) -> object:
+async def keys_(call: CommandCall) -> object:
     return sorted(set(await all_keys(call.database, call.arguments[1])))
 
 
 @plain("scan")
-async def scan(call: Call) -> object:
+async def scan(call: CommandCall) -> object:
     """Return the keys of whole shards. The cursor names the next shard, so it is valid at any gateway, at any time."""
     cursor, options = cursor_of(call.arguments[1]), scan_options(call.arguments[2:], b"TYPE")
     glob, configuration = Glob(options.pattern), call.database.strings.configuration
@@ -115,7 +107,7 @@ async def scan(call: Call) -> object:
     return [b"0", found]
 
 
-async def _of_kind(listing: Listing, keys: list[bytes], kind: str | None) -> list[bytes]:
+async def _of_kind(listing: DatabaseListing, keys: list[bytes], kind: str | None) -> list[bytes]:
     part, found = listing.part, []
     if kind is None or listing.kind != STRING or not part.is_exact:
         return keys if kind in (None, listing.kind) else []
@@ -129,12 +121,12 @@ async def _of_kind(listing: Listing, keys: list[bytes], kind: str | None) -> lis
 
 
 @plain("dbsize")
-async def dbsize(call: Call) -> object:
+async def dbsize(call: CommandCall) -> object:
     return sum([len(page) async for page in pages_of_keys(call.database)])
 
 
 @plain("randomkey")
-async def randomkey(call: Call) -> object:
+async def randomkey(call: CommandCall) -> object:
     """Return a random key of the first page with keys. So keys do not all have the same chance."""
     async for page in pages_of_keys(call.database):
         if page:
@@ -143,7 +135,7 @@ async def randomkey(call: Call) -> object:
 
 
 @plain("flushdb", "flushall")
-async def flush(call: Call) -> object:
+async def flush(call: CommandCall) -> object:
     has_begun = False
     try:
         for database in _flushed(call):
@@ -153,14 +145,14 @@ async def flush(call: Call) -> object:
                     has_begun |= bool(keys)
                     await _delete_all(call, part, kind, space, keys)
             call.session.gateway.notifications.committed([(database.number, b"", b"flushdb", call.session.id)], {})
-    except (Fault, QuorumCacheError) as error:
-        if has_begun and is_unavailable(error if isinstance(error, Fault) else fault_of(error)):
-            raise Fault(f"OUTCOMEUNKNOWN some keys may be deleted. One of the errors: {error}") from None
+    except (ErrorReply, QuorumCacheError) as error:
+        if has_begun and is_unavailable(error if isinstance(error, ErrorReply) else fault_of(error)):
+            raise ErrorReply(f"OUTCOMEUNKNOWN some keys may be deleted. One of the errors: {error}") from None
         raise
     return OK
 
 
-async def _delete_all(call: Call, part: Database, kind: str, space: Operations, keys: list[bytes]) -> None:
+async def _delete_all(call: CommandCall, part: Database, kind: str, space: Operations, keys: list[bytes]) -> None:
     if kind == STRING and part.is_exact:
         await asyncio.gather(*(_delete(call, part, key) for key in keys))
     else:
@@ -168,7 +160,7 @@ async def _delete_all(call: Call, part: Database, kind: str, space: Operations, 
         check_written(await run_pipeline(space, [space.write_request(slot, DELETE) for slot in slots]))
 
 
-async def _delete(call: Call, part: Database, key: bytes) -> None:
+async def _delete(call: CommandCall, part: Database, key: bytes) -> None:
     """Delete a key through the executor, which frees its pages."""
     await run_function(
         call.session, names_of(part, [key]), lambda view: Keys(view, part, 0, 0).delete(key), is_write=True

@@ -8,17 +8,11 @@ from itertools import islice
 from typing import Final
 
 from quorumcache.gateway.redis.commands.paged import KEYS_BEFORE_TIMEOUT, TWO_KEYS, is_first_of, pop_from_any, timeout_s
-from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic, counted_keys
+from quorumcache.gateway.redis.execution.table import ONE_KEY, CommandCall, atomic, counted_keys
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, OK
 from quorumcache.gateway.redis.protocol.numbers import at_least, index_range, integer, negatable
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.redis_store.errors import (
-    NO_SUCH_KEY,
-    NOT_POSITIVE,
-    SYNTAX,
-    Fault,
-    wrong_arguments,
-)
+from quorumcache.redis_store.errors import NO_SUCH_KEY, NOT_POSITIVE, SYNTAX, ErrorReply, wrong_arguments
 from quorumcache.redis_store.keyspace.keys import Blocked, Keys, Value
 from quorumcache.redis_store.keyspace.trees import store
 from quorumcache.redis_store.structures.tree import PagedList
@@ -40,7 +34,7 @@ def open_list(keys: Keys, key: bytes) -> tuple[Value, PagedList]:
 @_command("rpush", -3, "write denyoom fast", ONE_KEY, summary="Appends items to a list.")
 @_command("lpushx", -3, "write denyoom fast", ONE_KEY, summary="Prepends items to a list that exists.")
 @_command("rpushx", -3, "write denyoom fast", ONE_KEY, summary="Appends items to a list that exists.")
-def push(call: Call, keys: Keys) -> int:
+def push(call: CommandCall, keys: Keys) -> int:
     _, key, *new = call.arguments
     if call.command.name.endswith("x") and keys.find(key, "list") is None:
         return 0
@@ -66,7 +60,7 @@ def _pop(keys: Keys, key: bytes, is_left: bool, count: int) -> list[bytes]:
 
 @_command("lpop", -2, "write fast", ONE_KEY, summary="Removes and returns the first items of a list.")
 @_command("rpop", -2, "write fast", ONE_KEY, summary="Removes and returns the last items of a list.")
-def pop(call: Call, keys: Keys) -> object:
+def pop(call: CommandCall, keys: Keys) -> object:
     _, key, *options = call.arguments
     if len(options) > 1:
         raise wrong_arguments(call.command.name)
@@ -79,7 +73,7 @@ def pop(call: Call, keys: Keys) -> object:
 
 @_command("blpop", -3, "write blocking", KEYS_BEFORE_TIMEOUT, summary="Waits for the first item of any of some lists.")
 @_command("brpop", -3, "write blocking", KEYS_BEFORE_TIMEOUT, summary="Waits for the last item of any of some lists.")
-def blocking_pop(call: Call, keys: Keys) -> object:
+def blocking_pop(call: CommandCall, keys: Keys) -> object:
     names, wait_s = call.arguments[1:-1], timeout_s(call.arguments[-1], keys)
     for key in names:
         if popped := _pop(keys, key, call.command.name == "blpop", 1):
@@ -89,7 +83,7 @@ def blocking_pop(call: Call, keys: Keys) -> object:
 
 @_command("lmpop", -4, "write", counted_keys(1), summary="Pops items from the first list that has some.")
 @_command("blmpop", -5, "write blocking", counted_keys(2), summary="Waits for items of any of some lists.")
-def lmpop(call: Call, keys: Keys) -> object:
+def lmpop(call: CommandCall, keys: Keys) -> object:
     return pop_from_any(call, keys, _ENDS, _pop)
 
 
@@ -97,7 +91,7 @@ def lmpop(call: Call, keys: Keys) -> object:
 @_command("rpoplpush", 3, "write denyoom", TWO_KEYS, summary="Moves the last item of a list to the front of another.")
 @_command("blmove", 6, "write denyoom blocking", TWO_KEYS, summary="Waits for an item, then does LMOVE.")
 @_command("brpoplpush", 4, "write denyoom blocking", TWO_KEYS, summary="Waits for an item, then does RPOPLPUSH.")
-def move(call: Call, keys: Keys) -> object:
+def move(call: CommandCall, keys: Keys) -> object:
     _, source, destination, *options = call.arguments
     from_left, to_left = [is_first_of(word, _ENDS) for word in options[:2]] if len(options) > 1 else (False, True)
     wait_s = timeout_s(options[-1], keys) if "blocking" in call.command.flags else None
@@ -118,19 +112,19 @@ def move(call: Call, keys: Keys) -> object:
 
 
 @_command("llen", 2, "readonly fast", ONE_KEY, summary="Returns the length of a list.")
-def llen(call: Call, keys: Keys) -> int:
+def llen(call: CommandCall, keys: Keys) -> int:
     return len(open_list(keys, call.arguments[1])[1])
 
 
 @_command("lrange", 4, "readonly", ONE_KEY, summary="Returns a range of a list.")
-def lrange(call: Call, keys: Keys) -> object:
+def lrange(call: CommandCall, keys: Keys) -> object:
     first, last = map(integer, call.arguments[2:])
     _, items = open_list(keys, call.arguments[1])
     return items.values(*index_range(first, last, len(items)))
 
 
 @_command("ltrim", 4, "write", ONE_KEY, summary="Keeps only a range of a list.")
-def ltrim(call: Call, keys: Keys) -> object:
+def ltrim(call: CommandCall, keys: Keys) -> object:
     first, last = map(integer, call.arguments[2:])
     value, items = open_list(keys, call.arguments[1])
     if items:
@@ -147,21 +141,21 @@ def _position(word: bytes, length: int) -> int | None:
 
 
 @_command("lindex", 3, "readonly", ONE_KEY, summary="Returns the item at an index.")
-def lindex(call: Call, keys: Keys) -> object:
+def lindex(call: CommandCall, keys: Keys) -> object:
     _, items = open_list(keys, call.arguments[1])
     at = _position(call.arguments[2], len(items)) if items else None
     return None if at is None else items.values(at, at + 1)[0]
 
 
 @_command("lset", 4, "write denyoom", ONE_KEY, summary="Replaces the item at an index.")
-def lset(call: Call, keys: Keys) -> object:
+def lset(call: CommandCall, keys: Keys) -> object:
     _, key, index, item = call.arguments
     value, items = open_list(keys, key)
     if not items:
-        raise Fault(NO_SUCH_KEY)
+        raise ErrorReply(NO_SUCH_KEY)
     at = _position(index, len(items))
     if at is None:
-        raise Fault("ERR index out of range")
+        raise ErrorReply("ERR index out of range")
     items.replace(at, item)
     store(keys, value, items, "lset")
     return OK
@@ -178,7 +172,7 @@ def _matches(items: PagedList, wanted: bytes, *, reverse: bool = False, within: 
 
 
 @_command("linsert", 5, "write denyoom", ONE_KEY, summary="Inserts an item before or after another.")
-def linsert(call: Call, keys: Keys) -> int:
+def linsert(call: CommandCall, keys: Keys) -> int:
     _, key, side, pivot, item = call.arguments
     is_after = is_first_of(side, (b"AFTER", b"BEFORE"))
     value, items = open_list(keys, key)
@@ -191,7 +185,7 @@ def linsert(call: Call, keys: Keys) -> int:
 
 
 @_command("lrem", 4, "write", ONE_KEY, summary="Removes the items that equal a value.")
-def lrem(call: Call, keys: Keys) -> int:
+def lrem(call: CommandCall, keys: Keys) -> int:
     count = negatable(call.arguments[2])
     value, items = open_list(keys, call.arguments[1])
     found = sorted(islice(_matches(items, call.arguments[3], reverse=count < 0), abs(count) or None))
@@ -203,14 +197,14 @@ def lrem(call: Call, keys: Keys) -> int:
 
 
 @_command("lpos", -3, "readonly", ONE_KEY, summary="Returns the indexes of the items that equal a value.")
-def lpos(call: Call, keys: Keys) -> object:
+def lpos(call: CommandCall, keys: Keys) -> object:
     rank, count, within = 1, None, 0
     words = Words(call.arguments[3:])
     while words:
         if words.accept(b"RANK", 1):
             rank = negatable(words.take())
             if not rank:
-                raise Fault(
+                raise ErrorReply(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
                     "or use negative to start from the end of the list"
                 )
@@ -219,7 +213,7 @@ def lpos(call: Call, keys: Keys) -> object:
         elif words.accept(b"MAXLEN", 1):
             within = at_least(0, words.take(), "ERR MAXLEN can't be negative")
         else:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
     _, items = open_list(keys, call.arguments[1])
     found = islice(_matches(items, call.arguments[2], reverse=rank < 0, within=within), abs(rank) - 1, None)
     return next(found, None) if count is None else list(islice(found, count or None))

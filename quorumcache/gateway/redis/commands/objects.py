@@ -5,20 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.gateway.redis.commands.sets import are_integers, members_of
-from quorumcache.gateway.redis.execution.table import (
-    Call,
-    atomic,
-)
+from quorumcache.gateway.redis.execution.table import CommandCall, atomic
 from quorumcache.gateway.redis.protocol.numbers import (
     integer,
 )
 from quorumcache.redis_store.database import STRING
-from quorumcache.redis_store.errors import (
-    SYNTAX,
-    Fault,
-    unknown_subcommand,
-    wrong_arguments,
-)
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply, unknown_subcommand, wrong_arguments
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.redis_store.records import head_of
 from quorumcache.redis_store.whole_values import HASH, SET
@@ -49,7 +41,7 @@ def _encoding(keys: Keys, key: bytes, kind: str) -> bytes:
 
 
 @atomic("object", -2, "readonly", _SECOND, group="generic", summary="Describes a key: ENCODING, IDLETIME, REFCOUNT.")
-def object_(call: Call, keys: Keys) -> object:
+def object_(call: CommandCall, keys: Keys) -> object:
     what = call.arguments[1].lower()
     if what == b"help":
         return ["OBJECT ENCODING <key>", "OBJECT IDLETIME <key>", "OBJECT REFCOUNT <key>"]
@@ -61,14 +53,14 @@ def object_(call: Call, keys: Keys) -> object:
     if (kind := _inspect(keys, key)) is None:
         return None
     if what == b"freq":
-        raise Fault("ERR An LFU maxmemory policy is not selected, access frequency not tracked.")
+        raise ErrorReply("ERR An LFU maxmemory policy is not selected, access frequency not tracked.")
     if what == b"idletime":
         return int(call.session.gateway.executor.eviction.idle_s(keys.slot(key)) or 0)
     return _encoding(keys, key, kind) if what == b"encoding" else 1
 
 
 @atomic("memory", -2, "readonly", _SECOND, group="server", summary="USAGE returns the bytes of a key and its value.")
-def memory(call: Call, keys: Keys) -> object:
+def memory(call: CommandCall, keys: Keys) -> object:
     _, what, *words = call.arguments
     if what.lower() == b"help":
         return ["MEMORY USAGE <key> [SAMPLES <count>]"]
@@ -78,7 +70,7 @@ def memory(call: Call, keys: Keys) -> object:
         raise wrong_arguments("memory|usage")
     key, *options = words
     if options and (len(options) != 2 or options[0].upper() != b"SAMPLES" or integer(options[1]) < 0):
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     if not _inspect(keys, key):
         return None
     return len(key) + keys.size_bytes(key)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorumcache.gateway.redis.execution.table import Call
+from quorumcache.gateway.redis.execution.table import CommandCall
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY
 from quorumcache.gateway.redis.protocol.numbers import at_least, double
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.redis_store.errors import SYNTAX, Fault
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply
 from quorumcache.redis_store.keyspace.keys import Blocked, Keys
 
 TWO_KEYS: Final = (1, 2, 1)
@@ -24,21 +24,21 @@ def timeout_s(word: bytes, keys: Keys) -> float:
 def checked_timeout_s(timeout_ms: float, keys: Keys) -> float:
     """Return a timeout in seconds, or raise Redis's error for it."""
     if timeout_ms < 0:
-        raise Fault("ERR timeout is negative")
+        raise ErrorReply("ERR timeout is negative")
     if timeout_ms + keys.now_ms >= 1 << 63:
-        raise Fault("ERR timeout is out of range")
+        raise ErrorReply("ERR timeout is out of range")
     return timeout_ms / 1000
 
 
 def is_first_of(word: bytes, choices: tuple[bytes, bytes]) -> bool:
     """Return whether `word` is the first of two options, such as LEFT and RIGHT. It has to be one of them."""
     if word.upper() not in choices:
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     return word.upper() == choices[0]
 
 
 def pop_from_any(
-    call: Call, keys: Keys, ends: tuple[bytes, bytes], pop: Callable[[Keys, bytes, bool, int], Sequence[object]]
+    call: CommandCall, keys: Keys, ends: tuple[bytes, bytes], pop: Callable[[Keys, bytes, bool, int], Sequence[object]]
 ) -> object:
     """Run LMPOP, ZMPOP or their blocking forms: `[timeout] numkeys key... end [COUNT count]`.
 

@@ -6,16 +6,11 @@ import random
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from quorumcache.gateway.redis.execution.table import (
-    Call,
-)
+from quorumcache.gateway.redis.execution.table import CommandCall
 from quorumcache.gateway.redis.protocol.numbers import (
     integer,
 )
-from quorumcache.redis_store.errors import (
-    SYNTAX,
-    Fault,
-)
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply
 from quorumcache.redis_store.globs import Glob
 from quorumcache.redis_store.structures.tree import PagedMap, Section
 
@@ -32,7 +27,7 @@ def random_positions(source: random.Random, length: int, count: int) -> list[int
     if count >= 0 or not length:
         return source.sample(range(length), min(abs(count), length))
     if count < -RANDOM_MAX:
-        raise Fault(f"ERR value is out of range: with repetitions, the limit is {RANDOM_MAX}")
+        raise ErrorReply(f"ERR value is out of range: with repetitions, the limit is {RANDOM_MAX}")
     return source.choices(range(length), k=-count)
 
 
@@ -53,25 +48,25 @@ def scan_options(words: list[bytes], extra: bytes = b"") -> ScanOptions:
         if option == extra == b"NOVALUES":
             has_values = False
         elif (given := next(rest, None)) is None:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
         elif option == b"MATCH":
             pattern = given
         elif option == extra == b"TYPE":
             kind = given.decode("ascii", "replace").lower()
         elif option != b"COUNT" or (count := integer(given)) < 1:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
     return ScanOptions(pattern, min(count, _SCANNED_MAX), kind, has_values)
 
 
 def cursor_of(word: bytes) -> int:
     """Parse a cursor."""
     if not word.isdigit() or len(word) > 20 or int(word) >> 64:
-        raise Fault("ERR invalid cursor")
+        raise ErrorReply("ERR invalid cursor")
     return int(word)
 
 
 def scan_items(
-    call: Call, items: PagedMap | Section, options: ScanOptions, *, at_once: bool = False
+    call: CommandCall, items: PagedMap | Section, options: ScanOptions, *, at_once: bool = False
 ) -> tuple[bytes, list[tuple[bytes, bytes]]]:
     """Return the next cursor and the matching items, for a command of the form `HSCAN key cursor`.
 

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from functools import partial
 
 from quorumcache.errors import QuorumCacheError
-from quorumcache.gateway.redis.execution.table import Call, command
+from quorumcache.gateway.redis.execution.table import CommandCall, command
 from quorumcache.gateway.redis.protocol.encoding import Push, Several
 from quorumcache.gateway.redis.state.messaging.relay import Published, ShardPublished
 from quorumcache.gateway.redis.state.session import PATTERNS_MAX, SUBSCRIPTIONS_MAX, Session
-from quorumcache.redis_store.errors import Fault, unknown_subcommand, wrong_arguments
+from quorumcache.redis_store.errors import ErrorReply, unknown_subcommand, wrong_arguments
 from quorumcache.redis_store.globs import PATTERN_BYTES_MAX, Glob
 
 _PUBSUB_FLAGS = "pubsub loading stale"
@@ -20,10 +20,10 @@ _subscription = partial(command, flags=f"{_PUBSUB_FLAGS} pubsub_context no_scrip
 
 def _check_names(names: list[bytes]) -> None:
     if max(map(len, names)) > PATTERN_BYTES_MAX:
-        raise Fault(f"ERR a channel's name or a pattern has at most {PATTERN_BYTES_MAX} bytes here")
+        raise ErrorReply(f"ERR a channel's name or a pattern has at most {PATTERN_BYTES_MAX} bytes here")
 
 
-def _confirmation(call: Call, name: bytes | None) -> Push:
+def _confirmation(call: CommandCall, name: bytes | None) -> Push:
     """Return the reply for one name. Its count has either the shard channels, or the channels and patterns.
 
     CLIENT REPLY may drop replies, but Redis sends this one all the same. So it goes as a message then.
@@ -36,20 +36,20 @@ def _confirmation(call: Call, name: bytes | None) -> Push:
     return told
 
 
-def _subscribe(call: Call, add: Callable[[Session, bytes], None]) -> Several:
+def _subscribe(call: CommandCall, add: Callable[[Session, bytes], None]) -> Several:
     names = call.arguments[1:]
     _check_names(names)
     if call.session.subscriptions + len(names) > SUBSCRIPTIONS_MAX:
-        raise Fault(f"ERR a connection may subscribe to at most {SUBSCRIPTIONS_MAX} channels and patterns")
+        raise ErrorReply(f"ERR a connection may subscribe to at most {SUBSCRIPTIONS_MAX} channels and patterns")
     return _change(call, names, add)
 
 
-def _unsubscribe(call: Call, present: set[bytes], remove: Callable[[Session, bytes], None]) -> Several:
+def _unsubscribe(call: CommandCall, present: set[bytes], remove: Callable[[Session, bytes], None]) -> Several:
     names = call.arguments[1:] or sorted(present)
     return _change(call, names, remove) if names else Several([_confirmation(call, None)])
 
 
-def _change(call: Call, names: list[bytes], change: Callable[[Session, bytes], None]) -> Several:
+def _change(call: CommandCall, names: list[bytes], change: Callable[[Session, bytes], None]) -> Several:
     told = Several()
     for name in names:
         change(call.session, name)
@@ -59,15 +59,15 @@ def _change(call: Call, names: list[bytes], change: Callable[[Session, bytes], N
 
 
 @_subscription("subscribe", -2, summary="Subscribes to channels.")
-async def subscribe(call: Call) -> object:
+async def subscribe(call: CommandCall) -> object:
     await call.session.gateway.notifications.begin_for(call.arguments[1:])
     return _subscribe(call, call.session.gateway.channels.subscribe)
 
 
 @_subscription("psubscribe", -2, summary="Subscribes to patterns.")
-async def psubscribe(call: Call) -> object:
+async def psubscribe(call: CommandCall) -> object:
     if len(call.session.patterns) + len(call.arguments) - 1 > PATTERNS_MAX:
-        raise Fault(f"ERR a connection may subscribe to at most {PATTERNS_MAX} patterns")
+        raise ErrorReply(f"ERR a connection may subscribe to at most {PATTERNS_MAX} patterns")
     await call.session.gateway.notifications.begin_for(call.arguments[1:])
     return _subscribe(call, call.session.gateway.channels.subscribe_pattern)
 
@@ -75,26 +75,26 @@ async def psubscribe(call: Call) -> object:
 @_subscription(
     "ssubscribe", -2, flags=f"{_PUBSUB_FLAGS} pubsub_context no_script no_exec", summary="Subscribes to shard channels."
 )
-async def ssubscribe(call: Call) -> object:
+async def ssubscribe(call: CommandCall) -> object:
     return _subscribe(call, call.session.gateway.channels.subscribe_shard)
 
 
 @_subscription("unsubscribe", -1, summary="Ends subscriptions to channels.")
-async def unsubscribe(call: Call) -> object:
+async def unsubscribe(call: CommandCall) -> object:
     return _unsubscribe(call, call.session.channels, call.session.gateway.channels.unsubscribe)
 
 
 @_subscription("punsubscribe", -1, summary="Ends subscriptions to patterns.")
-async def punsubscribe(call: Call) -> object:
+async def punsubscribe(call: CommandCall) -> object:
     return _unsubscribe(call, call.session.patterns, call.session.gateway.channels.unsubscribe_pattern)
 
 
 @_subscription("sunsubscribe", -1, summary="Ends subscriptions to shard channels.")
-async def sunsubscribe(call: Call) -> object:
+async def sunsubscribe(call: CommandCall) -> object:
     return _unsubscribe(call, call.session.shard_channels, call.session.gateway.channels.unsubscribe_shard)
 
 
-def _news_of(call: Call) -> Published:
+def _news_of(call: CommandCall) -> Published:
     _check_names(call.arguments[1:2])
     return (ShardPublished if call.command.name == "spublish" else Published)(*call.arguments[1:])
 
@@ -103,7 +103,7 @@ def _news_of(call: Call) -> Published:
     "spublish", 3, f"{_PUBSUB_FLAGS} fast in_scripts", group="pubsub", summary="Sends a message to a shard channel."
 )
 @command("publish", 3, f"{_PUBSUB_FLAGS} fast in_scripts", group="pubsub", summary="Sends a message to subscribers.")
-async def publish(call: Call) -> object:
+async def publish(call: CommandCall) -> object:
     gateway, news = call.session.gateway, _news_of(call)
     since_s = call.session.active_s if call.session.only_publishes else time.monotonic()
     relay = gateway.notifications.relay
@@ -116,11 +116,11 @@ async def publish(call: Call) -> object:
     except QuorumCacheError as error:
         if not count and not others:
             raise  # Nobody gets the message.
-        raise Fault(f"OUTCOMEUNKNOWN subscribers at other gateways may have missed the message: {error}") from None
+        raise ErrorReply(f"OUTCOMEUNKNOWN subscribers at other gateways may have missed the message: {error}") from None
     return count + sum(each.receivers(news.channel, is_shard=news.is_shard) for each in others)
 
 
-def publish_after(call: Call, after_commit: Callable[[Callable[[], object]], None]) -> int:
+def publish_after(call: CommandCall, after_commit: Callable[[Callable[[], object]], None]) -> int:
     """Run a script's PUBLISH or SPUBLISH after its commit. Return the number of receivers that the gateway knows."""
     gateway, news = call.session.gateway, _news_of(call)
     relay = gateway.notifications.relay
@@ -131,7 +131,7 @@ def publish_after(call: Call, after_commit: Callable[[Callable[[], object]], Non
 
 
 @command("pubsub", -2, _PUBSUB_FLAGS, group="pubsub", summary="Lists channels, and counts their subscribers.")
-async def pubsub(call: Call) -> object:
+async def pubsub(call: CommandCall) -> object:
     notifications, words = call.session.gateway.notifications, call.arguments[2:]
     interests = [*await notifications.relay.others(time.monotonic()), notifications.interest()]
     subcommand = call.arguments[1].upper()

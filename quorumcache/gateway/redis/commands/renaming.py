@@ -5,21 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.gateway.redis.commands.paged import TWO_KEYS
-from quorumcache.gateway.redis.execution.table import (
-    ONE_KEY,
-    Call,
-    atomic,
-)
+from quorumcache.gateway.redis.execution.table import ONE_KEY, CommandCall, atomic
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.numbers import (
     integer,
 )
 from quorumcache.redis_store.database import STRING, Database
-from quorumcache.redis_store.errors import (
-    NO_SUCH_KEY,
-    SYNTAX,
-    Fault,
-)
+from quorumcache.redis_store.errors import NO_SUCH_KEY, SYNTAX, ErrorReply
 from quorumcache.redis_store.keyspace.hashes import Hash
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.redis_store.keyspace.sets import Members
@@ -49,19 +41,19 @@ def _copy(source: Keys, old: bytes, target: Keys, new: bytes) -> None:
     target.save(copy)
 
 
-def database_of(call: Call, word: bytes) -> Database:
+def database_of(call: CommandCall, word: bytes) -> Database:
     """Return the database whose number is `word`."""
     database = call.session.gateway.databases.get(integer(word))
     if database is None:
-        raise Fault("ERR DB index is out of range")
+        raise ErrorReply("ERR DB index is out of range")
     return database
 
 
 @atomic("rename", 3, "write renames", TWO_KEYS, group="generic", summary="Renames a key.")
-def rename(call: Call, keys: Keys) -> object:
+def rename(call: CommandCall, keys: Keys) -> object:
     _, old, new = call.arguments
     if not keys.kind(old):
-        raise Fault(NO_SUCH_KEY)
+        raise ErrorReply(NO_SUCH_KEY)
     if old != new:
         _copy(keys, old, keys, new)
         keys.delete(old)
@@ -73,7 +65,7 @@ def rename(call: Call, keys: Keys) -> object:
 @atomic(
     "renamenx", 3, "write fast renames", TWO_KEYS, group="generic", summary="Renames a key if the new name is free."
 )
-def renamenx(call: Call, keys: Keys) -> object:
+def renamenx(call: CommandCall, keys: Keys) -> object:
     if all(map(keys.kind, call.arguments[1:])):
         return 0
     rename(call, keys)
@@ -81,7 +73,7 @@ def renamenx(call: Call, keys: Keys) -> object:
 
 
 @atomic("copy", -3, "write denyoom other_keys", TWO_KEYS, group="generic", summary="Copies a key.")
-def copy(call: Call, keys: Keys) -> object:
+def copy(call: CommandCall, keys: Keys) -> object:
     _, old, new, *words = call.arguments
     target, replaces, rest = keys, False, iter(words)
     for word in rest:
@@ -90,9 +82,9 @@ def copy(call: Call, keys: Keys) -> object:
         elif word.upper() == b"DB" and (number := next(rest, None)) is not None:
             target = keys.of(database_of(call, number))
         else:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
     if keys.slot(old) == target.slot(new):
-        raise Fault(_SAME)
+        raise ErrorReply(_SAME)
     if not keys.kind(old) or (not replaces and target.kind(new)):
         return 0
     _copy(keys, old, target, new)
@@ -101,11 +93,11 @@ def copy(call: Call, keys: Keys) -> object:
 
 
 @atomic("move", 3, "write fast other_keys", ONE_KEY, group="generic", summary="Moves a key to another database.")
-def move(call: Call, keys: Keys) -> object:
+def move(call: CommandCall, keys: Keys) -> object:
     _, key, number = call.arguments
     target = keys.of(database_of(call, number))
     if keys.slot(key) == target.slot(key):
-        raise Fault(_SAME)
+        raise ErrorReply(_SAME)
     if not keys.kind(key) or target.kind(key):
         return 0
     _copy(keys, key, target, key)

@@ -9,13 +9,7 @@ from typing import Any, Final
 from quorumcache.gateway.redis.commands.pubsub import publish_after
 from quorumcache.gateway.redis.commands.renaming import database_of
 from quorumcache.gateway.redis.execution.jobs import run_inside
-from quorumcache.gateway.redis.execution.table import (
-    Call,
-    atomic,
-    command,
-    counted_keys,
-    find,
-)
+from quorumcache.gateway.redis.execution.table import CommandCall, atomic, command, counted_keys, find
 from quorumcache.gateway.redis.lua.runner import Ask
 from quorumcache.gateway.redis.lua.shebang import NO_WRITES, flags_of
 from quorumcache.gateway.redis.protocol.encoding import OK
@@ -24,11 +18,7 @@ from quorumcache.gateway.redis.protocol.numbers import (
 )
 from quorumcache.gateway.redis.protocol.unavailable import ScriptResult
 from quorumcache.redis_store.database import needs_exact_fields
-from quorumcache.redis_store.errors import (
-    Fault,
-    unknown_subcommand,
-    wrong_arguments,
-)
+from quorumcache.redis_store.errors import ErrorReply, unknown_subcommand, wrong_arguments
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.redis_store.whole_values import HASH, SET
 
@@ -41,7 +31,7 @@ _script: Final = partial(atomic, arity=-3, keys=counted_keys(2), group="scriptin
 @_script("eval_ro", flags="readonly no_script", summary="Runs a script that only reads.")
 @_script("evalsha", flags="write no_script", summary="Runs a loaded script.")
 @_script("evalsha_ro", flags="readonly no_script", summary="Runs a loaded script that only reads.")
-def eval_(call: Call, keys: Keys) -> object:
+def eval_(call: CommandCall, keys: Keys) -> object:
     check_enabled(call)
     gateway, source = call.session.gateway, call.arguments[1]
     names, arguments = keys_and_arguments(call, integer(call.arguments[2]))
@@ -52,32 +42,32 @@ def eval_(call: Call, keys: Keys) -> object:
     return run_script(call, keys, flags_of(source), partial(gateway.lua.run, source, names, arguments))
 
 
-def keys_and_arguments(call: Call, count: int) -> tuple[list[bytes], list[bytes]]:
+def keys_and_arguments(call: CommandCall, count: int) -> tuple[list[bytes], list[bytes]]:
     """Return the `count` keys of EVAL or FCALL, and the other arguments."""
     words = call.arguments[3:]
     if count < 0:
-        raise Fault("ERR Number of keys can't be negative")
+        raise ErrorReply("ERR Number of keys can't be negative")
     if count > len(words):
-        raise Fault("ERR Number of keys can't be greater than number of args")
+        raise ErrorReply("ERR Number of keys can't be greater than number of args")
     return words[:count], words[count:]
 
 
-def run_script(call: Call, keys: Keys, flags: Container[bytes] | None, run: Callable[[Ask], Any]) -> Any:
+def run_script(call: CommandCall, keys: Keys, flags: Container[bytes] | None, run: Callable[[Ask], Any]) -> Any:
     """Return the result of a script or function with these flags. If it fails, undo its changes."""
     if flags is not None and NO_WRITES not in flags and not call.command.is_write:
-        raise Fault("ERR Can not execute a script with write flag using *_ro command.")
+        raise ErrorReply("ERR Can not execute a script with write flag using *_ro command.")
     commands = _Commands(call, keys, call.command.is_write and NO_WRITES not in (flags or ()))
     undo = keys.view.checkpoint()
     try:
         result = run(commands.answer)
-    except Fault:
+    except ErrorReply:
         undo()
         raise
-    return ScriptResult(str(result)) if isinstance(result, Fault) else result
+    return ScriptResult(str(result)) if isinstance(result, ErrorReply) else result
 
 
 @command("script", -2, "no_script", group="scripting", summary="Manages loaded scripts: LOAD, EXISTS, FLUSH.")
-def script(call: Call) -> object:
+def script(call: CommandCall) -> object:
     check_enabled(call)
     scripts, words = call.session.gateway.scripts, call.arguments[2:]
     what = call.arguments[1].upper()
@@ -91,30 +81,30 @@ def script(call: Call) -> object:
         return [int(word in scripts) for word in words]
     if what == b"FLUSH":
         if [word.upper() for word in words] not in ([], [b"ASYNC"], [b"SYNC"]):
-            raise Fault("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+            raise ErrorReply("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
         scripts.clear()
         return OK
     if what == b"KILL" and not words:
-        raise Fault(NOT_BUSY)
+        raise ErrorReply(NOT_BUSY)
     raise unknown_subcommand("SCRIPT", call.arguments[1])
 
 
-def check_enabled(call: Call) -> None:
-    """Raise Fault if the gateway runs no Lua code."""
+def check_enabled(call: CommandCall) -> None:
+    """Raise ErrorReply if the gateway runs no Lua code."""
     if not call.session.gateway.settings.scripts:
-        raise Fault("ERR scripts are turned off: start the gateway without --no-scripts")
+        raise ErrorReply("ERR scripts are turned off: start the gateway without --no-scripts")
 
 
 class _Commands:
     """Runs the commands of one script."""
 
-    def __init__(self, script: Call, keys: Keys, may_write: bool) -> None:
+    def __init__(self, script: CommandCall, keys: Keys, may_write: bool) -> None:
         self._script = script
         self._may_write = may_write
         self._keys = keys
 
     def answer(self, words: list[bytes]) -> Any:
-        """Return the reply to a command. Raises Fault and NotLoaded."""
+        """Return the reply to a command. Raises ErrorReply and NotLoaded."""
         call, keys = self._call_of(words), self._keys
         session, found = call.session, call.command
         if session.is_observed:
@@ -130,16 +120,16 @@ class _Commands:
             return run_inside(call, keys)
         return found.run(call)
 
-    def _call_of(self, words: list[bytes]) -> Call:
+    def _call_of(self, words: list[bytes]) -> CommandCall:
         if not words:
-            raise Fault("ERR Please specify at least one argument for this redis lib call")
+            raise ErrorReply("ERR Please specify at least one argument for this redis lib call")
         found = find(words[0])
         if found is None:
-            raise Fault("ERR Unknown Redis command called from script")
+            raise ErrorReply("ERR Unknown Redis command called from script")
         if found.check(words):
-            raise Fault("ERR Wrong number of args calling Redis command from script")
+            raise ErrorReply("ERR Wrong number of args calling Redis command from script")
         if "no_script" in found.flags or (found.atomic is None and "in_scripts" not in found.flags):
-            raise Fault("ERR This Redis command is not allowed from script")
+            raise ErrorReply("ERR This Redis command is not allowed from script")
         if found.is_write and not self._may_write:
-            raise Fault("ERR Write commands are not allowed from read-only scripts.")
-        return Call(found, words, self._script.session, self._keys.database)
+            raise ErrorReply("ERR Write commands are not allowed from read-only scripts.")
+        return CommandCall(found, words, self._script.session, self._keys.database)

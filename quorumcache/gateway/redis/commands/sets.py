@@ -8,23 +8,13 @@ from typing import Final
 
 from quorumcache.gateway.redis.commands.paged import TWO_KEYS
 from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
-from quorumcache.gateway.redis.execution.table import (
-    ALL_KEYS,
-    ONE_KEY,
-    Call,
-    atomic,
-    counted_keys,
-)
+from quorumcache.gateway.redis.execution.table import ALL_KEYS, ONE_KEY, CommandCall, atomic, counted_keys
 from quorumcache.gateway.redis.protocol.numbers import (
     at_least,
     integer,
     negatable,
 )
-from quorumcache.redis_store.errors import (
-    NOT_POSITIVE,
-    SYNTAX,
-    Fault,
-)
+from quorumcache.redis_store.errors import NOT_POSITIVE, SYNTAX, ErrorReply
 from quorumcache.redis_store.keyspace.items import read_items
 from quorumcache.redis_store.keyspace.keys import Keys, Value
 from quorumcache.redis_store.keyspace.sets import Members
@@ -45,7 +35,7 @@ def are_integers(words: Iterable[bytes]) -> bool:
     try:
         for word in words:
             integer(word)
-    except Fault:
+    except ErrorReply:
         return False
     return True
 
@@ -58,7 +48,7 @@ def _open(keys: Keys, key: bytes, members: Iterable[bytes] = ()) -> tuple[Value,
 
 
 @_set("sadd", -3, "write denyoom fast", ONE_KEY, summary="Adds members.")
-def sadd(call: Call, keys: Keys) -> object:
+def sadd(call: CommandCall, keys: Keys) -> object:
     _, key, *members = call.arguments
     value, tree = _open(keys, key, members)
     before = [tree.put(member) for member in sorted(members)]
@@ -68,7 +58,7 @@ def sadd(call: Call, keys: Keys) -> object:
 
 
 @_set("srem", -3, "write fast", ONE_KEY, summary="Removes members.")
-def srem(call: Call, keys: Keys) -> object:
+def srem(call: CommandCall, keys: Keys) -> object:
     _, key, *members = call.arguments
     value, tree = _open(keys, key, members)
     if removed := sum(tree.pop(member) is not None for member in members):
@@ -77,7 +67,7 @@ def srem(call: Call, keys: Keys) -> object:
 
 
 @_set("smove", 4, "write fast", TWO_KEYS, summary="Moves a member to another set.")
-def smove(call: Call, keys: Keys) -> object:
+def smove(call: CommandCall, keys: Keys) -> object:
     _, old, new, member = call.arguments
     if not keys.kind(old):
         return 0
@@ -93,22 +83,22 @@ def smove(call: Call, keys: Keys) -> object:
 
 
 @_set("smembers", 2, "readonly", ONE_KEY, summary="Returns all members.")
-def smembers(call: Call, keys: Keys) -> object:
+def smembers(call: CommandCall, keys: Keys) -> object:
     return set(members_of(keys, call.arguments[1]))
 
 
 @_set("scard", 2, "readonly fast", ONE_KEY, summary="Returns the number of members.")
-def scard(call: Call, keys: Keys) -> object:
+def scard(call: CommandCall, keys: Keys) -> object:
     return len(read_items(keys, call.arguments[1], SET))
 
 
 @_set("sismember", 3, "readonly fast", ONE_KEY, summary="Tells whether a member exists.")
-def sismember(call: Call, keys: Keys) -> object:
+def sismember(call: CommandCall, keys: Keys) -> object:
     return int(read_items(keys, call.arguments[1], SET).values(call.arguments[2:]) != [None])
 
 
 @_set("smismember", -3, "readonly fast", ONE_KEY, summary="Tells which members exist.")
-def smismember(call: Call, keys: Keys) -> object:
+def smismember(call: CommandCall, keys: Keys) -> object:
     _, key, *members = call.arguments
     return [int(value is not None) for value in read_items(keys, key, SET).values(members)]
 
@@ -116,12 +106,12 @@ def smismember(call: Call, keys: Keys) -> object:
 def random_count(options: list[bytes]) -> int:
     """Parse the options of SRANDMEMBER, and return how many members they ask for."""
     if len(options) > 1:
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     return negatable(options[0]) if options else 1
 
 
 @_set("srandmember", -2, "readonly", ONE_KEY, summary="Returns random members.")
-def srandmember(call: Call, keys: Keys) -> object:
+def srandmember(call: CommandCall, keys: Keys) -> object:
     _, key, *options = call.arguments
     count = random_count(options)
     members = _pick(keys, _open(keys, key)[1], count)
@@ -129,10 +119,10 @@ def srandmember(call: Call, keys: Keys) -> object:
 
 
 @_set("spop", -2, "write fast", ONE_KEY, summary="Removes and returns random members.")
-def spop(call: Call, keys: Keys) -> object:
+def spop(call: CommandCall, keys: Keys) -> object:
     _, key, *options = call.arguments
     if len(options) > 1:
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     count = at_least(0, options[0], NOT_POSITIVE) if options else 1
     value, tree = _open(keys, key)
     if members := _pick(keys, tree, count):
@@ -147,7 +137,7 @@ def _pick(keys: Keys, tree: PagedMap, count: int) -> list[bytes]:
 
 
 @_set("sscan", -3, "readonly", ONE_KEY, summary="Lists members page by page.")
-def sscan(call: Call, keys: Keys) -> object:
+def sscan(call: CommandCall, keys: Keys) -> object:
     cursor_of(call.arguments[2])
     value, tree = _open(keys, call.arguments[1])
     if not tree:
@@ -173,14 +163,14 @@ def _combined(name: str, keys: Keys, sources: list[bytes]) -> set[bytes]:
 @_set("sunion", -2, "readonly", ALL_KEYS, summary="Returns the union of sets.")
 @_set("sinter", -2, "readonly", ALL_KEYS, summary="Returns the intersection of sets.")
 @_set("sdiff", -2, "readonly", ALL_KEYS, summary="Returns the members of the first set that are in no other.")
-def combine(call: Call, keys: Keys) -> object:
+def combine(call: CommandCall, keys: Keys) -> object:
     return _combined(call.command.name, keys, call.arguments[1:])
 
 
 @_set("sunionstore", -3, "write denyoom", ALL_KEYS, summary="Stores the union of sets.")
 @_set("sinterstore", -3, "write denyoom", ALL_KEYS, summary="Stores the intersection of sets.")
 @_set("sdiffstore", -3, "write denyoom", ALL_KEYS, summary="Stores the difference of sets.")
-def combine_and_store(call: Call, keys: Keys) -> object:
+def combine_and_store(call: CommandCall, keys: Keys) -> object:
     members = _combined(call.command.name, keys, call.arguments[2:])
     value = keys.create(call.arguments[1], SET)
     value.items = dict.fromkeys(sorted(members), b"")
@@ -189,15 +179,15 @@ def combine_and_store(call: Call, keys: Keys) -> object:
 
 
 @_set("sintercard", -3, "readonly", counted_keys(1), summary="Counts the members of the intersection of sets.")
-def sintercard(call: Call, keys: Keys) -> object:
+def sintercard(call: CommandCall, keys: Keys) -> object:
     _, word, *words = call.arguments
     count, limit = at_least(1, word, "ERR numkeys should be greater than 0"), 0
     if count > len(words):
-        raise Fault("ERR Number of keys can't be greater than number of args")
+        raise ErrorReply("ERR Number of keys can't be greater than number of args")
     rest = iter(words[count:])
     for option in rest:
         if option.upper() != b"LIMIT" or (given := next(rest, None)) is None:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
         limit = at_least(0, given, "ERR LIMIT can't be negative")
     found = len(_combined("sinter", keys, words[:count]))
     return min(found, limit or found)

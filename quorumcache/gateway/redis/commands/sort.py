@@ -9,10 +9,10 @@ from quorumcache.gateway.redis.commands.lists import open_list
 from quorumcache.gateway.redis.commands.paged import is_first_of
 from quorumcache.gateway.redis.commands.sets import members_of
 from quorumcache.gateway.redis.commands.sorted_sets import open_sorted
-from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic
+from quorumcache.gateway.redis.execution.table import ONE_KEY, CommandCall, atomic
 from quorumcache.gateway.redis.protocol.numbers import double, integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor.batch import TOO_MANY_KEYS, USED_KEYS_MAX
 from quorumcache.redis_store.executor.job import TooLarge
 from quorumcache.redis_store.keyspace.keys import Keys
@@ -57,7 +57,7 @@ def _options(words: Words, *, may_store: bool) -> _Options:
 def _keys_of(words: list[bytes]) -> list[bytes]:
     try:
         destination = _options(Words(words[2:]), may_store=True).destination
-    except Fault:
+    except ErrorReply:
         destination = None  # The command reports the error when it runs.
     return [words[1]] if destination is None else [words[1], destination]
 
@@ -66,7 +66,7 @@ def _is_valid(keys: Keys, key: bytes) -> bool:
     """Return whether `key` is a valid key. It is made from a pattern and an item, so it may be too long."""
     try:
         keys.database.part_of(key).string_slot(key)
-    except Fault:
+    except ErrorReply:
         return False
     return True
 
@@ -102,7 +102,7 @@ def _items(keys: Keys, key: bytes) -> list[bytes]:
 
 @atomic("sort", -2, "write denyoom other_keys", _keys_of, group="generic", summary="Sorts a list, set or sorted set.")
 @atomic("sort_ro", -2, "readonly other_keys", ONE_KEY, group="generic", summary="Does SORT without STORE.")
-def sort(call: Call, keys: Keys) -> object:
+def sort(call: CommandCall, keys: Keys) -> object:
     options = _options(Words(call.arguments[2:]), may_store=call.command.is_write)
 
     def order(item: bytes) -> tuple[float, bytes]:
@@ -120,7 +120,7 @@ def sort(call: Call, keys: Keys) -> object:
         items = items[::-1]
     items = items[options.offset :][: None if options.count < 0 else options.count]
     if len(items) * len(options.gets) > ITEMS_MAX:
-        raise Fault(f"ERR the result has more than {ITEMS_MAX:,} items. Use LIMIT")
+        raise ErrorReply(f"ERR the result has more than {ITEMS_MAX:,} items. Use LIMIT")
     _check_look_ups(items, options.gets)
     found = [_look_up(keys, pattern, item) for item in items for pattern in options.gets or [b"#"]]
     if options.destination is None:

@@ -12,11 +12,11 @@ from typing import Final
 from quorumcache.gateway.redis.commands.paged import KEYS_BEFORE_TIMEOUT, TWO_KEYS, is_first_of, pop_from_any, timeout_s
 from quorumcache.gateway.redis.commands.picking import cursor_of, random_positions, scan_items, scan_options
 from quorumcache.gateway.redis.commands.sets import members_of
-from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic, counted_keys
+from quorumcache.gateway.redis.execution.table import ONE_KEY, CommandCall, atomic, counted_keys
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, Pairs
 from quorumcache.gateway.redis.protocol.numbers import at_least, double, double_text, index_range, integer, negatable
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.redis_store.errors import NOT_POSITIVE, SYNTAX, Fault, wrong_arguments
+from quorumcache.redis_store.errors import NOT_POSITIVE, SYNTAX, ErrorReply, wrong_arguments
 from quorumcache.redis_store.keyspace.keys import Blocked, Keys, Value
 from quorumcache.redis_store.keyspace.trees import store, store_result
 from quorumcache.redis_store.structures.node import ITEMS_MAX
@@ -51,7 +51,7 @@ def scored_reply(found: list[Scored], with_scores: bool) -> object:
 
 @_command("zadd", -4, "write denyoom fast", ONE_KEY, summary="Adds members, or changes their scores.")
 @_command("zincrby", 4, "write denyoom fast", ONE_KEY, summary="Increments the score of a member.")
-def zadd(call: Call, keys: Keys) -> object:
+def zadd(call: CommandCall, keys: Keys) -> object:
     options, given = _add_arguments(call)
     value, members = open_sorted(keys, call.arguments[1])
     scores = members.scores(member for member, _ in given)
@@ -69,18 +69,18 @@ def zadd(call: Call, keys: Keys) -> object:
     return last_score if b"INCR" in options else count
 
 
-def _add_arguments(call: Call) -> tuple[set[bytes], list[Scored]]:
+def _add_arguments(call: CommandCall) -> tuple[set[bytes], list[Scored]]:
     words, options = Words(call.arguments[2:]), {b"INCR"} if call.command.name == "zincrby" else set()
     while words and words[0].upper() in _ADD_OPTIONS:
         options.add(words.take().upper())
     if not words or len(words) % 2:
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     if {b"NX", b"XX"} <= options:
-        raise Fault("ERR XX and NX options at the same time are not compatible")
+        raise ErrorReply("ERR XX and NX options at the same time are not compatible")
     if len(options & {b"NX", b"GT", b"LT"}) > 1:
-        raise Fault("ERR GT, LT, and/or NX options at the same time are not compatible")
+        raise ErrorReply("ERR GT, LT, and/or NX options at the same time are not compatible")
     if b"INCR" in options and len(words) > 2:
-        raise Fault("ERR INCR option supports a single increment-element pair")
+        raise ErrorReply("ERR INCR option supports a single increment-element pair")
     rest = list(words)
     return options, list(zip(rest[1::2], map(double, rest[::2]), strict=True))
 
@@ -93,12 +93,12 @@ def _new_score(old: float | None, number: float, options: set[bytes]) -> float |
         return None
     new = old + number if b"INCR" in options else number
     if math.isnan(new):
-        raise Fault("ERR resulting score is not a number (NaN)")
+        raise ErrorReply("ERR resulting score is not a number (NaN)")
     return None if (b"GT" in options and new <= old) or (b"LT" in options and new >= old) else new
 
 
 @_command("zrem", -3, "write fast", ONE_KEY, summary="Removes members.")
-def zrem(call: Call, keys: Keys) -> int:
+def zrem(call: CommandCall, keys: Keys) -> int:
     value, members = open_sorted(keys, call.arguments[1])
     count = members.remove(call.arguments[2:])
     if count:
@@ -107,17 +107,17 @@ def zrem(call: Call, keys: Keys) -> int:
 
 
 @_command("zcard", 2, "readonly fast", ONE_KEY, summary="Returns the number of members.")
-def zcard(call: Call, keys: Keys) -> int:
+def zcard(call: CommandCall, keys: Keys) -> int:
     return len(open_sorted(keys, call.arguments[1])[1])
 
 
 @_command("zscore", 3, "readonly fast", ONE_KEY, summary="Returns the score of a member.")
-def zscore(call: Call, keys: Keys) -> object:
+def zscore(call: CommandCall, keys: Keys) -> object:
     return zmscore(call, keys)[0]
 
 
 @_command("zmscore", -3, "readonly fast", ONE_KEY, summary="Returns the scores of members.")
-def zmscore(call: Call, keys: Keys) -> object:
+def zmscore(call: CommandCall, keys: Keys) -> object:
     _, key, *wanted = call.arguments
     scores = open_sorted(keys, key)[1].scores(wanted)
     return [scores.get(member) for member in wanted]
@@ -125,12 +125,12 @@ def zmscore(call: Call, keys: Keys) -> object:
 
 @_command("zrank", -3, "readonly fast", ONE_KEY, summary="Returns a member's rank, from the lowest score.")
 @_command("zrevrank", -3, "readonly fast", ONE_KEY, summary="Returns a member's rank, from the highest score.")
-def zrank(call: Call, keys: Keys) -> object:
+def zrank(call: CommandCall, keys: Keys) -> object:
     _, key, member, *options = call.arguments
     if len(options) > 1:
         raise wrong_arguments(call.command.name)
     if options and options[0].upper() != b"WITHSCORE":
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     _, members = open_sorted(keys, key)
     score = members.scores([member]).get(member)
     if score is None:
@@ -142,7 +142,7 @@ def zrank(call: Call, keys: Keys) -> object:
 
 
 @_command("zrandmember", -2, "readonly", ONE_KEY, summary="Returns random members.")
-def zrandmember(call: Call, keys: Keys) -> object:
+def zrandmember(call: CommandCall, keys: Keys) -> object:
     _, key, *options = call.arguments
     count, words = negatable(options[0]) if options else 1, Words(options[1:])
     with_scores = words.accept(b"WITHSCORES")
@@ -155,7 +155,7 @@ def zrandmember(call: Call, keys: Keys) -> object:
 
 
 @_command("zscan", -3, "readonly", ONE_KEY, summary="Lists members and scores page by page.")
-def zscan(call: Call, keys: Keys) -> object:
+def zscan(call: CommandCall, keys: Keys) -> object:
     cursor_of(call.arguments[2])
     _, members = open_sorted(keys, call.arguments[1])
     if not members:
@@ -178,10 +178,10 @@ def _pop(keys: Keys, key: bytes, is_lowest: bool, count: int) -> list[Scored]:
 
 @_command("zpopmin", -2, "write fast", ONE_KEY, summary="Removes and returns the members with the lowest scores.")
 @_command("zpopmax", -2, "write fast", ONE_KEY, summary="Removes and returns the members with the highest scores.")
-def zpop(call: Call, keys: Keys) -> object:
+def zpop(call: CommandCall, keys: Keys) -> object:
     _, key, *options = call.arguments
     if len(options) > 1:
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     count = at_least(0, options[0], NOT_POSITIVE) if options else 1
     popped = _pop(keys, key, call.command.name == "zpopmin", count)
     return popped[0] if popped and not options else Pairs(popped)
@@ -189,7 +189,7 @@ def zpop(call: Call, keys: Keys) -> object:
 
 @_command("bzpopmin", -3, "write blocking", KEYS_BEFORE_TIMEOUT, summary="Waits for a member, then does ZPOPMIN.")
 @_command("bzpopmax", -3, "write blocking", KEYS_BEFORE_TIMEOUT, summary="Waits for a member, then does ZPOPMAX.")
-def blocking_pop(call: Call, keys: Keys) -> object:
+def blocking_pop(call: CommandCall, keys: Keys) -> object:
     names, wait_s = call.arguments[1:-1], timeout_s(call.arguments[-1], keys)
     for key in names:
         if popped := _pop(keys, key, call.command.name == "bzpopmin", 1):
@@ -199,7 +199,7 @@ def blocking_pop(call: Call, keys: Keys) -> object:
 
 @_command("zmpop", -4, "write", counted_keys(1), summary="Pops members from the first sorted set that has some.")
 @_command("bzmpop", -5, "write blocking", counted_keys(2), summary="Waits for members of any of some sorted sets.")
-def zmpop(call: Call, keys: Keys) -> object:
+def zmpop(call: CommandCall, keys: Keys) -> object:
     return pop_from_any(call, keys, (b"MIN", b"MAX"), _pop)
 
 
@@ -223,7 +223,7 @@ def _by_score(low: bytes, high: bytes) -> _Ranks:
 def _by_lex(low: bytes, high: bytes) -> _Ranks:
     """As in Redis, the result is defined only if all members have the same score."""
     if not all(word in (b"-", b"+") or word.startswith((b"(", b"[")) for word in (low, high)):
-        raise Fault("ERR min or max not valid string range item")
+        raise ErrorReply("ERR min or max not valid string range item")
 
     def rank(members: SortedSet, word: bytes, after: bytes) -> int:
         if word in (b"-", b"+"):
@@ -261,11 +261,11 @@ def _query(name: str, words: Words) -> _Query:
         elif is_general and query.by == "rank":
             query.by = "score" if is_first_of(words.take(), (b"BYSCORE", b"BYLEX")) else "lex"
         else:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
     if query.by == "rank" and query.count != -1:
-        raise Fault(f"{SYNTAX}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
+        raise ErrorReply(f"{SYNTAX}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
     if query.by == "lex" and query.with_scores:
-        raise Fault(f"{SYNTAX}, WITHSCORES not supported in combination with BYLEX")
+        raise ErrorReply(f"{SYNTAX}, WITHSCORES not supported in combination with BYLEX")
     return query
 
 
@@ -292,20 +292,20 @@ def _select(keys: Keys, query: _Query, key: bytes, low: bytes, high: bytes) -> l
 @_command("zrevrangebyscore", -4, "readonly", ONE_KEY, summary="Does ZRANGE with BYSCORE and REV.")
 @_command("zrangebylex", -4, "readonly", ONE_KEY, summary="Does ZRANGE with BYLEX.")
 @_command("zrevrangebylex", -4, "readonly", ONE_KEY, summary="Does ZRANGE with BYLEX and REV.")
-def zrange(call: Call, keys: Keys) -> object:
+def zrange(call: CommandCall, keys: Keys) -> object:
     query = _query(call.command.name, Words(call.arguments[4:]))
     return scored_reply(_select(keys, query, *call.arguments[1:4]), query.with_scores)
 
 
 @_command("zrangestore", -5, "write denyoom", TWO_KEYS, summary="Stores a range of members in a key.")
-def zrangestore(call: Call, keys: Keys) -> int:
+def zrangestore(call: CommandCall, keys: Keys) -> int:
     query = _query(call.command.name, Words(call.arguments[5:]))
     return store_sorted(keys, call.arguments[1], dict(_select(keys, query, *call.arguments[2:5])), "zrangestore")
 
 
 @_command("zcount", 4, "readonly fast", ONE_KEY, summary="Counts the members between two scores.")
 @_command("zlexcount", 4, "readonly fast", ONE_KEY, summary="Counts the members between two texts.")
-def zcount(call: Call, keys: Keys) -> int:
+def zcount(call: CommandCall, keys: Keys) -> int:
     find_ranks = (_by_score if call.command.name == "zcount" else _by_lex)(*call.arguments[2:])
     start, stop = find_ranks(open_sorted(keys, call.arguments[1])[1])
     return max(stop - start, 0)
@@ -314,7 +314,7 @@ def zcount(call: Call, keys: Keys) -> int:
 @_command("zremrangebyrank", 4, "write", ONE_KEY, summary="Removes the members between two ranks.")
 @_command("zremrangebyscore", 4, "write", ONE_KEY, summary="Removes the members between two scores.")
 @_command("zremrangebylex", 4, "write", ONE_KEY, summary="Removes the members between two texts.")
-def zremrange(call: Call, keys: Keys) -> int:
+def zremrange(call: CommandCall, keys: Keys) -> int:
     find_ranks = _PARSERS[call.command.name.removeprefix("zremrangeby")](*call.arguments[2:])
     value, members = open_sorted(keys, call.arguments[1])
     start, stop = find_ranks(members)
@@ -383,9 +383,9 @@ def _difference(sources: list[_Source]) -> _Scores:
 def _sources(name: str, keys: Keys, words: Words) -> list[_Source]:
     count = integer(words.take())
     if count < 1:
-        raise Fault(f"ERR at least 1 input key is needed for '{name}' command")
+        raise ErrorReply(f"ERR at least 1 input key is needed for '{name}' command")
     if count > len(words):
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     return [_Source(keys, words.take()) for _ in range(count)]
 
 
@@ -395,7 +395,7 @@ def _sources(name: str, keys: Keys, words: Words) -> list[_Source]:
 @_command("zunionstore", -4, "write denyoom", _STORING, summary="Stores the result of ZUNION.")
 @_command("zinterstore", -4, "write denyoom", _STORING, summary="Stores the result of ZINTER.")
 @_command("zdiffstore", -4, "write denyoom", _STORING, summary="Stores the result of ZDIFF.")
-def combine(call: Call, keys: Keys) -> object:
+def combine(call: CommandCall, keys: Keys) -> object:
     name, words = call.command.name, Words(call.arguments[1:])
     destination = words.take() if name.endswith("store") else None
     sources = _sources(name, keys, words)
@@ -409,7 +409,7 @@ def combine(call: Call, keys: Keys) -> object:
         elif not is_difference and words.accept(b"AGGREGATE", 1) and words[0].upper() in _AGGREGATES:
             aggregate = _AGGREGATES[words.take().upper()]
         else:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
     if is_difference:
         result = _difference(sources)
     else:
@@ -420,7 +420,7 @@ def combine(call: Call, keys: Keys) -> object:
 
 
 @_command("zintercard", -3, "readonly", counted_keys(1), summary="Counts the intersection of sorted sets.")
-def zintercard(call: Call, keys: Keys) -> int:
+def zintercard(call: CommandCall, keys: Keys) -> int:
     words, limit = Words(call.arguments[1:]), 0
     sources = _sources(call.command.name, keys, words)
     while words.accept(b"LIMIT", 1):

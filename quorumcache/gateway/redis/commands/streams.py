@@ -9,14 +9,22 @@ from functools import partial
 from typing import Final
 
 from quorumcache.gateway.redis.commands.paged import checked_timeout_s
-from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic
+from quorumcache.gateway.redis.execution.table import ONE_KEY, CommandCall, atomic
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, OK, Rows
 from quorumcache.gateway.redis.protocol.numbers import at_least, integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.redis_store.errors import NO_SUCH_KEY, SYNTAX, Fault, shown, unknown_subcommand, wrong_arguments
+from quorumcache.redis_store.errors import NO_SUCH_KEY, SYNTAX, ErrorReply, shown, unknown_subcommand, wrong_arguments
 from quorumcache.redis_store.keyspace.keys import Blocked, Keys, Value
 from quorumcache.redis_store.structures.node import ITEMS_MAX
-from quorumcache.redis_store.structures.stream import ID_MAX, ID_MIN, Consumer, Delivery, Group, Position, Stream
+from quorumcache.redis_store.structures.stream import (
+    ID_MAX,
+    ID_MIN,
+    Consumer,
+    ConsumerGroup,
+    GroupPosition,
+    PendingDelivery,
+    Stream,
+)
 
 #: A released version had a package here. Python finds its modules in moved.py only if this attribute exists.
 __path__: list[str] = []
@@ -51,7 +59,7 @@ def parse_id(word: bytes, sequence: int = 0, *, ends: bool = False) -> bytes:
     if ends and word in _END_IDS:
         return _END_IDS[word]
     if not is_id(word):
-        raise Fault(_INVALID)
+        raise ErrorReply(_INVALID)
     milliseconds, _, given = word.partition(b"-")
     return int(milliseconds).to_bytes(8) + int(given or sequence).to_bytes(8)
 
@@ -78,12 +86,12 @@ def interval(start: bytes, end: bytes) -> tuple[bytes, bytes]:
     low = parse_id(start.removeprefix(b"("), ends=not start.startswith(b"("))
     if start.startswith(b"("):
         if low == ID_MAX:
-            raise Fault("ERR invalid start ID for the interval")
+            raise ErrorReply("ERR invalid start ID for the interval")
         low = next_id(low)
     high = parse_id(end.removeprefix(b"("), _PART_MAX, ends=not end.startswith(b"("))
     if end.startswith(b"("):
         if high == ID_MIN:
-            raise Fault("ERR invalid end ID for the interval")
+            raise ErrorReply("ERR invalid end ID for the interval")
         high = next_id(high, -1)
     return low, high
 
@@ -128,18 +136,18 @@ class _Trim:
         if not by_length and not words.accept(b"MINID", 1):
             return False
         if self.threshold is not None:
-            raise Fault(f"{SYNTAX}, MAXLEN and MINID options at the same time are not compatible")
+            raise ErrorReply(f"{SYNTAX}, MAXLEN and MINID options at the same time are not compatible")
         self.is_approximate = not words.accept(b"=", 1) and words.accept(b"~", 1)
         self.threshold = _not_negative(words.take(), "MAXLEN") if by_length else parse_id(words.take())
         return True
 
     def check(self, *, is_required: bool) -> None:
         if self.threshold is None and self.limit:
-            raise Fault(f"{SYNTAX}, LIMIT cannot be used without specifying a trimming strategy")
+            raise ErrorReply(f"{SYNTAX}, LIMIT cannot be used without specifying a trimming strategy")
         if self.threshold is None and is_required:
-            raise Fault(f"{SYNTAX}, XTRIM must be called with a trimming strategy")
+            raise ErrorReply(f"{SYNTAX}, XTRIM must be called with a trimming strategy")
         if self.limit is not None and not self.is_approximate:
-            raise Fault(f"{SYNTAX}, LIMIT cannot be used without the special ~ option")
+            raise ErrorReply(f"{SYNTAX}, LIMIT cannot be used without the special ~ option")
 
     def apply(self, stream: Stream) -> int:
         """Delete the oldest entries. Return their number."""
@@ -159,12 +167,12 @@ class _Trim:
 
 def _not_negative(word: bytes, option: str) -> int:
     if integer(word) < 0:
-        raise Fault(f"ERR The {option} argument must be >= 0.")
+        raise ErrorReply(f"ERR The {option} argument must be >= 0.")
     return integer(word)
 
 
 @_command("xadd", -5, "write denyoom fast", ONE_KEY, summary="Appends an entry to a stream.")
-def xadd(call: Call, keys: Keys) -> object:
+def xadd(call: CommandCall, keys: Keys) -> object:
     words, trim, may_create = Words(call.arguments[2:]), _Trim(), True
     while words:
         if words.accept(b"NOMKSTREAM"):
@@ -176,15 +184,15 @@ def xadd(call: Call, keys: Keys) -> object:
     if not words or len(words) % 2:
         raise wrong_arguments("xadd")
     if highest == ID_MIN:
-        raise Fault("ERR The ID specified in XADD must be greater than 0-0")
+        raise ErrorReply("ERR The ID specified in XADD must be greater than 0-0")
     value, stream = open_stream(keys, call.arguments[1])
     if not value.body and not may_create:
         return None
     if stream.totals.last_id == ID_MAX:
-        raise Fault("ERR The stream has exhausted the last possible ID, unable to add more items")
+        raise ErrorReply("ERR The stream has exhausted the last possible ID, unable to add more items")
     id_ = max(lowest, next_id(stream.totals.last_id))
     if id_ > highest:
-        raise Fault("ERR The ID specified in XADD is equal or smaller than the target stream top item")
+        raise ErrorReply("ERR The ID specified in XADD is equal or smaller than the target stream top item")
     stream.add(id_, list(words))
     events = ("xadd", "xtrim") if trim.apply(stream) else ("xadd",)
     save_stream(keys, value, stream, *events)
@@ -192,11 +200,11 @@ def xadd(call: Call, keys: Keys) -> object:
 
 
 @_command("xtrim", -4, "write", ONE_KEY, summary="Deletes the oldest entries of a stream.")
-def xtrim(call: Call, keys: Keys) -> int:
+def xtrim(call: CommandCall, keys: Keys) -> int:
     words, trim = Words(call.arguments[2:]), _Trim()
     while words:
         if not trim.accept(words):
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
     trim.check(is_required=True)
     value, stream = open_stream(keys, call.arguments[1])
     count = trim.apply(stream)
@@ -206,7 +214,7 @@ def xtrim(call: Call, keys: Keys) -> int:
 
 
 @_command("xdel", -3, "write fast", ONE_KEY, summary="Deletes entries of a stream.")
-def xdel(call: Call, keys: Keys) -> int:
+def xdel(call: CommandCall, keys: Keys) -> int:
     value, stream = open_stream(keys, call.arguments[1])
     if not value.body:
         return 0
@@ -220,13 +228,13 @@ def xdel(call: Call, keys: Keys) -> int:
 
 
 @_command("xlen", 2, "readonly fast", ONE_KEY, summary="Returns the number of entries.")
-def xlen(call: Call, keys: Keys) -> int:
+def xlen(call: CommandCall, keys: Keys) -> int:
     return len(open_stream(keys, call.arguments[1])[1].entries)
 
 
 @_command("xrange", -4, "readonly", ONE_KEY, summary="Returns the entries between two ids.")
 @_command("xrevrange", -4, "readonly", ONE_KEY, summary="Returns the entries between two ids, the latest first.")
-def xrange(call: Call, keys: Keys) -> object:
+def xrange(call: CommandCall, keys: Keys) -> object:
     _, key, first, second, *options = call.arguments
     reverse, words, count = call.command.name == "xrevrange", Words(options), ITEMS_MAX
     low, high = interval(second, first) if reverse else interval(first, second)
@@ -240,29 +248,29 @@ def xrange(call: Call, keys: Keys) -> object:
 
 
 @_command("xsetid", -3, "write denyoom fast", ONE_KEY, summary="Sets the last id of a stream.")
-def xsetid(call: Call, keys: Keys) -> object:
+def xsetid(call: CommandCall, keys: Keys) -> object:
     last_id, words = parse_id(call.arguments[2]), Words(call.arguments[3:])
     too_small = "ERR The ID specified in XSETID is smaller than"
     added, deleted_id = None, ID_MIN
     while words:
         if words.accept(b"ENTRIESADDED", 1):
             if (added := integer(words.take())) < 0:
-                raise Fault("ERR entries_added must be positive")
+                raise ErrorReply("ERR entries_added must be positive")
         elif words.accept(b"MAXDELETEDID", 1):
             if (deleted_id := parse_id(words.take())) > last_id:
-                raise Fault(f"{too_small} the provided max_deleted_entry_id")
+                raise ErrorReply(f"{too_small} the provided max_deleted_entry_id")
         else:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
     value, stream = open_stream(keys, call.arguments[1])
     totals = stream.totals
     if not value.body:
-        raise Fault(NO_SUCH_KEY)
+        raise ErrorReply(NO_SUCH_KEY)
     if last_id < totals.deleted_id:
-        raise Fault(f"{too_small} current max_deleted_entry_id")
+        raise ErrorReply(f"{too_small} current max_deleted_entry_id")
     if last_id < stream.end_id(last=True):
-        raise Fault(f"{too_small} the target stream top item")
+        raise ErrorReply(f"{too_small} the target stream top item")
     if added is not None and added < len(stream.entries):
-        raise Fault("ERR The entries_added specified in XSETID is smaller than the target stream length")
+        raise ErrorReply("ERR The entries_added specified in XSETID is smaller than the target stream length")
     totals.last_id = last_id
     totals.added = totals.added if added is None else added
     totals.deleted_id = totals.deleted_id if deleted_id == ID_MIN else deleted_id
@@ -276,24 +284,26 @@ _ARITIES: Final = {"create": -5, "setid": -5, "destroy": 4, "createconsumer": 5,
 _SEEN_STEP_MS: Final = 1000
 
 
-def open_group(keys: Keys, key: bytes, name: bytes, context: str = "") -> tuple[Value, Group]:
+def open_group(keys: Keys, key: bytes, name: bytes, context: str = "") -> tuple[Value, ConsumerGroup]:
     """Return the value of a key and one of its groups. If there is none, the error ends with `context`."""
     value, stream = open_stream(keys, key)
     group = stream.group(name)
     if group is None:
-        raise Fault(f"NOGROUP No such key '{shown(key)}' or consumer group '{shown(name)}'{context}")
+        raise ErrorReply(f"NOGROUP No such key '{shown(key)}' or consumer group '{shown(name)}'{context}")
     return value, group
 
 
-def existing_group(stream: Stream, key: bytes, name: bytes) -> Group:
+def existing_group(stream: Stream, key: bytes, name: bytes) -> ConsumerGroup:
     """Return a group, or raise the error of XGROUP and XINFO."""
     group = stream.group(name)
     if group is None:
-        raise Fault(f"NOGROUP No such consumer group '{shown(name)}' for key name '{shown(key)}'")
+        raise ErrorReply(f"NOGROUP No such consumer group '{shown(name)}' for key name '{shown(key)}'")
     return group
 
 
-def save_visit(keys: Keys, value: Value, group: Group, name: bytes, *, is_active: bool, is_changed: bool) -> None:
+def save_visit(
+    keys: Keys, value: Value, group: ConsumerGroup, name: bytes, *, is_active: bool, is_changed: bool
+) -> None:
     """Note that the consumer `name` has asked for entries, and store the stream. Create the consumer if it is missing.
 
     `is_active` says that entries became pending for the consumer. `is_changed` says that the command has changed the
@@ -309,7 +319,7 @@ def save_visit(keys: Keys, value: Value, group: Group, name: bytes, *, is_active
         keys.notify("xgroup-createconsumer", value.key)
 
 
-def subcommand(call: Call, arities: dict[str, int]) -> str:
+def subcommand(call: CommandCall, arities: dict[str, int]) -> str:
     """Return the subcommand in lower case. `arities` has the number of words of each; a negative one is a minimum."""
     name, count = shown(call.arguments[1]).lower(), len(call.arguments)
     arity = 2 if name == "help" else arities.get(name)
@@ -320,16 +330,16 @@ def subcommand(call: Call, arities: dict[str, int]) -> str:
     return name
 
 
-def bad_options(call: Call) -> Fault:
+def bad_options(call: CommandCall) -> ErrorReply:
     """Return Redis's error for the wrong options of a subcommand."""
-    return Fault(
+    return ErrorReply(
         f"ERR unknown subcommand or wrong number of arguments for '{shown(call.arguments[1])}'. "
         f"Try {call.command.name.upper()} HELP."
     )
 
 
 @atomic("xgroup", -2, "write", SUBCOMMAND_KEY, group="stream", summary="Creates or deletes a group or a consumer.")
-def xgroup(call: Call, keys: Keys) -> object:
+def xgroup(call: CommandCall, keys: Keys) -> object:
     action = subcommand(call, _ARITIES)
     if action == "help":
         return [
@@ -342,7 +352,7 @@ def xgroup(call: Call, keys: Keys) -> object:
     may_create, read = _options(call, action)
     value, stream = open_stream(keys, key)
     if not value.body and not may_create:
-        raise Fault(
+        raise ErrorReply(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the "
             "MKSTREAM option to create an empty stream automatically."
         )
@@ -353,8 +363,8 @@ def xgroup(call: Call, keys: Keys) -> object:
             raise bad_options(call)
         last_id = stream.totals.last_id if rest[0] == b"$" else parse_id(rest[0], ends=action == "setid")
         if action == "create" and group is not None:
-            raise Fault("BUSYGROUP Consumer Group name already exists")
-        stream.put_position(name, Position(last_id, None if read < 0 else min(read, stream.totals.added)))
+            raise ErrorReply("BUSYGROUP Consumer Group name already exists")
+        stream.put_position(name, GroupPosition(last_id, None if read < 0 else min(read, stream.totals.added)))
         reply = OK
     elif group is None:
         return 0
@@ -370,7 +380,7 @@ def xgroup(call: Call, keys: Keys) -> object:
     return reply
 
 
-def _options(call: Call, action: str) -> tuple[bool, int]:
+def _options(call: CommandCall, action: str) -> tuple[bool, int]:
     """Return whether MKSTREAM is given, and the value of ENTRIESREAD or -1."""
     words, may_create, read = Words(call.arguments[5:]), False, -1
     while words:
@@ -379,7 +389,7 @@ def _options(call: Call, action: str) -> tuple[bool, int]:
         elif not words.accept(b"ENTRIESREAD", 1):
             raise bad_options(call)
         elif (read := integer(words.take())) < -1:
-            raise Fault("ERR value for ENTRIESREAD must be positive or -1")
+            raise ErrorReply("ERR value for ENTRIESREAD must be positive or -1")
     return may_create, read
 
 
@@ -388,12 +398,12 @@ _ATTEMPTS: Final = 10
 _AUTOCLAIM_COUNT_MAX: Final = (1 << 59) - 1
 
 
-def _idle_ms(delivery: Delivery, keys: Keys) -> int:
+def _idle_ms(delivery: PendingDelivery, keys: Keys) -> int:
     return max(keys.now_ms - delivery.at_ms, 0)
 
 
 @_command("xack", -4, "write fast", ONE_KEY, summary="Marks pending entries as done.")
-def xack(call: Call, keys: Keys) -> int:
+def xack(call: CommandCall, keys: Keys) -> int:
     value, stream = open_stream(keys, call.arguments[1])
     group = stream.group(call.arguments[2])
     count = 0 if group is None else group.acknowledge([parse_id(word) for word in call.arguments[3:]])
@@ -403,12 +413,12 @@ def xack(call: Call, keys: Keys) -> int:
 
 
 @_command("xpending", -3, "readonly", ONE_KEY, summary="Lists or counts the pending entries of a group.")
-def xpending(call: Call, keys: Keys) -> object:
+def xpending(call: CommandCall, keys: Keys) -> object:
     _, key, name, *options = call.arguments
     if not options:
         return _summary(open_group(keys, key, name)[1])
     if not 3 <= len(options) <= 6:
-        raise Fault(SYNTAX)
+        raise ErrorReply(SYNTAX)
     words = Words(options)
     idle_ms = integer(words.take()) if words.accept(b"IDLE") else 0
     start, end, count = words.take(), words.take(), max(integer(words.take()), 0)
@@ -429,7 +439,7 @@ def xpending(call: Call, keys: Keys) -> object:
     return rows[:count]
 
 
-def _summary(group: Group) -> object:
+def _summary(group: ConsumerGroup) -> object:
     ids = group.pending_ids()
     if not ids:
         return [0, None, None, NULL_ARRAY]
@@ -466,7 +476,7 @@ def _claim_options(words: Words, now_ms: int) -> _Claim:
         elif words.accept(b"LASTID", 1):
             claim.last_id = parse_id(words.take())
         else:
-            raise Fault(f"ERR Unrecognized XCLAIM option '{shown(words[0])}'")
+            raise ErrorReply(f"ERR Unrecognized XCLAIM option '{shown(words[0])}'")
     if not 0 <= claim.at_ms <= now_ms:
         claim.at_ms = now_ms
     return claim
@@ -477,20 +487,20 @@ def _claimed_reply(ids: Iterable[bytes], entries: dict[bytes, list[bytes]], only
 
 
 @_command("xclaim", -6, "write fast", ONE_KEY, summary="Hands pending entries to another consumer.")
-def xclaim(call: Call, keys: Keys) -> object:
+def xclaim(call: CommandCall, keys: Keys) -> object:
     _, key, name, consumer, idle, *rest = call.arguments
     value, group = open_group(keys, key, name)
     idle_ms, words, ids = integer(idle, "ERR Invalid min-idle-time argument for XCLAIM"), Words(rest), []
     while words and is_id(words[0]):
         ids.append(parse_id(words.take()))
     claim = _claim_options(words, keys.now_ms)
-    group.stream.put_position(name, Position(max(claim.last_id, group.position.last_id), group.position.read))
+    group.stream.put_position(name, GroupPosition(max(claim.last_id, group.position.last_id), group.position.read))
     pending, entries, claimed = group.deliveries(ids), group.stream.find(ids), []
     for id_ in ids:
         old = pending.get(id_)
         if id_ in entries and (claim.is_forced if old is None else _idle_ms(old, keys) >= idle_ms):
             count = (1 if old is None else old.count) + (not claim.only_ids)
-            pending[id_] = Delivery(consumer, claim.at_ms, count if claim.count < 0 else claim.count)
+            pending[id_] = PendingDelivery(consumer, claim.at_ms, count if claim.count < 0 else claim.count)
             claimed.append(id_)
     group.acknowledge([id_ for id_ in pending if id_ not in entries])
     group.deliver({id_: pending[id_] for id_ in claimed})
@@ -499,7 +509,7 @@ def xclaim(call: Call, keys: Keys) -> object:
 
 
 @_command("xautoclaim", -6, "write fast", ONE_KEY, summary="Hands entries that are pending for long to a consumer.")
-def xautoclaim(call: Call, keys: Keys) -> object:
+def xautoclaim(call: CommandCall, keys: Keys) -> object:
     _, key, name, consumer, idle, start, *options = call.arguments
     idle_ms = integer(idle, "ERR Invalid min-idle-time argument for XAUTOCLAIM")
     low, high = interval(start, b"+")
@@ -507,7 +517,7 @@ def xautoclaim(call: Call, keys: Keys) -> object:
     value, group = open_group(keys, key, name)
     pending = group.pending(low, high, count * _ATTEMPTS + 1)
     entries = group.stream.find(list(pending))
-    claimed: dict[bytes, Delivery] = {}
+    claimed: dict[bytes, PendingDelivery] = {}
     deleted: list[bytes] = []
     cursor = ID_MIN
     for attempt, (id_, old) in enumerate(pending.items()):
@@ -517,7 +527,7 @@ def xautoclaim(call: Call, keys: Keys) -> object:
         if id_ not in entries:
             deleted.append(id_)
         elif _idle_ms(old, keys) >= idle_ms:
-            claimed[id_] = Delivery(consumer, keys.now_ms, old.count + (not only_ids))
+            claimed[id_] = PendingDelivery(consumer, keys.now_ms, old.count + (not only_ids))
     group.acknowledge(deleted)
     group.deliver(claimed)
     save_visit(keys, value, group, consumer, is_active=bool(claimed), is_changed=bool(claimed or deleted))
@@ -531,9 +541,9 @@ def _autoclaim_options(words: Words) -> tuple[int, bool]:
         if words.accept(b"JUSTID"):
             only_ids = True
         elif not words.accept(b"COUNT", 1):
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
         elif (count := at_least(1, words.take(), bad_count)) > _AUTOCLAIM_COUNT_MAX:
-            raise Fault(bad_count)
+            raise ErrorReply(bad_count)
     return count, only_ids
 
 
@@ -560,7 +570,7 @@ def _keys_of(words: list[bytes]) -> list[bytes]:
     return rest[: len(rest) // 2]
 
 
-def _parse(call: Call, keys: Keys) -> _Request:
+def _parse(call: CommandCall, keys: Keys) -> _Request:
     name, request, words = call.command.name, _Request(), Words(call.arguments[1:])
     while not words.accept(b"STREAMS", 1):
         if words.accept(b"BLOCK", 1):
@@ -575,10 +585,10 @@ def _parse(call: Call, keys: Keys) -> _Request:
             _check_group_option(name, "NOACK")
             request.needs_ack = False
         else:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
     if len(words) % 2:
         wanted = "ID, '+', or '$'" if name == "xread" else "ID or '>'"
-        raise Fault(f"ERR Unbalanced '{name}' list of streams: for each stream key an {wanted} must be specified.")
+        raise ErrorReply(f"ERR Unbalanced '{name}' list of streams: for each stream key an {wanted} must be specified.")
     rest, half = list(words), len(words) // 2
     request.streams = list(zip(rest[:half], rest[half:], strict=True))
     return request
@@ -586,7 +596,7 @@ def _parse(call: Call, keys: Keys) -> _Request:
 
 def _check_group_option(name: str, option: str) -> None:
     if name == "xread":
-        raise Fault(f"ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.")
+        raise ErrorReply(f"ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.")
 
 
 def _reply_or_wait(request: _Request, found: Rows, arguments: list[bytes]) -> object:
@@ -596,7 +606,7 @@ def _reply_or_wait(request: _Request, found: Rows, arguments: list[bytes]) -> ob
 
 
 @_command("xread", -4, "readonly blocking", _keys_of, summary="Returns the entries after an id, or waits for some.")
-def xread(call: Call, keys: Keys) -> object:
+def xread(call: CommandCall, keys: Keys) -> object:
     request, found, positions = _parse(call, keys), Rows(), []
     for key, word in request.streams:
         _, stream = open_stream(keys, key)
@@ -610,7 +620,7 @@ def xread(call: Call, keys: Keys) -> object:
 def _position(stream: Stream, word: bytes) -> bytes:
     """Return the id after which XREAD reads. $ asks for future entries, and + for the last one."""
     if word == b">":
-        raise Fault(
+        raise ErrorReply(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
         )
     if word == b"+" and (last := stream.end_id(last=True)) != ID_MIN:
@@ -619,15 +629,17 @@ def _position(stream: Stream, word: bytes) -> bytes:
 
 
 @_command("xreadgroup", -7, "write blocking", _keys_of, summary="Delivers entries to a consumer, or waits for some.")
-def xreadgroup(call: Call, keys: Keys) -> object:
+def xreadgroup(call: CommandCall, keys: Keys) -> object:
     request, found = _parse(call, keys), Rows()
     if request.group is None:
-        raise Fault("ERR Missing GROUP option for XREADGROUP")
+        raise ErrorReply("ERR Missing GROUP option for XREADGROUP")
     # Check all streams first, because entries that are delivered before an error would reach nobody.
     for key, word in request.streams:
         open_group(keys, key, request.group, " in XREADGROUP with GROUP option")
         if word in (b"$", b"+"):
-            raise Fault(f"ERR The {shown(word)} ID is meaningless in the context of XREADGROUP: use > or an entry's ID")
+            raise ErrorReply(
+                f"ERR The {shown(word)} ID is meaningless in the context of XREADGROUP: use > or an entry's ID"
+            )
         if word != b">":
             parse_id(word)
     for key, word in request.streams:
@@ -643,20 +655,20 @@ def xreadgroup(call: Call, keys: Keys) -> object:
     return _reply_or_wait(request, found, call.arguments)
 
 
-def _deliver(group: Group, request: _Request, now_ms: int) -> list[object]:
+def _deliver(group: ConsumerGroup, request: _Request, now_ms: int) -> list[object]:
     """Give the consumer entries that the group has not read yet."""
     entries = group.stream.range(group.position.last_id + b"\0", ID_MAX, request.count)
     group.advance([id_ for id_, _ in entries])
     if request.needs_ack:
-        group.deliver({id_: Delivery(request.consumer, now_ms, 1) for id_, _ in entries})
+        group.deliver({id_: PendingDelivery(request.consumer, now_ms, 1) for id_, _ in entries})
     return entries_reply(entries)
 
 
-def _repeat(group: Group, request: _Request, after: bytes, now_ms: int) -> list[object]:
+def _repeat(group: ConsumerGroup, request: _Request, after: bytes, now_ms: int) -> list[object]:
     """Give the consumer its pending entries again."""
     pending = group.pending(after + b"\0", ID_MAX, request.count, request.consumer)
     existing = group.stream.find(list(pending))
-    group.deliver({id_: Delivery(request.consumer, now_ms, pending[id_].count + 1) for id_ in existing})
+    group.deliver({id_: PendingDelivery(request.consumer, now_ms, pending[id_].count + 1) for id_ in existing})
     return entries_reply((id_, existing.get(id_)) for id_ in pending)
 
 
@@ -665,14 +677,14 @@ _FULL_COUNT: Final = 10
 
 
 @atomic("xinfo", -2, "readonly", SUBCOMMAND_KEY, group="stream", summary="Describes a stream, groups or consumers.")
-def xinfo(call: Call, keys: Keys) -> object:
+def xinfo(call: CommandCall, keys: Keys) -> object:
     topic = subcommand(call, {"stream": -3, "groups": 3, "consumers": 4})
     if topic == "help":
         return ["XINFO STREAM key [FULL [COUNT count]]", "XINFO GROUPS key", "XINFO CONSUMERS key group"]
     _, _, key, *rest = call.arguments
     value, stream = open_stream(keys, key)
     if not value.body:
-        raise Fault(NO_SUCH_KEY)
+        raise ErrorReply(NO_SUCH_KEY)
     if topic == "groups":
         return [_group(group) for group in stream.groups()]
     if topic == "consumers":
@@ -706,12 +718,12 @@ def _stream(stream: Stream, value: Value) -> _Report:
     }
 
 
-def _progress(group: Group) -> _Report:
+def _progress(group: ConsumerGroup) -> _Report:
     position = group.position
     return {b"last-delivered-id": id_text(position.last_id), b"entries-read": position.read, b"lag": group.lag()}
 
 
-def _group(group: Group) -> _Report:
+def _group(group: ConsumerGroup) -> _Report:
     return {
         b"name": group.name,
         b"consumers": len(group.consumers()),
@@ -720,7 +732,7 @@ def _group(group: Group) -> _Report:
     }
 
 
-def _consumers(group: Group, now_ms: int) -> list[_Report]:
+def _consumers(group: ConsumerGroup, now_ms: int) -> list[_Report]:
     return [
         {
             b"name": name,
@@ -732,7 +744,7 @@ def _consumers(group: Group, now_ms: int) -> list[_Report]:
     ]
 
 
-def _full_group(group: Group, count: int) -> _Report:
+def _full_group(group: ConsumerGroup, count: int) -> _Report:
     pending = group.pending(ID_MIN, ID_MAX, count)
     return {
         b"name": group.name,
@@ -743,7 +755,7 @@ def _full_group(group: Group, count: int) -> _Report:
     }
 
 
-def _full_consumer(group: Group, name: bytes, consumer: Consumer, count: int) -> _Report:
+def _full_consumer(group: ConsumerGroup, name: bytes, consumer: Consumer, count: int) -> _Report:
     pending = group.pending(ID_MIN, ID_MAX, count, name)
     return {
         b"name": name,

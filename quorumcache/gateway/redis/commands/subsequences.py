@@ -7,11 +7,11 @@ from functools import partial
 from typing import Final
 
 from quorumcache.gateway.redis.commands.paged import TWO_KEYS
-from quorumcache.gateway.redis.execution.table import Call, atomic
+from quorumcache.gateway.redis.execution.table import CommandCall, atomic
 from quorumcache.gateway.redis.protocol.numbers import integer
 from quorumcache.gateway.redis.protocol.words import Words
 from quorumcache.redis_store.database import STRING
-from quorumcache.redis_store.errors import SYNTAX, Fault
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply
 from quorumcache.redis_store.keyspace.keys import Keys
 
 #: The limit of the product of the two lengths. Redis has about the same by default.
@@ -61,9 +61,9 @@ def _runs(first: bytes, second: bytes, lengths: _Lengths) -> list[list[int]]:
 
 
 @atomic("lcs", -3, "readonly", TWO_KEYS, group="string", summary="Returns the longest common subsequence of strings.")
-def lcs(call: Call, keys: Keys) -> object:
+def lcs(call: CommandCall, keys: Keys) -> object:
     if any(keys.kind(key) not in (None, STRING) for key in call.arguments[1:3]):
-        raise Fault("ERR The specified keys must contain string values")
+        raise ErrorReply("ERR The specified keys must contain string values")
     words, options, least = Words(call.arguments[3:]), set(), 0
     while words:
         if words.accept(b"MINMATCHLEN", 1):
@@ -71,12 +71,12 @@ def lcs(call: Call, keys: Keys) -> object:
         elif words[0].upper() in (b"LEN", b"IDX", b"WITHMATCHLEN"):
             options.add(words.take().upper())
         else:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
     if {b"LEN", b"IDX"} <= options:
-        raise Fault("ERR If you want both the length and indexes, please just use IDX.")
+        raise ErrorReply("ERR If you want both the length and indexes, please just use IDX.")
     first, second = (keys.string(key) or b"" for key in call.arguments[1:3])
     if len(first) * len(second) > CELLS_MAX:
-        raise Fault(f"ERR Insufficient memory: for LCS, the product of the two lengths is at most {CELLS_MAX}")
+        raise ErrorReply(f"ERR Insufficient memory: for LCS, the product of the two lengths is at most {CELLS_MAX}")
     lengths = _Lengths(first, second)
     length = lengths.of(len(first), len(second))
     if b"LEN" in options:

@@ -9,18 +9,10 @@ from typing import Any, Final
 from quorumcache.gateway.redis.commands.renaming import database_of
 from quorumcache.gateway.redis.execution import dispatch
 from quorumcache.gateway.redis.execution.jobs import is_atomic, run_function, run_inside
-from quorumcache.gateway.redis.execution.table import (
-    ALL_KEYS,
-    Call,
-    atomic,
-    command,
-    find,
-)
+from quorumcache.gateway.redis.execution.table import ALL_KEYS, CommandCall, atomic, command, find
 from quorumcache.gateway.redis.protocol.encoding import NULL_ARRAY, OK
 from quorumcache.gateway.redis.state.session import Session
-from quorumcache.redis_store.errors import (
-    Fault,
-)
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor.batch import BULK_KEYS_MAX, KEYS_MAX
 from quorumcache.redis_store.executor.job import TooLarge
 from quorumcache.redis_store.keyspace.keys import Keys
@@ -33,30 +25,30 @@ _Watched = dict[tuple[int, bytes], bytes]
 
 
 @command("multi", 1, "fast no_multi no_script", group="transactions", summary="Queues commands until EXEC.")
-def multi(call: Call) -> object:
+def multi(call: CommandCall) -> object:
     session = call.session
     if session.queue is not None:
-        raise Fault("ERR MULTI calls can not be nested")
+        raise ErrorReply("ERR MULTI calls can not be nested")
     session.queue = []
     session.is_aborted = False
     return OK
 
 
 @command("discard", 1, "fast no_multi no_script", group="transactions", summary="Forgets the queued commands.")
-def discard(call: Call) -> object:
+def discard(call: CommandCall) -> object:
     if call.session.queue is None:
-        raise Fault("ERR DISCARD without MULTI")
+        raise ErrorReply("ERR DISCARD without MULTI")
     call.session.leave_transaction()
     return OK
 
 
 @atomic("watch", -2, "fast no_multi no_script", ALL_KEYS, group="transactions", summary="Cancels EXEC if keys change.")
-def watch(call: Call, keys: Keys) -> object:
+def watch(call: CommandCall, keys: Keys) -> object:
     session, view = call.session, keys.view
     if session.queue is not None:
-        raise Fault("ERR WATCH inside MULTI is not allowed")
+        raise ErrorReply("ERR WATCH inside MULTI is not allowed")
     if len(session.watched) + len(call.arguments) - 1 > KEYS_MAX:
-        raise Fault(f"ERR at most {KEYS_MAX} keys can be watched")
+        raise ErrorReply(f"ERR at most {KEYS_MAX} keys can be watched")
     records = {key: view.root(keys.slot(key)) for key in call.arguments[1:]}
     for key in records:
         keys.need_root(key, "WATCH of a hash or set")
@@ -74,66 +66,66 @@ def watch(call: Call, keys: Keys) -> object:
 
 
 @command("unwatch", 1, "fast no_script", group="transactions", summary="Forgets the watched keys.")
-def unwatch(call: Call) -> object:
+def unwatch(call: CommandCall) -> object:
     call.session.watched.clear()
     return OK
 
 
 @command("exec", 1, "no_multi no_script", group="transactions", summary="Runs the queued commands as one step.")
-async def exec_(call: Call) -> object:
+async def exec_(call: CommandCall) -> object:
     session = call.session
     queue, is_aborted, watched = session.queue, session.is_aborted, session.watched
     if queue is None:
-        raise Fault("ERR EXEC without MULTI")
+        raise ErrorReply("ERR EXEC without MULTI")
     session.leave_transaction()
     if is_aborted:
-        raise Fault("EXECABORT Transaction discarded because of previous errors.")
+        raise ErrorReply("EXECABORT Transaction discarded because of previous errors.")
     calls = _calls_of(session, queue)
     try:
         replies = await _commit(session, calls, watched)
     except TooLarge as reason:
         if watched:
-            raise Fault(f"EXECABORT Transaction discarded because of: {reason}") from None
+            raise ErrorReply(f"EXECABORT Transaction discarded because of: {reason}") from None
         # The transaction does not fit into one commit, so run its commands without atomicity. Libraries wrap large
         # pipelines in MULTI, and those must not fail. docs/reference/limits.md names the limits.
         return await dispatch.run_queue(session, queue)
     if replies is None:
         return NULL_ARRAY
     for number, each in enumerate(calls):
-        if isinstance(each, Fault):
+        if isinstance(each, ErrorReply):
             replies[number] = each
         elif not is_atomic(each):
             replies[number] = await dispatch.run_alone(each)
     dispatch.bound(session, replies)
     for reply in replies:
-        if isinstance(reply, Fault):
+        if isinstance(reply, ErrorReply):
             session.gateway.counts.note_error(reply)
     return replies
 
 
-def _calls_of(session: Session, queue: list[list[bytes]]) -> list[Call | Fault]:
-    calls, number = list[Call | Fault](), session.database
+def _calls_of(session: Session, queue: list[list[bytes]]) -> list[CommandCall | ErrorReply]:
+    calls, number = list[CommandCall | ErrorReply](), session.database
     for arguments in queue:
         found = find(arguments[0])
         assert found is not None
         if "no_exec" in found.flags:
-            calls.append(Fault(f"ERR {found.name.upper()} isn't allowed for a DENY BLOCKING client"))
+            calls.append(ErrorReply(f"ERR {found.name.upper()} isn't allowed for a DENY BLOCKING client"))
             continue
         calls.append(call := dispatch.call_of(session, number, found, arguments))
-        if found.name == "select" and isinstance(call, Call):
-            with suppress(Fault):  # SELECT replies with the error when it runs.
+        if found.name == "select" and isinstance(call, CommandCall):
+            with suppress(ErrorReply):  # SELECT replies with the error when it runs.
                 number = database_of(call, arguments[1]).number
     return calls
 
 
-async def _commit(session: Session, calls: list[Call | Fault], watched: _Watched) -> list[Any] | None:
+async def _commit(session: Session, calls: list[CommandCall | ErrorReply], watched: _Watched) -> list[Any] | None:
     """Run the atomic commands among `calls`. Return their replies, or None if a watched key has changed."""
     databases, names, inside = session.gateway.databases, {}, {}
     for number, call in enumerate(calls):
-        if isinstance(call, Call) and is_atomic(call):
+        if isinstance(call, CommandCall) and is_atomic(call):
             inside[number] = call
             names.update(names_of(call.database, call.command.keys_of(call.arguments)))
-        elif isinstance(call, Call) and call.command.kind == "steps":
+        elif isinstance(call, CommandCall) and call.command.kind == "steps":
             raise TooLarge(f"ERR {call.command.name.upper()} uses a key that is not in the exact namespace")
     for number, key in watched:
         names.update(names_of(databases[number], [key]))
@@ -150,8 +142,8 @@ async def _commit(session: Session, calls: list[Call | Fault], watched: _Watched
         for number, call in inside.items():
             try:
                 replies[number] = run_inside(call, Keys(view, call.database, session.id, seed + number))
-            except Fault as fault:
-                replies[number] = fault.as_reply()
+            except ErrorReply as error:
+                replies[number] = error.as_reply()
             except NotLoaded:
                 continue  # The job has to run again. First let the later commands note their missing pages.
         return replies

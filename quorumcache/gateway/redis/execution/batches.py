@@ -7,14 +7,14 @@ from __future__ import annotations
 import time
 
 from quorumcache.gateway.redis.execution.table import COMMANDS, Command, find
-from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, Requests
+from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, RequestParser
 from quorumcache.gateway.redis.state.session import CALLS_MAX, Session
 
 
 class Batches:
     """The batches of `session`. Call `take`, run the requests, and call `finish`."""
 
-    def __init__(self, session: Session, requests: Requests) -> None:
+    def __init__(self, session: Session, requests: RequestParser) -> None:
         self._session = session
         self._requests = requests
         #: The request or fault that did not fit into the last batch.
@@ -104,8 +104,8 @@ class Batches:
         request, self._ahead = self._ahead, None
         try:
             return request or self._requests.next()
-        except ProtocolFault as fault:
-            self._fault = fault
+        except ProtocolFault as error:
+            self._fault = error
             if not has_earlier:
                 raise
             return None  # Answer the valid requests before it first.

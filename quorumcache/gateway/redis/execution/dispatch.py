@@ -18,17 +18,17 @@ from quorumcache.gateway.redis.execution.jobs import (
 from quorumcache.gateway.redis.execution.ordering import Numbered
 from quorumcache.gateway.redis.execution.routing import routed
 from quorumcache.gateway.redis.execution.steps import Running, RunningSteps
-from quorumcache.gateway.redis.execution.table import Call, Command, find
+from quorumcache.gateway.redis.execution.table import Command, CommandCall, find
 from quorumcache.gateway.redis.protocol.encoding import encode, joined
 from quorumcache.gateway.redis.protocol.unavailable import DISCARDED, has_unavailable, is_unavailable, with_loading
 from quorumcache.gateway.redis.state.pipelines import SHORT_TRANSACTION_MAX
 from quorumcache.gateway.redis.state.session import Session
-from quorumcache.redis_store.errors import NO_AUTH, Fault, fault_of, unknown_command
+from quorumcache.redis_store.errors import NO_AUTH, ErrorReply, fault_of, unknown_command
 
 #: The limits of a transaction's queue.
 QUEUE_MAX: Final = 16_384
 QUEUE_BYTES_MAX: Final = 16 << 20
-_OVERLOADED: Final = Fault("UNAVAILABLE overloaded, so the command did not run. Try again after a pause")
+_OVERLOADED: Final = ErrorReply("UNAVAILABLE overloaded, so the command did not run. Try again after a pause")
 #: These commands lack the flag "write", but must not run twice either.
 _OTHER_WRITES: Final = frozenset(("exec", "publish", "spublish"))
 
@@ -47,7 +47,7 @@ class _Waiting(NamedTuple):
     """A command that runs alone, and needs a task."""
 
     number: int
-    call: Call
+    call: CommandCall
     blocks: bool
 
 
@@ -148,14 +148,14 @@ class Dispatch:
                 if is_overloaded:
                     session.gateway.operations.engine.window.note_refusal()
                     command = _refused(session, command, _OVERLOADED)
-            if isinstance(command, Fault | str):
+            if isinstance(command, ErrorReply | str):
                 replies[number] = command
-                if isinstance(command, Fault) and (known := find(arguments[0])) is not None:
+                if isinstance(command, ErrorReply) and (known := find(arguments[0])) is not None:
                     session.gateway.counts.rejected[known.name] += 1
                 continue
             names[number] = command.name
             call = call_of(session, session.database, command, arguments)
-            if isinstance(call, Fault):
+            if isinstance(call, ErrorReply):
                 replies[number] = call
                 continue
             if command.is_write or command.name in _OTHER_WRITES:
@@ -269,7 +269,7 @@ def _long_queue_count(session: Session) -> int:
     return count if count > SHORT_TRANSACTION_MAX else 0
 
 
-def _way_of(call: Call) -> str | None:
+def _way_of(call: CommandCall) -> str | None:
     """Return how a command runs together with others: "jobs" or "steps". Return None if it has to run alone."""
     kind = call.command.kind
     if kind != "alone" and is_atomic(call):
@@ -280,39 +280,39 @@ def _way_of(call: Call) -> str | None:
 def count_errors(session: Session, names: list[str], replies: list[Any]) -> None:
     """Count the error replies. `names` has the command of each reply, or an empty name if it did not run."""
     for number, reply in enumerate(replies):
-        if isinstance(reply, Fault):
+        if isinstance(reply, ErrorReply):
             counts = session.gateway.counts
             counts.note_error(reply)
             if names[number]:
                 counts.tally.failures[names[number]] += 1
 
 
-async def run_alone(call: Call) -> Any:
+async def run_alone(call: CommandCall) -> Any:
     """Return the reply to a transaction's command that is a coroutine or a plain function."""
     reply, tally = await _reply_of(call), call.session.gateway.counts.tally
     tally.calls[call.command.name] += 1
-    if isinstance(reply, Fault):
+    if isinstance(reply, ErrorReply):
         tally.failures[call.command.name] += 1
     return reply
 
 
-def _result_of(call: Call) -> Any:
+def _result_of(call: CommandCall) -> Any:
     """Return the reply to a command that needs no IO."""
     try:
         return call.command.run(call)
-    except Fault as fault:
-        return fault.as_reply()
+    except ErrorReply as cause:
+        return cause.as_reply()
     except QuorumCacheError as error:
         return fault_of(error)
 
 
-async def _reply_of(call: Call) -> Any:
+async def _reply_of(call: CommandCall) -> Any:
     if call.command.kind != "alone":
         return _result_of(call)
     try:
         return await call.command.run(call)
-    except Fault as fault:
-        return fault.as_reply()
+    except ErrorReply as cause:
+        return cause.as_reply()
     except QuorumCacheError as error:
         return fault_of(error)
 
@@ -328,21 +328,21 @@ def bound(session: Session, replies: list[Any], first: int = 0) -> None:
         else:
             continue
         if session.replies_bytes > REPLIES_BYTES_MAX:
-            replies[number] = Fault(TOO_MUCH)
+            replies[number] = ErrorReply(TOO_MUCH)
 
 
-def call_of(session: Session, database: int, command: Command, arguments: list[bytes]) -> Call | Fault:
+def call_of(session: Session, database: int, command: Command, arguments: list[bytes]) -> CommandCall | ErrorReply:
     """Return the command, ready to run in the part of the database that stores its keys, or an error."""
-    call = Call(command, arguments, session, session.gateway.databases[database])
+    call = CommandCall(command, arguments, session, session.gateway.databases[database])
     if not call.database.routes:
         return call
     try:
         return routed(call)
-    except Fault as fault:
-        return fault.as_reply()
+    except ErrorReply as error:
+        return error.as_reply()
 
 
-def _checked(session: Session, arguments: list[bytes], queues: bool) -> Command | Fault | str:
+def _checked(session: Session, arguments: list[bytes], queues: bool) -> Command | ErrorReply | str:
     """Return the command to run, or the reply if it does not run now."""
     command = find(arguments[0])
     fault = unknown_command(arguments) if command is None else command.check(arguments)
@@ -352,27 +352,27 @@ def _checked(session: Session, arguments: list[bytes], queues: bool) -> Command 
     session.last_command = command.name
     flags = command.flags
     if not session.is_authenticated and "no_auth" not in flags:
-        return Fault(NO_AUTH)
+        return ErrorReply(NO_AUTH)
     if queues and not session.resp3 and "pubsub_context" not in flags and session.subscriptions:
         allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
-        return _refused(session, command, Fault(f"ERR Can't execute '{command.name}': {allowed}"))
+        return _refused(session, command, ErrorReply(f"ERR Can't execute '{command.name}': {allowed}"))
     if queues and session.queue is not None and "no_multi" not in flags:
         return _queued(session, session.queue, arguments)
     return command
 
 
-def _refused(session: Session, command: Command | None, fault: Fault) -> Fault:
+def _refused(session: Session, command: Command | None, error: ErrorReply) -> ErrorReply:
     """Return the reply to a command that may not run. As in Redis, a refused EXEC ends the transaction."""
     if command is None or command.name != "exec":
-        return fault
+        return error
     session.leave_transaction()
-    return Fault(DISCARDED + str(fault).removeprefix("ERR "))
+    return ErrorReply(DISCARDED + str(error).removeprefix("ERR "))
 
 
-def _queued(session: Session, queue: list[list[bytes]], arguments: list[bytes]) -> Fault | str:
+def _queued(session: Session, queue: list[list[bytes]], arguments: list[bytes]) -> ErrorReply | str:
     session.queue_bytes += sum(map(len, arguments)) + 64 * len(arguments)
     if len(queue) >= QUEUE_MAX or session.queue_bytes > QUEUE_BYTES_MAX:
         session.is_aborted = True
-        return Fault(f"ERR a transaction has at most {QUEUE_MAX} commands and {QUEUE_BYTES_MAX} bytes here")
+        return ErrorReply(f"ERR a transaction has at most {QUEUE_MAX} commands and {QUEUE_BYTES_MAX} bytes here")
     queue.append(arguments)
     return "QUEUED"

@@ -16,11 +16,11 @@ from quorumcache.core.model import SALT_BYTES
 from quorumcache.driver.pipeline import begin_reads, begin_with_copies
 from quorumcache.gateway.redis.execution.dispatch import Ended, bound, count_errors
 from quorumcache.gateway.redis.execution.steps import RunningSteps
-from quorumcache.gateway.redis.execution.table import COMMANDS, Call
+from quorumcache.gateway.redis.execution.table import COMMANDS, CommandCall
 from quorumcache.gateway.redis.protocol.encoding import encode, joined
 from quorumcache.gateway.redis.protocol.unavailable import has_unavailable, with_loading
 from quorumcache.gateway.redis.state.session import Session
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor.memory import LARGE_VALUE_BYTES, READS_FREE
 from quorumcache.redis_store.executor.store import are_all_absent
 
@@ -84,7 +84,7 @@ class RunningGets:
             return False
         try:
             self._slots = slots = database.string_slots(self._keys)
-        except Fault:
+        except ErrorReply:
             return False
         self._found = found = gateway.copies.find(slots)
         #: The encoded replies.
@@ -145,7 +145,7 @@ class RunningGets:
         self.stop()
         timeout_s, count = self._session.gateway.deadlines.timeout_s, len(self._keys)
         self._replies = [None] * count
-        self._others = [Fault(f"UNAVAILABLE no result within {timeout_s:g} s: too few nodes answered")] * count
+        self._others = [ErrorReply(f"UNAVAILABLE no result within {timeout_s:g} s: too few nodes answered")] * count
         self._ended(None)
 
     @property
@@ -218,7 +218,7 @@ class RunningGets:
         if not rest:
             return None
         calls = [
-            (number, Call(COMMANDS[b"get"], [b"GET", self._keys[number]], session, database, outcome=outcome))
+            (number, CommandCall(COMMANDS[b"get"], [b"GET", self._keys[number]], session, database, outcome=outcome))
             for number, outcome in rest.items()
         ]
         return RunningSteps(gateway.operations, gateway.deadlines, session.memory, calls, self._others, self._ended)

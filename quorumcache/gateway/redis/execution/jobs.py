@@ -13,10 +13,10 @@ from quorumcache.driver.values.envelope import escape
 from quorumcache.gateway.redis.execution.lookups import counts_lookups
 from quorumcache.gateway.redis.execution.ordering import Numbered
 from quorumcache.gateway.redis.execution.steps import run_calls
-from quorumcache.gateway.redis.execution.table import Call
+from quorumcache.gateway.redis.execution.table import CommandCall
 from quorumcache.gateway.redis.state.session import Session
-from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.executor.job import Job, NewString, Wait
+from quorumcache.redis_store.errors import ErrorReply
+from quorumcache.redis_store.executor.job import CommandJob, NewString, Wait
 from quorumcache.redis_store.executor.memory import ReplyMemory
 from quorumcache.redis_store.keyspace.keys import Blocked, Keys
 from quorumcache.redis_store.keyspace.view import Name, View, names_of
@@ -26,14 +26,14 @@ from quorumcache.redis_store.structures import long_string
 REPLIES_BYTES_MAX: Final = 256 << 20
 TOO_MUCH: Final = f"ERR the command ran, but the replies exceed {REPLIES_BYTES_MAX} bytes in all: request less at once"
 #: Ends the wait of a blocked command when the gateway stops. The connection closes in place of this reply.
-STOPS: Final = Fault("UNAVAILABLE the gateway stops")
+STOPS: Final = ErrorReply("UNAVAILABLE the gateway stops")
 _WITH_FIELDS: Final = ("hash", "set")
 #: The commands and options with a time to live, and its unit. No time of `_LIFETIME_DIGITS_MAX` digits is too long.
 _LIFETIME_UNITS_MS: Final = {b"SETEX": 1000, b"PSETEX": 1, b"EX": 1000, b"PX": 1}
 _LIFETIME_DIGITS_MAX: Final = 9
 
 
-def is_atomic(call: Call) -> bool:
+def is_atomic(call: CommandCall) -> bool:
     """Return whether the command's atomic function applies in the call's database."""
     command, database = call.command, call.database
     if command.atomic is None:
@@ -43,8 +43,8 @@ def is_atomic(call: Call) -> bool:
     return not (database.is_by_fields and command.group in _WITH_FIELDS)
 
 
-def run_inside(call: Call, keys: Keys) -> Any:
-    """Return the reply to an atomic command that must not wait, as in a transaction or script. Raises Fault."""
+def run_inside(call: CommandCall, keys: Keys) -> Any:
+    """Return the reply to an atomic command that must not wait, as in a transaction or script. Raises ErrorReply."""
     keys.view.begin_command()
     tally = keys.view.counting()
     tally.calls[call.command.name] += 1
@@ -52,19 +52,19 @@ def run_inside(call: Call, keys: Keys) -> Any:
         return _apply(call, keys)
     except Blocked as blocked:
         return blocked.reply
-    except Fault:
+    except ErrorReply:
         tally.failures[call.command.name] += 1
         raise
 
 
-def _apply(call: Call, keys: Keys) -> Any:
+def _apply(call: CommandCall, keys: Keys) -> Any:
     """Run the atomic function of a command. If the command reads keys, count them as hits and misses."""
     command = call.command
     assert command.atomic is not None
     if not counts_lookups(command):
         return command.atomic(call, keys)
     names, hits_count = command.keys_of(call.arguments), 0
-    with suppress(Fault):  # The command decides which of its errors comes first.
+    with suppress(ErrorReply):  # The command decides which of its errors comes first.
         hits_count = sum([record.data is not None or bool(record.outside) for record in map(keys.record, names)])
     reply = command.atomic(call, keys)
     keys.view.counting().note_lookups(len(names), hits_count)
@@ -102,7 +102,7 @@ class RunningJobs:
     def _take(self, number: int, reply: Any) -> None:
         if self._left > 1 and (size := reply_bytes(reply)):  # Do not keep too many long strings until the end.
             self._bytes += size
-            reply = Fault(TOO_MUCH) if self._bytes > REPLIES_BYTES_MAX else reply
+            reply = ErrorReply(TOO_MUCH) if self._bytes > REPLIES_BYTES_MAX else reply
         self._replies[number] = reply
         self._left -= 1
         if self._ended is not None and (not self._left or _is_bug(reply)):
@@ -110,7 +110,7 @@ class RunningJobs:
             ended(reply if _is_bug(reply) else None)
 
 
-async def run_blocking(call: Call) -> Any:
+async def run_blocking(call: CommandCall) -> Any:
     """Return the reply to a command that may wait, such as BLPOP."""
     session, future = call.session, asyncio.get_running_loop().create_future()
     job = _job_of(call, partial(_resolve, future), may_wait=True)
@@ -130,15 +130,15 @@ async def run_blocking(call: Call) -> Any:
 async def run_function(
     session: Session, names: dict[bytes, Name], run: Callable[[View], Any], *, is_write: bool
 ) -> Any:
-    """Run a function as one atomic step, and return its result. Raises Fault."""
+    """Run a function as one atomic step, and return its result. Raises ErrorReply."""
     future = asyncio.get_running_loop().create_future()
-    _submit(session, Job(names, run, partial(_resolve, future), is_write))
-    if isinstance(result := await future, Fault):
+    _submit(session, CommandJob(names, run, partial(_resolve, future), is_write))
+    if isinstance(result := await future, ErrorReply):
         raise result
     return result
 
 
-def _submit(session: Session, job: Job) -> None:
+def _submit(session: Session, job: CommandJob) -> None:
     gateway = session.gateway
     if job.is_write:
         gateway.departures.expect(session)
@@ -146,7 +146,7 @@ def _submit(session: Session, job: Job) -> None:
     gateway.executor.submit(job)
 
 
-def _needs_order(calls: list[Call]) -> bool:
+def _needs_order(calls: list[CommandCall]) -> bool:
     """Return whether commands with different keys have to take effect in their order.
 
     Keeping the order needs a commit of several keys, which is slow. So bulk work is not ordered: one repeated command,
@@ -159,10 +159,10 @@ def _needs_order(calls: list[Call]) -> bool:
     return not is_bulk and any(call.command.is_write for call in calls)
 
 
-def _job_of(call: Call, done: Callable[[Any], None], *, may_wait: bool) -> Job:
+def _job_of(call: CommandCall, done: Callable[[Any], None], *, may_wait: bool) -> CommandJob:
     command = call.command
     names = names_of(call.database, command.keys_of(call.arguments))
-    job = Job(names, partial(_run, call, random.getrandbits(60), may_wait), done, command.is_write)
+    job = CommandJob(names, partial(_run, call, random.getrandbits(60), may_wait), done, command.is_write)
     job.is_quick = command.group != "scripting"
     if "divisible" in command.flags:
         job.fallback = partial(_run_plain, call)
@@ -173,7 +173,7 @@ def _job_of(call: Call, done: Callable[[Any], None], *, may_wait: bool) -> Job:
     return job
 
 
-def _string_of(call: Call) -> NewString | None:
+def _string_of(call: CommandCall) -> NewString | None:
     """Return the string that a SET, SETEX or PSETEX writes. Return None for other options, or unusual arguments."""
     name, words, lifetime_ms = call.command.name, call.arguments, 0
     if name == "set" and len(words) == 3:
@@ -192,7 +192,7 @@ def _string_of(call: Call) -> NewString | None:
     return NewString(data, lifetime_ms, call.session.id) if len(data) <= long_string.SHORT_BYTES_MAX else None
 
 
-def _run(call: Call, seed: int, may_wait: bool, view: View) -> Any:
+def _run(call: CommandCall, seed: int, may_wait: bool, view: View) -> Any:
     try:
         return _apply(call, Keys(view, call.database, call.session.id, seed))
     except Blocked as blocked:
@@ -204,7 +204,7 @@ def _run(call: Call, seed: int, may_wait: bool, view: View) -> Any:
         return Wait(names, blocked.timeout_s, blocked.reply, again, kind != "stream", kind, needs_keys)
 
 
-async def _run_plain(call: Call) -> Any:
+async def _run_plain(call: CommandCall) -> Any:
     gateway, replies = call.session.gateway, [None]
     memory = ReplyMemory(gateway.replies)
     try:
@@ -215,7 +215,7 @@ async def _run_plain(call: Call) -> Any:
 
 
 def _is_bug(reply: Any) -> bool:
-    return isinstance(reply, Exception) and not isinstance(reply, Fault)
+    return isinstance(reply, Exception) and not isinstance(reply, ErrorReply)
 
 
 def _resolve(future: asyncio.Future[Any], reply: Any) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core.client.outcome import Found
-from quorumcache.gateway.redis.execution.table import Call, Command
+from quorumcache.gateway.redis.execution.table import Command, CommandCall
 from quorumcache.redis_store.database import Steps
 
 
@@ -14,13 +14,13 @@ def counts_lookups(command: Command) -> bool:
     return (command.group != "scripting" and "readonly" in command.flags) or "lookup" in command.flags
 
 
-def steps_of(call: Call) -> Steps:
+def steps_of(call: CommandCall) -> Steps:
     """Return the generator of a command without an atomic step. Those for strings count their lookups themselves."""
     steps: Steps = call.command.run(call)
     return _counted(call, steps) if call.command.group != "string" and counts_lookups(call.command) else steps
 
 
-def _counted(call: Call, steps: Steps) -> Steps:
+def _counted(call: CommandCall, steps: Steps) -> Steps:
     outcomes: Any = None
     is_found = False
     try:

@@ -7,9 +7,9 @@ after the other.
 
 from __future__ import annotations
 
-from quorumcache.gateway.redis.execution.table import Call
+from quorumcache.gateway.redis.execution.table import CommandCall
 
-Numbered = tuple[int, Call]
+Numbered = tuple[int, CommandCall]
 
 
 class _Key:

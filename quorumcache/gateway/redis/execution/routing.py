@@ -8,14 +8,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from quorumcache.gateway.redis.execution.table import Call, Command
+from quorumcache.gateway.redis.execution.table import Command, CommandCall
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.redis_store.database import Database, Steps
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 
 
-def routed(call: Call) -> Call:
-    """Return the call for the parts that store its keys. Raises Fault if its replies could not be combined."""
+def routed(call: CommandCall) -> CommandCall:
+    """Return the call for the parts that store its keys. Raises ErrorReply if its replies could not be combined."""
     database, command = call.database, call.command
     keys = command.keys_of(call.arguments)
     if not keys:
@@ -24,14 +24,14 @@ def routed(call: Call) -> Call:
     if all(part is parts[0] for part in parts):
         return call if parts[0] is database else call._replace(database=parts[0])
     if "divisible" not in command.flags:
-        raise Fault(
+        raise ErrorReply(
             f"ERR all keys of {command.name.upper()} have to be in one namespace, but the prefixes of these keys have "
             "different ones"
         )
     return call._replace(command=replace(command, atomic=None, run=lambda whole: _in_parts(whole, command, parts)))
 
 
-def _in_parts(call: Call, own: Command, parts: list[Database]) -> Steps:
+def _in_parts(call: CommandCall, own: Command, parts: list[Database]) -> Steps:
     """Run the command in each part, one after the other, and combine the replies."""
     name, *words = call.arguments
     step = call.command.keys[2]

@@ -8,22 +8,22 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorumcache.gateway.redis.execution.table import Call
+from quorumcache.gateway.redis.execution.table import CommandCall
 from quorumcache.gateway.redis.protocol.numbers import DEADLINES, deadline_ms, expiry_of
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 
 #: With one of these options, SET depends on the present value.
 _CONDITIONS: Final = frozenset((b"NX", b"XX", b"GET", b"KEEPTTL"))
 
 
-def fold(calls: list[tuple[int, Call]]) -> tuple[list[tuple[int, Call]], list[tuple[int, int]]]:
+def fold(calls: list[tuple[int, CommandCall]]) -> tuple[list[tuple[int, CommandCall]], list[tuple[int, int]]]:
     """Merge each EXPIRE into the write before it, if possible.
 
     Return the remaining calls, and a pair for each merge: the number of the EXPIRE and the number of the write.
     """
     if not any(call.command.name in DEADLINES for _, call in calls):
         return calls, []
-    kept: list[tuple[int, Call]] = []
+    kept: list[tuple[int, CommandCall]] = []
     followers: list[tuple[int, int]] = []
     #: Key -> index in `kept` of the last command that uses the key.
     last: dict[tuple[int, bytes], int] = {}
@@ -37,7 +37,7 @@ def fold(calls: list[tuple[int, Call]]) -> tuple[list[tuple[int, Call]], list[tu
                 now_ms = database.now_ms
                 try:
                     at_ms = deadline_ms(command.name, call.arguments[2], now_ms)
-                except Fault:
+                except ErrorReply:
                     at_ms = 0
                 if at_ms > now_ms:
                     expiry = expiry_of(at_ms, now_ms, since_epoch=DEADLINES[command.name][1])
@@ -50,7 +50,7 @@ def fold(calls: list[tuple[int, Call]]) -> tuple[list[tuple[int, Call]], list[tu
     return kept, followers
 
 
-def _is_plain(call: Call) -> bool:
+def _is_plain(call: CommandCall) -> bool:
     return "overwrites" in call.command.flags and not (
         call.command.name == "set" and any(word.upper() in _CONDITIONS for word in call.arguments[3:])
     )

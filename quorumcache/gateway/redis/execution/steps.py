@@ -20,7 +20,7 @@ from quorumcache.gateway.redis.execution.ordering import Numbered, turns_of
 from quorumcache.gateway.redis.execution.set_then_expire import fold
 from quorumcache.gateway.redis.state.deadlines import Deadlines
 from quorumcache.redis_store.database import Steps
-from quorumcache.redis_store.errors import Fault, fault_of
+from quorumcache.redis_store.errors import ErrorReply, fault_of
 from quorumcache.redis_store.executor.memory import ReplyMemory
 
 #: How many operations of one step are sent together. `ReplyMemory` may set a lower limit for reads.
@@ -155,11 +155,11 @@ class RunningSteps:
         for number, steps, count in self._running:
             steps.close()
             if any(not isinstance(part, ReadSlot) for part in self._parts[at : at + count]):
-                replies[number] = Fault(
+                replies[number] = ErrorReply(
                     f"OUTCOMEUNKNOWN not confirmed within {timeout_s:g} s: it may take effect or not"
                 )
             else:
-                replies[number] = Fault(f"UNAVAILABLE no result within {timeout_s:g} s: too few nodes answered")
+                replies[number] = ErrorReply(f"UNAVAILABLE no result within {timeout_s:g} s: too few nodes answered")
             at += count
         self._running, self._parts, self._outcomes = [], [], []
         self.start()
@@ -174,7 +174,7 @@ class RunningSteps:
                     replies = self._replies
                     for number, leader in self._followers:
                         reply = replies[leader]
-                        replies[number] = reply if isinstance(reply, Fault) else 1
+                        replies[number] = reply if isinstance(reply, ErrorReply) else 1
                     self._end(None)
                     return
                 self._parts = []
@@ -266,8 +266,8 @@ class RunningSteps:
             except StopIteration as end:
                 replies[number] = end.value
                 return
-            except Fault as fault:
-                replies[number] = fault.as_reply()
+            except ErrorReply as cause:
+                replies[number] = cause.as_reply()
                 return
             except QuorumCacheError as error:
                 replies[number] = fault_of(error)

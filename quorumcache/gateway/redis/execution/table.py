@@ -11,11 +11,11 @@ from quorumcache.core.client.expiry import Expiry
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.gateway.redis.state.session import Session
 from quorumcache.redis_store.database import Database, needs_exact, needs_exact_fields
-from quorumcache.redis_store.errors import Fault, wrong_arguments
+from quorumcache.redis_store.errors import ErrorReply, wrong_arguments
 from quorumcache.redis_store.keyspace.keys import Keys
 
 
-class Call(NamedTuple):
+class CommandCall(NamedTuple):
     """One command of one connection, ready to run."""
 
     command: Command
@@ -37,13 +37,13 @@ OWN_FLAGS: Final = {
     "no_exec": "EXEC refuses to run it",
     "no_multi": "it runs at once after MULTI, instead of being queued",
     "other_keys": "it may use keys that it does not name",
-    "overwrites": "it writes its keys without reading them, and uses `Call.deadlines`",
+    "overwrites": "it writes its keys without reading them, and uses `CommandCall.deadlines`",
     "pubsub_context": "a client of RESP2 may send it while it is subscribed",
     "renames": "it takes two commits if its string is too large for one",
     "separate": "it changes how later commands are reported, so it is a batch of its own",
 }
 
-Atomic = Callable[[Call, Keys], Any]
+Atomic = Callable[[CommandCall, Keys], Any]
 FindKeys = Callable[[list[bytes]], list[bytes]]
 
 
@@ -60,7 +60,7 @@ class Command:
     keys: tuple[int, int, int]
     group: str
     summary: str
-    run: Callable[[Call], Any]
+    run: Callable[[CommandCall], Any]
     #: "steps": a generator of operations. "alone": a coroutine, which runs after all earlier commands and before all
     #: later ones. "at once": the same, for a function that needs no IO.
     kind: str
@@ -84,7 +84,7 @@ class Command:
         """Return the fields or members among the arguments, or none if the command uses the whole key."""
         return _some(arguments, self.fields)
 
-    def check(self, arguments: list[bytes]) -> Fault | None:
+    def check(self, arguments: list[bytes]) -> ErrorReply | None:
         """Return the error for a wrong number of arguments, or None if the number is right."""
         given = len(arguments)
         if given == self.arity or (self.arity < 0 and given >= -self.arity):
@@ -117,10 +117,10 @@ def command(
     *,
     group: str,
     summary: str,
-) -> Callable[[Callable[[Call], Any]], Callable[[Call], Any]]:
+) -> Callable[[Callable[[CommandCall], Any]], Callable[[CommandCall], Any]]:
     """Add a command without an atomic function, such as PING, to the table."""
 
-    def put(run: Callable[[Call], Any]) -> Callable[[Call], Any]:
+    def put(run: Callable[[CommandCall], Any]) -> Callable[[CommandCall], Any]:
         COMMANDS[name.encode()] = Command(
             name, arity, tuple(flags.split()), keys, group, summary, run, _kind_of(run), NO_KEYS
         )
@@ -131,14 +131,14 @@ def command(
 
 def plain(
     *names: str, fields: tuple[int, int, int] = NO_KEYS
-) -> Callable[[Callable[[Call], Any]], Callable[[Call], Any]]:
+) -> Callable[[Callable[[CommandCall], Any]], Callable[[CommandCall], Any]]:
     """Give atomic commands of the table a second function, which needs no compare-and-set.
 
     If the function is a generator, plain databases use it. If it is a coroutine, all databases use it, except in
     transactions and scripts.
     """
 
-    def put(run: Callable[[Call], Any]) -> Callable[[Call], Any]:
+    def put(run: Callable[[CommandCall], Any]) -> Callable[[CommandCall], Any]:
         for name in map(str.encode, names):
             COMMANDS[name] = replace(COMMANDS[name], run=run, kind=_kind_of(run), fields=fields)
         return run
@@ -146,7 +146,7 @@ def plain(
     return put
 
 
-def _kind_of(run: Callable[[Call], Any]) -> str:
+def _kind_of(run: Callable[[CommandCall], Any]) -> str:
     if inspect.isgeneratorfunction(run):
         return "steps"
     return "alone" if inspect.iscoroutinefunction(run) else "at once"
@@ -155,7 +155,7 @@ def _kind_of(run: Callable[[Call], Any]) -> str:
 def atomic(
     name: str, arity: int, flags: str, keys: tuple[int, int, int] | FindKeys = NO_KEYS, *, group: str, summary: str
 ) -> Callable[[Atomic], Atomic]:
-    """Add an atomic command to the table. Its function takes the `Call` and the `Keys` of the database.
+    """Add an atomic command to the table. Its function takes the `CommandCall` and the `Keys` of the database.
 
     The function does no IO: the executor loads its keys, and commits all its changes together.
     If `keys` is a function, it must not raise an error for invalid arguments.
@@ -183,7 +183,7 @@ def counted_keys(at: int, *, destination: bool = False) -> FindKeys:
     return find_keys
 
 
-def _refuse(call: Call) -> None:
+def _refuse(call: CommandCall) -> None:
     raise (needs_exact_fields if call.command.group in ("hash", "set") else needs_exact)(call.command.name.upper())
 
 

@@ -16,7 +16,7 @@ import msgspec
 
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.redis_store.database import Database
-from quorumcache.redis_store.errors import Fault, shown
+from quorumcache.redis_store.errors import ErrorReply, shown
 from quorumcache.redis_store.keyspace.view import Name, NotLoaded, View
 from quorumcache.redis_store.records import FUNCTIONS_PREFIX, NO_RECORD, Record
 
@@ -51,7 +51,7 @@ class Library(msgspec.Struct, array_like=True, frozen=True, tag=1):
     functions: list[Function]
 
 
-class Entry(msgspec.Struct, array_like=True, frozen=True):
+class LibraryEntry(msgspec.Struct, array_like=True, frozen=True):
     """A library in the index: the SHA-256 and the size of its record, and the names of its functions."""
 
     digest: bytes
@@ -60,14 +60,14 @@ class Entry(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Index(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    libraries: dict[bytes, Entry]
+    libraries: dict[bytes, LibraryEntry]
 
 
 _Stored = TypeVar("_Stored", Library, _Index)
 
 
 class Libraries:
-    """The libraries of a cluster, for atomic commands. All methods may raise Fault and NotLoaded.
+    """The libraries of a cluster, for atomic commands. All methods may raise ErrorReply and NotLoaded.
 
     They are in the namespace `space` if that is exact, or else in the cluster's first exact namespace.
     """
@@ -80,7 +80,7 @@ class Libraries:
         #: The digest of a record -> its library, the least recently used first.
         self._known: OrderedDict[bytes, Library] = OrderedDict()
 
-    def index(self, view: View) -> dict[bytes, Entry]:
+    def index(self, view: View) -> dict[bytes, LibraryEntry]:
         """Return the entries of all libraries by name."""
         if not self._database.is_exact:
             return {}
@@ -98,12 +98,12 @@ class Libraries:
                 for function in library.functions:
                     if function.name == name:
                         return library, function
-        raise Fault("ERR Function not found")
+        raise ErrorReply("ERR Function not found")
 
-    def begin_change(self, view: View, name: bytes) -> dict[bytes, Entry]:
+    def begin_change(self, view: View, name: bytes) -> dict[bytes, LibraryEntry]:
         """Load all that a change of the library `name` needs. Return the index."""
         if not self._database.is_exact:
-            raise Fault("ERR function libraries are stored in a namespace of type exact, but the cluster has none")
+            raise ErrorReply("ERR function libraries are stored in a namespace of type exact, but the cluster has none")
         self._peek(view, [None, name[:LIBRARY_NAME_BYTES_MAX]])
         return self.index(view)
 
@@ -112,8 +112,8 @@ class Libraries:
         others = {name: entry for name, entry in self.begin_change(view, library.name).items() if name != library.name}
         names, data = frozenset(function.name for function in library.functions), msgspec.msgpack.encode(library)
         if taken := [name for entry in others.values() for name in entry.functions & names]:
-            raise Fault(f"ERR Function {shown(min(taken))} already exists")
-        index = others | {library.name: Entry(sha256(data).digest(), len(data), names)}
+            raise ErrorReply(f"ERR Function {shown(min(taken))} already exists")
+        index = others | {library.name: LibraryEntry(sha256(data).digest(), len(data), names)}
         for what, count, most in (
             ("bytes of a library's name", len(library.name), LIBRARY_NAME_BYTES_MAX),
             ("bytes of a library, with its descriptions", len(data), LIBRARY_BYTES_MAX),
@@ -122,7 +122,7 @@ class Libraries:
             ("bytes for the names of all libraries and functions", len(_encoded(index)), _INDEX_BYTES_MAX),
         ):
             if count > most:
-                raise Fault(f"ERR {count} {what}: the limit is {most} here")
+                raise ErrorReply(f"ERR {count} {what}: the limit is {most} here")
         self._database.check_size(max(len(data), len(_encoded(index))))
         self._write(view, {library.name: data, None: _encoded(index)})
 
@@ -130,7 +130,7 @@ class Libraries:
         """Delete a library."""
         index = dict(self.index(view))
         if index.pop(name, None) is None:
-            raise Fault("ERR Library not found")
+            raise ErrorReply("ERR Library not found")
         self._write(view, {name: None, None: _encoded(index) if index else None})
 
     def clear(self, view: View) -> None:
@@ -138,7 +138,7 @@ class Libraries:
         if self._database.is_exact and self._peek(view, [None]) != [None]:
             try:
                 names = list(self.index(view))
-            except Fault:
+            except ErrorReply:
                 names = []
             self._write(view, dict.fromkeys([*names, None]))
 
@@ -179,15 +179,15 @@ class Libraries:
             view.put_root(slot, NO_RECORD if data is None else Record(data))
 
 
-def _encoded(libraries: dict[bytes, Entry]) -> bytes:
+def _encoded(libraries: dict[bytes, LibraryEntry]) -> bytes:
     return msgspec.msgpack.encode(_Index(libraries))
 
 
 @lru_cache(maxsize=4)
-def _index_in(data: bytes) -> dict[bytes, Entry]:
+def _index_in(data: bytes) -> dict[bytes, LibraryEntry]:
     libraries = _decoded(_Index, data).libraries
     if max(map(len, libraries), default=0) > LIBRARY_NAME_BYTES_MAX:
-        raise Fault(_UNREADABLE)
+        raise ErrorReply(_UNREADABLE)
     return libraries
 
 
@@ -195,4 +195,4 @@ def _decoded(kind: type[_Stored], data: bytes) -> _Stored:
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except (msgspec.DecodeError, RecursionError):
-        raise Fault(_UNREADABLE) from None
+        raise ErrorReply(_UNREADABLE) from None

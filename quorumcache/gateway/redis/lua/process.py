@@ -20,7 +20,7 @@ import msgspec
 
 from quorumcache.gateway import lua_worker
 from quorumcache.gateway.lua_worker import messages
-from quorumcache.gateway.lua_worker.messages import Command, Compile, Done, Failed, Frames, Reply, Run, Stop
+from quorumcache.gateway.lua_worker.messages import Command, Compile, Done, Failed, Reply, Run, ScriptFrames, Stop
 
 #: The pause between two looks at the time, while a script runs.
 _CHECK_S: Final = 0.02
@@ -69,7 +69,7 @@ class LuaProcess:
                 name = theirs.share(self.pid).hex()
             self._process.stdin.write(f"{name}\n".encode())
         self._link.settimeout(_CHECK_S)
-        self._frames = Frames(self._read, messages.MESSAGE_BYTES_MAX)
+        self._frames = ScriptFrames(self._read, messages.MESSAGE_BYTES_MAX)
         #: If this is set, the wait for the worker ends. A signal handler may set it.
         self.interruption = ""
         #: Called regularly during a run, while the event loop stands still.

@@ -14,8 +14,8 @@ from typing import Any, Final
 from quorumcache.gateway.lua_worker.messages import Command, Compile, Done, Failed, Reply, Run, Stop
 from quorumcache.gateway.redis.lua.process import PATIENCE_S, LuaProcess, OutOfTime, WorkerLost
 from quorumcache.gateway.redis.protocol import REDIS_VERSION
-from quorumcache.gateway.redis.protocol.encoding import BigNumber, Map, Members, Verbatim, encode
-from quorumcache.redis_store.errors import Fault, shown
+from quorumcache.gateway.redis.protocol.encoding import BigNumber, MapReply, SetReply, Verbatim, encode
+from quorumcache.redis_store.errors import ErrorReply, shown
 
 #: The worker allows 100 levels. The gateway does not rely on that, because it encodes replies by recursion.
 _DEPTH_MAX: Final = 128
@@ -69,7 +69,7 @@ def reply_of(value: Any, depth: int = 0) -> Any:
         case list():
             return [reply_of(item, depth + 1) for item in value]
         case {"err": bytes(text)}:
-            return Fault(text.decode("utf-8", "backslashreplace"))
+            return ErrorReply(text.decode("utf-8", "backslashreplace"))
         case {"ok": bytes(text)}:
             return text.decode("utf-8", "backslashreplace")
         case {"big_number": bytes(digits)}:
@@ -77,9 +77,9 @@ def reply_of(value: Any, depth: int = 0) -> Any:
         case {"verbatim_string": [bytes(form), bytes(text)]}:
             return Verbatim(form[:3].ljust(3), text)
         case {"map": list(items)} if len(items) % 2 == 0:
-            return Map(reply_of(items, depth))
+            return MapReply(reply_of(items, depth))
         case {"set": list(items)}:
-            return Members(reply_of(items, depth))
+            return SetReply(reply_of(items, depth))
     raise WorkerLost("the Lua worker sent an invalid result")
 
 
@@ -88,7 +88,7 @@ def sha_of(source: bytes) -> bytes:
     return sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
-class Runner:
+class ScriptRunner:
     """Gives each run `script_s_max` seconds. `call_soon` calls a function in the next turn of the event loop."""
 
     def __init__(self, script_s_max: float, call_soon: Callable[[Callable[[], None]], object]) -> None:
@@ -102,19 +102,19 @@ class Runner:
         self.meanwhile: Callable[[], None] = lambda: None
 
     def compile(self, source: bytes) -> None:
-        """Raise Fault if a script is not valid Lua."""
+        """Raise ErrorReply if a script is not valid Lua."""
         self._result_of(Compile(source), _refuse)
 
     def run(self, source: bytes, keys: list[bytes], argv: list[bytes], ask: Ask) -> Any:
         """Run a script and return its result as a reply, which may be a Fault. `ask` runs its commands.
 
-        Raises Fault if the script fails, or needs too much time or memory. Any other exception of `ask` ends the
+        Raises ErrorReply if the script fails, or needs too much time or memory. Any other exception of `ask` ends the
         script, even inside `pcall`, and is raised again here.
         """
         return self._result_of(Run(source, keys, argv, REDIS_VERSION), ask)
 
     def register(self, library: bytes) -> Any:
-        """Run the code of a library. Return the name, description and flags of each function. Raises Fault."""
+        """Run the code of a library. Return the name, description and flags of each function. Raises ErrorReply."""
         return self._result_of(Run(library, [], [], REDIS_VERSION, b""), _refuse)
 
     def call(self, library: bytes, function: bytes, keys: list[bytes], argv: list[bytes], ask: Ask) -> Any:
@@ -134,9 +134,9 @@ class Runner:
 
     def _result_of(self, order: Compile | Run, ask: Ask) -> Any:
         if self._is_stopping:
-            raise Fault(f"UNAVAILABLE {_STOPPING}. The script changed nothing")
+            raise ErrorReply(f"UNAVAILABLE {_STOPPING}. The script changed nothing")
         if self._overruns >= _OVERRUNS_MAX:
-            raise Fault("BUSY the scripts before this one used all their time. This one did not run: try again")
+            raise ErrorReply("BUSY the scripts before this one used all their time. This one did not run: try again")
         try:
             report = _converse(self._ready(), order, ask, self._script_s_max)
             if isinstance(report, Done):
@@ -147,31 +147,31 @@ class Runner:
             if isinstance(lost, OutOfTime):
                 self._overruns += 1
                 self._call_soon(self._forget_overruns)
-            raise Fault(f"ERR {lost}. The script changed nothing. script: {_name_of(order)}") from None
+            raise ErrorReply(f"ERR {lost}. The script changed nothing. script: {_name_of(order)}") from None
         if report.line is None:
-            raise Fault(report.text)
+            raise ErrorReply(report.text)
         function = order.function if isinstance(order, Run) else None
         if function == b"":
-            raise Fault(f"ERR Error registering functions: {report.text}")
+            raise ErrorReply(f"ERR Error registering functions: {report.text}")
         chunk = "user_function" if function else "user_script"
-        raise Fault(f"{report.text} script: {_name_of(order)}, on @{chunk}:{report.line}.")
+        raise ErrorReply(f"{report.text} script: {_name_of(order)}, on @{chunk}:{report.line}.")
 
     def _ready(self) -> LuaProcess:
-        """Return a worker that waits for a script. Raises Fault and WorkerLost."""
+        """Return a worker that waits for a script. Raises ErrorReply and WorkerLost."""
         if self.process is not None and self.process.is_idle and self.process.is_alive:
             return self.process
         self._discard()
         try:
             self.process = LuaProcess()
         except OSError as problem:
-            raise Fault(f"ERR the gateway cannot start its Lua worker: {problem}") from None
+            raise ErrorReply(f"ERR the gateway cannot start its Lua worker: {problem}") from None
         self.process.meanwhile = self.meanwhile
         if self._is_stopping:
             raise WorkerLost(_STOPPING)
         self.process.allow(PATIENCE_S)
         if isinstance(greeting := self.process.receive(), Failed):
             self._discard()
-            raise Fault(greeting.text)
+            raise ErrorReply(greeting.text)
         return self.process
 
     def _discard(self) -> None:
@@ -209,7 +209,7 @@ def _converse(process: LuaProcess, order: Compile | Run, ask: Ask, seconds: floa
 def _run_deferred(process: LuaProcess, commands: list[tuple[list[bytes], int]], ask: Ask) -> Failed | None:
     """Run commands whose replies the script ignores. Stop at the first error, and return it as the script's failure."""
     for words, line in commands:
-        if isinstance(reply := _reply_to(words, ask), Fault):
+        if isinstance(reply := _reply_to(words, ask), ErrorReply):
             return Failed(str(reply), line)
         process.check()
     return None
@@ -218,8 +218,8 @@ def _run_deferred(process: LuaProcess, commands: list[tuple[list[bytes], int]], 
 def _reply_to(words: list[bytes], ask: Ask) -> Any:
     try:
         return ask(words)
-    except Fault as fault:
-        return fault.as_reply()
+    except ErrorReply as error:
+        return error.as_reply()
 
 
 def _end_run(process: LuaProcess, last: Command | Done | Failed) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorumcache.gateway.redis.lua.runner import sha_of
 from quorumcache.gateway.redis.lua.shebang import flags_of
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 
 SCRIPT_BYTES_MAX: Final = 256 << 10
 SCRIPTS_MAX: Final = 1000
@@ -20,13 +20,13 @@ _LOG: Final = logging.getLogger(__name__)
 
 
 def check_size(source: bytes) -> None:
-    """Raise Fault if a script or a library is too long."""
+    """Raise ErrorReply if a script or a library is too long."""
     if len(source) > SCRIPT_BYTES_MAX:
-        raise Fault(f"ERR a script has at most {SCRIPT_BYTES_MAX} bytes here, not {len(source)}")
+        raise ErrorReply(f"ERR a script has at most {SCRIPT_BYTES_MAX} bytes here, not {len(source)}")
 
 
 class Scripts:
-    """The scripts that a gateway's clients loaded or ran. `check` raises Fault for a script that is not valid Lua.
+    """The scripts that a gateway's clients loaded or ran. `check` raises ErrorReply for a script that is not valid Lua.
 
     If there are too many, the least recently used are dropped. The processes of one gateway share their scripts as
     files in `directory`, because a client may load a script on one connection and call it on another.
@@ -39,7 +39,7 @@ class Scripts:
         self._bytes = 0
 
     def load(self, source: bytes) -> bytes:
-        """Keep a script and return its SHA-1. Raises Fault if it is too long or does not compile."""
+        """Keep a script and return its SHA-1. Raises ErrorReply if it is too long or does not compile."""
         check_size(source)
         sha = sha_of(source)
         if sha not in self._sources:
@@ -59,7 +59,7 @@ class Scripts:
     def get(self, sha: bytes) -> bytes:
         """Return the script with this SHA-1. Raises Redis's NOSCRIPT error if there is none."""
         if sha not in self:
-            raise Fault("NOSCRIPT No matching script. Please use EVAL.")
+            raise ErrorReply("NOSCRIPT No matching script. Please use EVAL.")
         self._sources.move_to_end(sha.lower())
         return self._sources[sha.lower()]
 

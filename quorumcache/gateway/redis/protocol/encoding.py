@@ -11,11 +11,11 @@
 | `NULL_ARRAY` | null; in RESP2 the null array |
 | `Pairs` | array of pairs; in RESP2 one flat array |
 | `Rows` | map; in RESP2 an array of pairs |
-| `Map`, `Members` | map and set, whose keys may be any reply |
+| `MapReply`, `SetReply` | map and set, whose keys may be any reply |
 | `BigNumber`, `Verbatim` | the same in RESP3; in RESP2 bulk strings |
 | `Push` | push message, for subscribers |
 | `Several` | several replies to one request |
-| `Fault` | error |
+| `ErrorReply` | error |
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from quorumcache.gateway.redis.protocol.numbers import double_text
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 
 
 class Push(list[Any]):
@@ -43,11 +43,11 @@ class Rows(list[tuple[Any, Any]]):
     """Streams with their entries."""
 
 
-class Map(list[Any]):
+class MapReply(list[Any]):
     """The keys and values of a map, in turn."""
 
 
-class Members(list[Any]):
+class SetReply(list[Any]):
     """The members of a set."""
 
 
@@ -97,7 +97,7 @@ def encode(out: list[bytes], value: Any, resp3: bool) -> None:
         out.append(b"~%d\r\n" % len(value) if resp3 else b"*%d\r\n" % len(value))
         for item in sorted(value):
             encode(out, item, resp3)
-    elif isinstance(value, Fault):
+    elif isinstance(value, ErrorReply):
         out.append(b"-%b\r\n" % _line(str(value.as_reply())))
     elif kind is Several:
         for item in value:
@@ -114,7 +114,7 @@ def encode(out: list[bytes], value: Any, resp3: bool) -> None:
         encode(out, list(value) if resp3 else [item for pair in value for item in pair], resp3)
     elif kind is Rows:
         encode(out, dict(value) if resp3 else list(value), resp3)
-    elif kind in (Map, Members, BigNumber, Verbatim):
+    elif kind in (MapReply, SetReply, BigNumber, Verbatim):
         _encode_result(out, value, resp3)
     else:
         assert kind is float, f"no reply is a {kind.__name__}"
@@ -122,7 +122,7 @@ def encode(out: list[bytes], value: Any, resp3: bool) -> None:
         out.append(b",%b\r\n" % text if resp3 else b"$%d\r\n%b\r\n" % (len(text), text))
 
 
-def _encode_result(out: list[bytes], value: Map | Members | BigNumber | Verbatim, resp3: bool) -> None:
+def _encode_result(out: list[bytes], value: MapReply | SetReply | BigNumber | Verbatim, resp3: bool) -> None:
     """Append a reply of a type that only scripts return."""
     if isinstance(value, BigNumber):
         out.append(b"(%b\r\n" % value if resp3 else b"$%d\r\n%b\r\n" % (len(value), value))
@@ -130,7 +130,7 @@ def _encode_result(out: list[bytes], value: Map | Members | BigNumber | Verbatim
         head = b"=%d\r\n%b:" % (len(value.text) + 4, value.form) if resp3 else b"$%d\r\n" % len(value.text)
         out += (head, value.text, b"\r\n")
     else:
-        head = b"%%%d\r\n" % (len(value) // 2) if isinstance(value, Map) else b"~%d\r\n" % len(value)
+        head = b"%%%d\r\n" % (len(value) // 2) if isinstance(value, MapReply) else b"~%d\r\n" % len(value)
         out.append(head if resp3 else b"*%d\r\n" % len(value))
         for item in value:
             encode(out, item, resp3)

@@ -1,4 +1,4 @@
-"""Parses the numbers and times in commands: seconds or milliseconds, from now or since 1970. Raises Fault."""
+"""Parses the numbers and times in commands: seconds or milliseconds, from now or since 1970. Raises ErrorReply."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from decimal import Decimal
 from typing import Final
 
 from quorumcache.core.client.expiry import Expiry, Lifetime
-from quorumcache.redis_store.errors import NOT_A_FLOAT, NOT_AN_INTEGER, Fault
+from quorumcache.redis_store.errors import NOT_A_FLOAT, NOT_AN_INTEGER, ErrorReply
 
 #: Commands that set an expiry time: name -> (milliseconds in a unit, whether the time counts since 1970).
 DEADLINES: Final = {
@@ -36,7 +36,7 @@ def integer(word: bytes, error: str = NOT_AN_INTEGER) -> int:
         or (digits[:1] == b"0" and word != b"0")
         or not -_INTEGER_MAX - 1 <= int(word) <= _INTEGER_MAX
     ):
-        raise Fault(error)
+        raise ErrorReply(error)
     return int(word)
 
 
@@ -44,7 +44,7 @@ def at_least(least: int, word: bytes, error: str) -> int:
     """Return an integer that is not below `least`. Any other word raises `error`."""
     number = integer(word, error)
     if number < least:
-        raise Fault(error)
+        raise ErrorReply(error)
     return number
 
 
@@ -52,7 +52,7 @@ def negatable(word: bytes) -> int:
     """Return an integer that still fits into 64 bits when it is negated."""
     number = integer(word)
     if number < -_INTEGER_MAX:
-        raise Fault(f"ERR value is out of range, value must between {-_INTEGER_MAX} and {_INTEGER_MAX}")
+        raise ErrorReply(f"ERR value is out of range, value must between {-_INTEGER_MAX} and {_INTEGER_MAX}")
     return number
 
 
@@ -67,10 +67,10 @@ def double(word: bytes, error: str = NOT_A_FLOAT) -> float:
     """Return a decimal number or an infinity. As in Redis, digits that round to infinity or to zero are refused."""
     match = _DOUBLE_TEXT.fullmatch(word)
     if match is None:
-        raise Fault(error)
+        raise ErrorReply(error)
     number = float(word)
     if match[1] and (math.isinf(number) or (number == 0 and match[1].strip(b"0."))):
-        raise Fault(error)
+        raise ErrorReply(error)
     return number
 
 
@@ -99,7 +99,7 @@ def option_ms(command: str, option: bytes, word: bytes, now_ms: int) -> int:
 def lifetime_ms(command: str, word: bytes, now_ms: int, unit_ms: int, since_epoch: bool) -> int:
     """Return the expiry in milliseconds since 1970. `word` counts in units of `unit_ms`, and has to be above 0."""
     if integer(word) <= 0:
-        raise Fault(f"ERR invalid expire time in '{command}' command")
+        raise ErrorReply(f"ERR invalid expire time in '{command}' command")
     return _at_ms(command, word, now_ms, unit_ms, since_epoch)
 
 
@@ -111,5 +111,5 @@ def expiry_of(at_ms: int, now_ms: int, since_epoch: bool) -> Expiry:
 def _at_ms(command: str, word: bytes, now_ms: int, unit_ms: int, since_epoch: bool) -> int:
     at_ms = (given_ms := integer(word) * unit_ms) + (0 if since_epoch else now_ms)
     if given_ms < -_INTEGER_MAX - 1 or at_ms > _INTEGER_MAX:
-        raise Fault(f"ERR invalid expire time in '{command}' command")
+        raise ErrorReply(f"ERR invalid expire time in '{command}' command")
     return min(at_ms, LATEST_MS)

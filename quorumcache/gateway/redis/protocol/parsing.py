@@ -51,7 +51,7 @@ class Oversized(list[bytes]):
         self.reason = reason
 
 
-class Requests:
+class RequestParser:
     """The requests of one connection. Call `feed` with bytes, then `next` until it returns None."""
 
     __slots__ = (

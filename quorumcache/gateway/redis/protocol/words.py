@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from quorumcache.redis_store.errors import SYNTAX, Fault
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply
 
 
 class Words(deque[bytes]):
@@ -20,10 +20,10 @@ class Words(deque[bytes]):
     def take(self) -> bytes:
         """Return the next word, which has to exist."""
         if not self:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
         return self.popleft()
 
     def end(self) -> None:
         """Raise a syntax error if any word is left."""
         if self:
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)

@@ -23,8 +23,8 @@ from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import QuorumCacheError, Unavailable
 from quorumcache.net.statuses import number_of, survey
 from quorumcache.redis_store.database import STRING, Database
-from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.listings import Listing, listings_of, stored_keys
+from quorumcache.redis_store.errors import ErrorReply
+from quorumcache.redis_store.listings import DatabaseListing, listings_of, stored_keys
 
 #: A measurement is repeated at the earliest after this many times its duration, and after these times.
 MEASURING_REST_FACTOR: Final = 20
@@ -78,7 +78,7 @@ class Measured(Generic[T]):
         rest_s = self._rest_s_min
         try:
             self.value, self._value_s, self._has_failed = await self._measure(), self._began_s, False
-        except (Fault, QuorumCacheError) as error:
+        except (ErrorReply, QuorumCacheError) as error:
             if not self._has_failed:
                 _LOG.warning("INFO cannot renew %s: %s", self._what, error)
             self._has_failed = True
@@ -101,7 +101,7 @@ class KeyCount:
 
 async def count_keys(databases: Sequence[Database]) -> dict[int, KeyCount]:
     """Return the counts of the databases that have keys, by number. Each namespace is listed once."""
-    by_namespace: dict[str, list[Listing]] = {}
+    by_namespace: dict[str, list[DatabaseListing]] = {}
     for database in databases:
         for listing in listings_of(database):
             by_namespace.setdefault(listing.space.namespace, []).append(listing)
@@ -123,7 +123,7 @@ async def count_keys(databases: Sequence[Database]) -> dict[int, KeyCount]:
     return found
 
 
-async def _lifetimes_ms(listing: Listing, keys: list[bytes]) -> list[int]:
+async def _lifetimes_ms(listing: DatabaseListing, keys: list[bytes]) -> list[int]:
     """Return the times to live of some of `keys`, with 0 for a key that does not expire."""
     part, lifetimes_ms, read_bytes = listing.part, [], 0
     slots = [part.string_slot(key) if listing.kind == STRING else part.probe_slot(listing.kind, key) for key in keys]
@@ -136,14 +136,14 @@ async def _lifetimes_ms(listing: Listing, keys: list[bytes]) -> list[int]:
     return lifetimes_ms
 
 
-class Memory(NamedTuple):
+class MemoryUse(NamedTuple):
     """The memory that one copy of all entries takes, and may take."""
 
     used_bytes: int
     limit_bytes: int
 
 
-async def measure_memory(configuration: Configuration) -> Memory:
+async def measure_memory(configuration: Configuration) -> MemoryUse:
     """Return the memory of the cluster. It follows from the median node, so a lying node cannot falsify it."""
     reports = await survey(configuration, timeout_s=_STATUS_TIMEOUT_S)
     statuses = [report.status for report in reports if report.status is not None]
@@ -152,4 +152,4 @@ async def measure_memory(configuration: Configuration) -> Memory:
     used = statistics.median_low(number_of(x, "bytes_used") for x in statuses)
     limit = statistics.median_low(number_of(x, "bytes_max") for x in statuses)
     groups_count = len(configuration.nodes) / configuration.n
-    return Memory(round(used * groups_count), round(limit * groups_count))
+    return MemoryUse(round(used * groups_count), round(limit * groups_count))

@@ -12,8 +12,8 @@ import msgspec
 
 from quorumcache.driver.runtime.statistics import Served
 from quorumcache.gateway.redis.settings import Worker
-from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.keyspace.view import Tally
+from quorumcache.redis_store.errors import ErrorReply
+from quorumcache.redis_store.keyspace.view import LookupTally
 from quorumcache.telemetry.timings import Histogram, Timings
 
 #: Scripts may invent errors. Further first words count as ERR.
@@ -24,7 +24,7 @@ _RATE_TICKS: Final = 3
 _LOG: Final = logging.getLogger(__name__)
 
 
-class Totals(msgspec.Struct):
+class InfoTotals(msgspec.Struct):
     """All that INFO adds up over the processes of a gateway."""
 
     #: By the names in INFO.
@@ -37,7 +37,7 @@ class Totals(msgspec.Struct):
     #: By the first word of the reply.
     errors: dict[str, int]
 
-    def add(self, other: Totals) -> None:
+    def add(self, other: InfoTotals) -> None:
         """Add the totals of another process."""
         for name, number in other.numbers.items():
             self.numbers[name] = self.numbers.get(name, 0) + number
@@ -54,7 +54,7 @@ class Totals(msgspec.Struct):
 class Counts:
     """The counts of one process. The executor adds those of committed jobs to `tally`."""
 
-    def __init__(self, tally: Tally) -> None:
+    def __init__(self, tally: LookupTally) -> None:
         self.tally = tally
         #: The time from the start of a command's batch to its reply.
         self.timings = Timings()
@@ -80,9 +80,9 @@ class Counts:
             else:
                 self.timings.add(name, took_s, count)
 
-    def note_error(self, fault: Fault) -> None:
+    def note_error(self, error: ErrorReply) -> None:
         """Count an error reply by its first word."""
-        word = str(fault)[: _ERROR_WORD_LENGTH_MAX + 1].partition(" ")[0]
+        word = str(error)[: _ERROR_WORD_LENGTH_MAX + 1].partition(" ")[0]
         is_plain = len(word) <= _ERROR_WORD_LENGTH_MAX and word.isascii() and word.replace("_", "").isalnum()
         has_room = word in self.errors or len(self.errors) < ERROR_WORDS_MAX
         self.errors[word if is_plain and has_room else "ERR"] += 1
@@ -102,7 +102,7 @@ class Counts:
         """Take a sample for the rates. Call this about once a second."""
         self._samples.append((time.monotonic(), sum(self.calls.values()), self.input_bytes, self.output_bytes))
 
-    def totals(self, numbers: dict[str, float]) -> Totals:
+    def totals(self, numbers: dict[str, float]) -> InfoTotals:
         """Return a copy of the counts, together with more `numbers`."""
         calls, tally, rates = self.calls, self.tally, [0.0] * 3
         if len(self._samples) > 1:
@@ -120,7 +120,7 @@ class Counts:
             "total_error_replies": self.errors.total(),
         }
         durations = dict(self.timings.histograms)
-        return Totals(numbers, calls, dict(self.rejected), dict(tally.failures), durations, dict(self.errors))
+        return InfoTotals(numbers, calls, dict(self.rejected), dict(tally.failures), durations, dict(self.errors))
 
 
 class OtherProcesses:
@@ -132,10 +132,10 @@ class OtherProcesses:
     def __init__(self, worker: Worker) -> None:
         self._paths = [worker.scripts / f"totals-{number}" for number in range(worker.count)]
         self._own = self._paths.pop(worker.number)
-        self._totals: dict[str, Totals] = {}
+        self._totals: dict[str, InfoTotals] = {}
         self._has_warned = False
 
-    def publish(self, totals: Totals) -> None:
+    def publish(self, totals: InfoTotals) -> None:
         """Replace the totals of this process."""
         try:
             (draft := self._own.with_suffix(".new")).write_bytes(msgspec.msgpack.encode(totals))
@@ -146,9 +146,9 @@ class OtherProcesses:
                 _LOG.warning("INFO at the gateway's other processes lacks the counts of this one: %s", problem)
             self._has_warned = True
 
-    def totals(self) -> list[Totals]:
+    def totals(self) -> list[InfoTotals]:
         """Return the totals that the other processes have published last."""
         for path in self._paths:
             with suppress(FileNotFoundError):
-                self._totals[path.name] = msgspec.msgpack.decode(path.read_bytes(), type=Totals)
+                self._totals[path.name] = msgspec.msgpack.decode(path.read_bytes(), type=InfoTotals)
         return list(self._totals.values())

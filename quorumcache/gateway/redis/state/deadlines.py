@@ -6,7 +6,7 @@ import asyncio
 from typing import Protocol
 
 
-class Waiting(Protocol):
+class TimedOperation(Protocol):
     """An operation with a time limit."""
 
     def give_up(self) -> None:
@@ -20,20 +20,20 @@ class Deadlines:
         self.timeout_s = timeout_s
         self._loop = loop
         #: Operation -> when its time ends, on the loop's clock. The earliest comes first.
-        self._ends_s: dict[Waiting, float] = {}
+        self._ends_s: dict[TimedOperation, float] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         return len(self._ends_s)
 
-    def begin(self, waiting: Waiting) -> None:
+    def begin(self, waiting: TimedOperation) -> None:
         """Start an operation's time. If the operation was waiting already, its time starts again."""
         self._ends_s.pop(waiting, None)
         self._ends_s[waiting] = self._loop.time() + self.timeout_s
         if self._timer is None:
             self._timer = self._loop.call_later(self.timeout_s, self._expire)
 
-    def end(self, waiting: Waiting) -> None:
+    def end(self, waiting: TimedOperation) -> None:
         """Stop an operation's time."""
         self._ends_s.pop(waiting, None)
 

@@ -18,7 +18,7 @@ class _Link(Protocol):
     def is_open(self) -> bool | None: ...
 
 
-class Sender(Protocol):
+class SessionSender(Protocol):
     """The part of a `Session` that this module uses."""
 
     reply_mode: str
@@ -35,24 +35,24 @@ class Departures:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         #: Senders with running writes that were not seen waiting yet, and since when they may be waiting.
-        self._unseen: dict[Sender, float] = {}
-        self._waiting: set[Sender] = set()
+        self._unseen: dict[SessionSender, float] = {}
+        self._waiting: set[SessionSender] = set()
         self._timer: asyncio.TimerHandle | None = None
 
-    def expect(self, session: Sender) -> None:
+    def expect(self, session: SessionSender) -> None:
         """Note that a write of `session` begins."""
         if session.reply_mode == "on" and session not in self._waiting and session not in self._unseen:
             self._unseen[session] = time.monotonic()
             self._timer = self._timer or self._loop.call_later(_LOOK_EVERY_S, self._tick)
 
-    def heard(self, session: Sender) -> None:
+    def heard(self, session: SessionSender) -> None:
         """Note that the client has sent more requests, and so was not waiting."""
         if session in self._waiting or session in self._unseen:
             self._waiting.discard(session)
             self._unseen.pop(session, None)
             self.expect(session)
 
-    def forget(self, session: Sender) -> None:
+    def forget(self, session: SessionSender) -> None:
         """Note that `session` has its replies, or has lost its connection."""
         if self._waiting:
             session.has_given_up |= session in self._waiting and session.link.is_open() is False
@@ -66,7 +66,7 @@ class Departures:
             del self._unseen[session]
             self._waiting.add(session)
 
-    def has_given_up(self, session: Sender) -> bool:
+    def has_given_up(self, session: SessionSender) -> bool:
         """Return whether the writes of `session` have to be dropped."""
         if session in self._waiting and session.link.is_open() is False:
             session.has_given_up = True

@@ -19,7 +19,7 @@ SUBSCRIPTIONS_MAX: Final = 4096
 PATTERNS_MAX: Final = 256
 
 
-class Link(Protocol):
+class SessionLink(Protocol):
     """The connection of a session."""
 
     def push(self, message: Any) -> None:
@@ -38,7 +38,7 @@ class Link(Protocol):
 class Session:
     """One client's session."""
 
-    def __init__(self, gateway: SharedState, number: int, address: str, link: Link) -> None:
+    def __init__(self, gateway: SharedState, number: int, address: str, link: SessionLink) -> None:
         self.gateway = gateway
         self.id = number
         self.address = address

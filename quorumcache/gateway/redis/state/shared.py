@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from quorumcache.client import Client
 from quorumcache.core.client.copies import COPY_BYTES, Copies
 from quorumcache.gateway.redis.lua.libraries import Libraries
-from quorumcache.gateway.redis.lua.runner import Runner
+from quorumcache.gateway.redis.lua.runner import ScriptRunner
 from quorumcache.gateway.redis.lua.scripting import Scripts
 from quorumcache.gateway.redis.settings import Settings, Worker
 from quorumcache.gateway.redis.state.activity import Activity
@@ -22,7 +22,7 @@ from quorumcache.gateway.redis.state.census import (
     count_keys,
     measure_memory,
 )
-from quorumcache.gateway.redis.state.counts import Counts, OtherProcesses, Totals
+from quorumcache.gateway.redis.state.counts import Counts, InfoTotals, OtherProcesses
 from quorumcache.gateway.redis.state.cursors import Cursors
 from quorumcache.gateway.redis.state.deadlines import Deadlines
 from quorumcache.gateway.redis.state.departures import Departures
@@ -74,7 +74,7 @@ class SharedState:
         self.idle_s, self.connections_max = settings.idle_s, settings.connections_max
         self.cursors = Cursors()
         self.loop = asyncio.get_running_loop()
-        self.lua = Runner(settings.script_s_max, self.loop.call_soon)
+        self.lua = ScriptRunner(settings.script_s_max, self.loop.call_soon)
         self.departures = Departures(self.loop)
         self.lua.meanwhile = self.departures.look
         self.scripts = Scripts(self.lua.compile, worker.scripts if worker else None)
@@ -109,7 +109,7 @@ class SharedState:
         self.counts.reset()
         self.connections_count = self.open_files.refused_count = self.executor.eviction.evicted_count = 0
 
-    def totals(self) -> Totals:
+    def totals(self) -> InfoTotals:
         """Return the counts of this process."""
         sessions, times = self.sessions.values(), os.times()
         return self.counts.totals(

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.combined import DIGITS_MAX, ROW_MAX, Addition, Joining, Row
-from quorumcache.core.client.exact.draft import Change, Changer
+from quorumcache.core.client.exact.draft import Changer, Replacement
 from quorumcache.core.client.exact.queue import WAITING_MAX
 from quorumcache.core.client.exact.write import PAUSE_US_MAX
 from quorumcache.core.client.outcome import NO_PERMISSION, UNKNOWN, Decided, Failed, Outcome, Unchanged
@@ -243,12 +243,12 @@ def test_a_first_ballot_has_the_present_time_if_the_replaced_entry_is_old() -> N
 def _line(what: int) -> Changer:
     """Return one of five changes: append, write, add, delete, or change nothing."""
     kinds: list[Changer] = [
-        lambda header, salted, now_us: Change(
+        lambda header, salted, now_us: Replacement(
             PUT, salted[16:] + b"%d" % what, header_expires_at(header) if header else 0
         ),
-        lambda header, salted, now_us: Change(PUT, b"%d" % what, now_us + what % 7),
-        lambda header, salted, now_us: None if header else Change(PUT, b"new"),
-        lambda header, salted, now_us: Change(DELETE) if header else None,
+        lambda header, salted, now_us: Replacement(PUT, b"%d" % what, now_us + what % 7),
+        lambda header, salted, now_us: None if header else Replacement(PUT, b"new"),
+        lambda header, salted, now_us: Replacement(DELETE) if header else None,
         lambda header, salted, now_us: None,
     ]
     return kinds[what % 5]

@@ -3,7 +3,7 @@
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.exact.draft import Change, Swap, grants_of
+from quorumcache.core.client.exact.draft import Replacement, Swap, grants_of
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Unchanged
 from quorumcache.core.model import PUT
 from tests.support.cluster import Client, Cluster, key_of
@@ -27,7 +27,7 @@ def after_the_read(forgetting: range, *, is_mark: bool = False) -> tuple[Cluster
     for change in (put(b"7"), delete()):
         last = finish(client, ask(client, change))
     cluster.now_us += 30 * S
-    token = ask(client, Swap(last.header, Change(PUT, b"mark", is_mark=True)) if is_mark else plus())
+    token = ask(client, Swap(last.header, Replacement(PUT, b"mark", is_mark=True)) if is_mark else plus())
     for node, read in client.take():
         if type(read) is m.Read:  # A swap needs none, and sends its votes again.
             client.deliver(node, read)

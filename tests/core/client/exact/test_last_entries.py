@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.exact.draft import Change, Changer
+from quorumcache.core.client.exact.draft import Changer, Replacement
 from quorumcache.core.client.exact.last_entries import ALL_BYTES_MAX, ENTRIES_MAX, SALTED_BYTES_MAX, LastEntries
 from quorumcache.core.client.outcome import Decided, Outcome, Unchanged
 from quorumcache.core.config import NamespaceInfo
@@ -89,7 +89,7 @@ def test_a_change_that_is_denied_only_because_of_a_wrong_guess_still_succeeds() 
     client = cluster.client()
     run(client, put(b"abc"))
     run(cluster.client("w2"), put(b"a"))
-    assert value_after(client, lambda _header, salted, _now_us: Change(PUT, salted[16:] + b"!")) == b"a!"
+    assert value_after(client, lambda _header, salted, _now_us: Replacement(PUT, salted[16:] + b"!")) == b"a!"
 
 
 def test_the_memory_for_guesses_has_a_bound() -> None:

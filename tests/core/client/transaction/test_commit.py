@@ -9,7 +9,7 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
-from quorumcache.core.client.exact.draft import Change, Changer
+from quorumcache.core.client.exact.draft import Changer, Replacement
 from quorumcache.core.client.outcome import Committed, Conflict, Failed, Found, Versioned, Versions
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import PUT
@@ -77,7 +77,7 @@ def test_marks_keep_to_the_limits_of_the_namespace() -> None:
     size = (2000 - 200 - len(A + B)) // 2  # As docs/python/transactions.md says.
 
     def write(size: int) -> object:
-        writes = dict.fromkeys([A, B], Change(PUT, bytes(size), cluster.now_us + 1_000_000))
+        writes = dict.fromkeys([A, B], Replacement(PUT, bytes(size), cluster.now_us + 1_000_000))
         return run(client, lambda token: client.core.transactions.commit({}, writes, token))
 
     assert [type(write(each)) for each in (size, size, size + 100)] == [Committed, Committed, Failed]
@@ -116,7 +116,7 @@ def test_rule_3_a_value_that_expires_before_it_is_marked_causes_a_conflict() -> 
     """Otherwise one transaction extends a lease, although another one has already acted on the lease's end."""
     cluster = Cluster(configuration=exact_configuration())
     client, other = cluster.client(), cluster.client()
-    lease = {A: Change(PUT, b"lease", cluster.now_us + 500_000)}
+    lease = {A: Replacement(PUT, b"lease", cluster.now_us + 500_000)}
     first = run(client, lambda token: client.core.transactions.commit({}, lease, token))
     assert isinstance(first, Committed)
     token = begin(client, {"a": b"extended", "b": b"work"}, first.versions)

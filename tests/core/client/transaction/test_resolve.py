@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.exact.draft import Change, Swap
+from quorumcache.core.client.exact.draft import Replacement, Swap
 from quorumcache.core.client.outcome import Conflict, Decided, Failed, Found, Listed
-from quorumcache.core.client.transaction.marks import Content, Identity, Mark
+from quorumcache.core.client.transaction.marks import Content, Mark, TransactionIdentity
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.config.parts import RightInfo
 from quorumcache.core.model import PUT
@@ -93,21 +93,23 @@ def test_a_writer_without_rights_to_the_anchor_can_read_and_is_told_why_it_canno
 
 
 def mark_by(writer: str, began_us: int = 0) -> Mark:
-    identity = Identity(key_of(writer).public, b"", began_us, b"x", b"")
+    identity = TransactionIdentity(key_of(writer).public, b"", began_us, b"x", b"")
     return Mark(identity, None, Content(bytes(16) + b"lie", 0), (b"a", b"x"), is_committed=True)
 
 
 @pytest.mark.parametrize(
     ("change", "value"),
     [
-        (Change(PUT, b"no mark at all, but long enough", is_mark=True), None),
+        (Replacement(PUT, b"no mark at all, but long enough", is_mark=True), None),
         (mark_by("w1").change(0), None),
         (mark_by("w3").change(1 << 60), None),
         (mark_by("w3", 1 << 60).change(0), b"lie"),
     ],
     ids=["malformed", "in another's name", "ends before its value", "from the future"],
 )
-def test_a_liars_mark_neither_stays_nor_changes_other_keys(cluster: Cluster, change: Change, value: object) -> None:
+def test_a_liars_mark_neither_stays_nor_changes_other_keys(
+    cluster: Cluster, change: Replacement, value: object
+) -> None:
     liar, client = cluster.client("w3"), cluster.client("w2")
     outcome_of(liar, ask(liar, Swap(b"", change), "x"))
     assert marks_in(cluster) == 1

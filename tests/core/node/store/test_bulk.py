@@ -13,15 +13,15 @@ from quorumcache.core import messages as m
 from quorumcache.core.config.model import Configuration
 from quorumcache.core.config.parts import Limits
 from quorumcache.core.model import SALT_BYTES, parse_header, slot_parts
-from quorumcache.core.node import admission, prepare
+from quorumcache.core.node.handlers import admission, prepare
 from quorumcache.core.node.invariants import check_state
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store import bulk
-from quorumcache.core.node.store.held import Promise
 from quorumcache.core.node.store.journal import Journal
+from quorumcache.core.node.store.records import Promise
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.store.values import Values
+from quorumcache.core.node.store.values import ValueStore
 from tests.support.batches import Alone, Draft
 from tests.support.cluster import START_US, configuration_of
 from tests.support.random_batches import (
@@ -61,7 +61,7 @@ def test_the_fast_paths_do_what_the_rules_do(
     quick, careful = Alone(configuration, limits=limits), Alone(configuration, limits=limits)
     quick.node.slots.journal, careful.node.slots.journal = Journal(), Journal()
     for slots in (quick.node.slots, careful.node.slots) if stored_bytes_max else ():
-        slots.values = Values(slots, stored_bytes_max, SALT_BYTES)
+        slots.values = ValueStore(slots, stored_bytes_max, SALT_BYTES)
     for draft, commits, now_us in drafts_of(steps, configuration):
         for shard in quick.node.slots.shards + careful.node.slots.shards:
             shard.sum = b"a sum of what was there"
@@ -115,7 +115,9 @@ def test_most_of_a_batch_that_is_stored_takes_the_fast_path(has_disk: bool) -> N
             draft.put(f"key {i}", b"value", at_us=START_US + nonce)
         node.prepare(draft)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("quorumcache.core.node.commit.store", lambda *_: pytest.fail("an entry was stored by itself"))
+            patch.setattr(
+                "quorumcache.core.node.handlers.commit.store", lambda *_: pytest.fail("an entry was stored by itself")
+            )
             assert node.commit(draft) == ["OK"] * 100
 
 
@@ -151,7 +153,7 @@ def test_a_full_node_makes_room_for_a_whole_batch(quota_bytes: int, monkeypatch:
         node.prepare(draft)
         with monkeypatch.context() as patch:
             if number <= 115:
-                patch.setattr("quorumcache.core.node.commit.store", lambda *_: pytest.fail("stored by itself"))
+                patch.setattr("quorumcache.core.node.handlers.commit.store", lambda *_: pytest.fail("stored by itself"))
             assert set(node.commit(draft)) == {"OK"}
         assert (297_000 if slots.evicted_count else 0) < slots.memory.bytes_used <= 300_000
         assert slots.evicted_count or number < 110

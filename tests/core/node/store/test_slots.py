@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumcache.core.config import Configuration
-from quorumcache.core.node.reports import page_of
-from quorumcache.core.node.store.held import Held
+from quorumcache.core.node.handlers.reports import page_of
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs.batch import Batch
 from tests.support import craft
@@ -22,10 +22,10 @@ def slots_of(bytes_max: int = 1 << 20, *, recovering: bool = False, shards: int 
     return Slots(configuration, floor_us=0, recovering=recovering, bytes_max=bytes_max, promises_max=100)
 
 
-def held_of(crafted: craft.Crafted, batch: Batch | None = None, position: int = 0) -> Held:
+def held_of(crafted: craft.Crafted, batch: Batch | None = None, position: int = 0) -> StoredEntry:
     certificate = craft.certificate(CONFIGURATION, [crafted]) if batch is None else None
     made = batch or Batch.of(certificate)  # type: ignore[arg-type]
-    return Held(crafted.digest, crafted.raw, crafted.salted, made, position, b"")
+    return StoredEntry(crafted.digest, crafted.raw, crafted.salted, made, position, b"")
 
 
 def put(slots: Slots, key: str, time_us: int = START_US, value: bytes | None = b"v" * 100, **more: int) -> bool:

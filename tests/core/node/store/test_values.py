@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 from quorumcache.core import messages as m
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE, SALT_BYTES, header_slot, slot_of
-from quorumcache.core.node.store.held import Held
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.memory import batch_cost
+from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.store.values import Values
+from quorumcache.core.node.store.values import ValueStore
 from tests.support import craft
 from tests.support.batches import Alone
 from tests.support.cluster import START_US, configuration_of
@@ -27,7 +27,7 @@ class Kept:
 
     def __init__(self, bytes_max: int, stored_bytes_max: int = 1 << 40) -> None:
         self.slots = Slots(CONFIGURATION, floor_us=0, recovering=False, bytes_max=bytes_max, promises_max=100)
-        self.values = self.slots.values = Values(self.slots, stored_bytes_max, SALT_BYTES)
+        self.values = self.slots.values = ValueStore(self.slots, stored_bytes_max, SALT_BYTES)
         self.journal = self.slots.journal = Journal()
         self.disk: Disk = {}
         self.rows = 0
@@ -66,7 +66,7 @@ class Kept:
         return len(missing)
 
 
-def name_of(held: Held) -> bytes:
+def name_of(held: StoredEntry) -> bytes:
     return header_slot(held.header)[7:-2]
 
 

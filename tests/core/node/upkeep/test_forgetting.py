@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from tests.core.node.upkeep.exact.test_obsolete_entries import Group as ExactGroup
 from tests.core.node.upkeep.test_catch_up import Group, S
-from tests.core.node.upkeep.test_obsolete_entries import Group as ExactGroup
 from tests.support.cluster import slot
 from tests.support.exact import delete, put
 

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found, Missed, Written
 from quorumcache.core.config import Configuration, amend
+from quorumcache.core.node.lifecycle.stored_state import carry_with, write_changes
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.journal import Journal
-from quorumcache.core.node.stored_state import carry_with, write_changes
 from quorumcache.core.node.upkeep.epoch_state import (
     Joining,
     join_without_state,

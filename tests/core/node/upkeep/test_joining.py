@@ -9,7 +9,7 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, NodeInfo, SignedConfiguration, amend
-from quorumcache.core.node.ended_epoch import EndedEpoch
+from quorumcache.core.node.lifecycle.ended_epoch import EndedEpoch
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.epoch_state import carry
 from quorumcache.core.node.upkeep.recovery import Recovery

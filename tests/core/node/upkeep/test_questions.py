@@ -6,7 +6,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.node.store import suspects
 from quorumcache.core.node.upkeep.budget import Budget
 from quorumcache.core.node.upkeep.questions import LARGE_QUESTIONS_MAX, Questions
-from tests.core.node.upkeep.test_obsolete_entries import A, B, C, Group, S, Z
+from tests.core.node.upkeep.exact.test_obsolete_entries import A, B, C, Group, S, Z
 from tests.support.exact import Hand, lock_slot
 
 

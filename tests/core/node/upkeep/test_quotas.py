@@ -7,11 +7,11 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import parse_header, slot_of
-from quorumcache.core.node import commit
+from quorumcache.core.node.handlers import commit
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.storage.shard_rows import load_shard, stored_shard
-from tests.core.node.upkeep.test_obsolete_entries import C
-from tests.core.node.upkeep.test_obsolete_entries import Group as ExactGroup
+from tests.core.node.upkeep.exact.test_obsolete_entries import C
+from tests.core.node.upkeep.exact.test_obsolete_entries import Group as ExactGroup
 from tests.support.cluster import configuration_of, slot
 from tests.support.exact import delete, lock_slot, put
 from tests.support.fields import base_slot

@@ -11,7 +11,7 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed, Missed, Written
 from quorumcache.core.model import PUT
-from quorumcache.core.node.store.held import Shard
+from quorumcache.core.node.store.records import Shard
 from quorumcache.core.node.upkeep import entry_verdicts
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.recovery import Recovery

@@ -14,7 +14,7 @@ from quorumcache.client import Client
 from quorumcache.errors import Misuse
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.redis_store.database import DatabaseNames
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.whole_values import unpack
 from tests.support.exact_gateway import client, gateway, r
 from tests.support.redis_gateway import refused, serving
@@ -249,7 +249,7 @@ async def test_a_value_that_only_looks_like_a_hash_is_a_string(client: Client, r
     await client.namespace("locks").set("raw", b"\xc1qh\x01\x91\xc4\x01a")
     assert await r.get("raw") == b"\xc1qh\x01\x91\xc4\x01a"
     for body in (b"", b"\x91\xc4\x01a", b"\xc1", b"\x92\x01\x02"):
-        with pytest.raises(Fault, match="the stored value is a damaged hash"):
+        with pytest.raises(ErrorReply, match="the stored value is a damaged hash"):
             unpack("hash", b"\xc1qh\x01" + body)
 
 

@@ -11,15 +11,15 @@ import pytest
 from redis.asyncio import Redis
 
 from quorumcache.client import Client
-from quorumcache.driver.runtime.witness import Witness
+from quorumcache.driver.runtime.reporter import Reporter
 from quorumcache.errors import Unavailable
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.metrics import redis_metrics
 from quorumcache.gateway.redis.settings import Worker
 from quorumcache.gateway.redis.state import census
 from quorumcache.gateway.redis.state.counts import ERROR_WORDS_MAX, Counts, OtherProcesses
-from quorumcache.redis_store.errors import Fault
-from quorumcache.redis_store.keyspace.view import Tally
+from quorumcache.redis_store.errors import ErrorReply
+from quorumcache.redis_store.keyspace.view import LookupTally
 from tests.support.redis_gateway import PLAIN, WITH_EXACT, serving
 
 SPACES = WITH_EXACT
@@ -78,7 +78,7 @@ async def test_commands_count_once_by_name_in_pipelines_transactions_and_scripts
 async def test_a_testimony_has_the_programs_misses_and_not_the_gateways(client: Client) -> None:
     engine: Any = client._engine
     async with serving(client) as gateway, Redis(port=gateway.port) as r:
-        witness = Witness(engine.key, engine.statistics, engine._http, 0)
+        witness = Reporter(engine.key, engine.statistics, engine._http, 0)
         await r.set("new", 1)
         await r.mget("new", "new", "none")
         figures = witness._last_minute(engine._core)
@@ -128,9 +128,9 @@ async def test_a_measurement_that_fails_or_hangs_leaves_the_last_result(monkeypa
 
 
 def test_scripts_cannot_add_lines_or_endless_errors_to_info() -> None:
-    counts = Counts(Tally())
+    counts = Counts(LookupTally())
     for text in ("A:b\r\nrole:slave", "", "x" * 99, *(f"WORD{number} text" for number in range(200))):
-        counts.note_error(Fault(text))
+        counts.note_error(ErrorReply(text))
     assert len(counts.errors) == ERROR_WORDS_MAX
     assert counts.errors["ERR"] == 203 - (ERROR_WORDS_MAX - 1)
 
@@ -138,7 +138,7 @@ def test_scripts_cannot_add_lines_or_endless_errors_to_info() -> None:
 def test_the_processes_of_a_gateway_add_up_their_counts(tmp_path: Path) -> None:
     with socket.socket() as unused:
         first, second = (OtherProcesses(Worker(number, 2, unused, 0, tmp_path)) for number in range(2))
-    counts = Counts(Tally())
+    counts = Counts(LookupTally())
     counts.note_calls(["get", "get", "set"], 0.001)
     assert first.totals() == []
     second.publish(counts.totals({}))

@@ -18,7 +18,7 @@ from quorumcache.files.key_files import write_key_file
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.commands import bitmaps
 from quorumcache.gateway.redis.commands.plain import strings as plain
-from quorumcache.redis_store.errors import DAMAGED, Fault
+from quorumcache.redis_store.errors import DAMAGED, ErrorReply
 from quorumcache.redis_store.executor.checks import pages_below
 from quorumcache.redis_store.executor.store import read_record
 from quorumcache.redis_store.keyspace import view
@@ -28,7 +28,7 @@ from quorumcache.redis_store.structures.long_string import STRING_BYTES_MAX, STR
 from quorumcache.redis_store.structures.tree import PagedList
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import SigningKey
-from sim.product.in_memory import InMemory
+from sim.product.checkers.in_memory import InMemory
 from tests.support.backups import redis_over, run_beside
 from tests.support.changing_cluster import live
 from tests.support.redis_gateway import WITH_EXACT, refused, serving
@@ -104,7 +104,7 @@ def test_a_command_reads_and_writes_only_the_pages_that_it_touches() -> None:
         (("getrange", "k", STRING_PAGE_BYTES - 5, STRING_PAGE_BYTES + 5), 2),
         (("bitcount", "k", -9, -1), 1),
     ):
-        assert not isinstance(redis.run(*words), Fault)
+        assert not isinstance(redis.run(*words), ErrorReply)
         assert (len(redis.view.snapshot.pages), len(redis.view.pages)) == (reads_count, 0), words
     written_count = 0
     for _ in range(100):
@@ -129,7 +129,7 @@ def test_the_first_format_stays_readable_and_is_no_list_for_older_gateways() -> 
     assert redis.run("get", "k") == b"the FIRST page, the second" + bytes(44) + b"end"
     assert ROOT_KINDS[SAMPLE_ROOT[4]] == "list"
     pages: Any = type("NoPages", (), {"take_decoded": lambda self: None})()
-    with pytest.raises(Fault, match=DAMAGED):
+    with pytest.raises(ErrorReply, match=DAMAGED):
         PagedList(pages, SAMPLE_ROOT[BODY_AT:])
 
 

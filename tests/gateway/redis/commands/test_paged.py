@@ -7,11 +7,11 @@ from random import Random
 import pytest
 
 from quorumcache.gateway.redis.protocol.encoding import encode
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.keyspace.keys import Blocked
 from quorumcache.redis_store.structures import tree
+from sim.product.checkers.in_memory import InMemory
 from sim.product.grammar import draw_command, templates
-from sim.product.in_memory import InMemory
 
 
 def filled(count: int) -> InMemory:
@@ -46,7 +46,7 @@ def test_commands_with_many_items_load_their_pages_in_few_rounds() -> None:
         ("zrem", "zset", *members),
         ("zremrangebyscore", "zset", 100, 4000),
     ):
-        assert not isinstance(redis.run(*words), Fault)
+        assert not isinstance(redis.run(*words), ErrorReply)
         assert redis.runs < 10, words[0]
 
 

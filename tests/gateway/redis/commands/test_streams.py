@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorumcache.redis_store.keyspace.keys import Blocked
-from sim.product.in_memory import InMemory
+from sim.product.checkers.in_memory import InMemory
 
 READ = ("xreadgroup", "group", "g", "ada", "block", 0, "streams", "s", ">")
 

@@ -35,10 +35,10 @@ from quorumcache.gateway.redis.commands.plain.strings import write_strings
 from quorumcache.gateway.redis.execution import steps
 from quorumcache.gateway.redis.execution.ordering import turns_of
 from quorumcache.gateway.redis.execution.steps import RunningSteps
-from quorumcache.gateway.redis.execution.table import COMMANDS, Call, find
+from quorumcache.gateway.redis.execution.table import COMMANDS, CommandCall, find
 from quorumcache.gateway.redis.state.deadlines import Deadlines
 from quorumcache.redis_store.database import Database, Steps, check_written
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor import memory
 from quorumcache.redis_store.executor.memory import ReplyBudget, ReplyMemory
 
@@ -96,11 +96,11 @@ def test_commands_on_one_key_keep_their_order_if_they_conflict(data: st.DataObje
         command = find(name)
         assert command is not None
         place = cast(Any, _Place(database))
-        calls.append((number, Call(command, [name, key, *words], cast(Any, None), place)))
+        calls.append((number, CommandCall(command, [name, key, *words], cast(Any, None), place)))
     turn = {number: i for i, turn in enumerate(turns_of(calls)) for number, _ in turn}
     assert sorted(turn) == list(range(len(given)))
 
-    def conflict(first: Call, second: Call) -> bool:
+    def conflict(first: CommandCall, second: CommandCall) -> bool:
         if (first.database, first.arguments[1]) != (second.database, second.arguments[1]):
             return False
         if not (first.command.is_write or second.command.is_write):
@@ -164,22 +164,26 @@ class _Nodes:
 class _Commands:
     """Commands of one connection that run with `_Nodes`."""
 
-    def __init__(self, deadlines: Deadlines, *runs: Callable[[Call], Steps], memory: ReplyMemory | None = None) -> None:
+    def __init__(
+        self, deadlines: Deadlines, *runs: Callable[[CommandCall], Steps], memory: ReplyMemory | None = None
+    ) -> None:
         self.memory = memory or ReplyMemory(ReplyBudget())
         self.ends: list[Exception | None] = []
         self.replies: list[Any] = [None] * len(runs)
         calls = []
         for number, run in enumerate(runs):
             command = replace(COMMANDS[b"get"], run=run)
-            calls.append((number, Call(command, [b"GET", b"k%d" % number], cast(Any, None), cast(Any, _Place(0)))))
+            calls.append(
+                (number, CommandCall(command, [b"GET", b"k%d" % number], cast(Any, None), cast(Any, _Place(0))))
+            )
         self.running = RunningSteps(cast(Any, None), deadlines, self.memory, calls, self.replies, self.ends.append)
         self.running.start()
 
 
-def _reading(*slots: bytes) -> Callable[[Call], Steps]:
+def _reading(*slots: bytes) -> Callable[[CommandCall], Steps]:
     """Return a command that reads one slot in each step, and replies with the number of steps."""
 
-    def run(call: Call) -> Steps:
+    def run(call: CommandCall) -> Steps:
         for slot in slots:
             yield [ReadSlot(slot)]
         return len(slots)
@@ -216,7 +220,7 @@ async def test_many_reads_leave_in_growing_parts_with_a_time_for_each(monkeypatc
     nodes, deadlines = _Nodes(monkeypatch), Deadlines(cast(asyncio.AbstractEventLoop, clock), 1.0)
     brought: list[int] = []
 
-    def run(call: Call) -> Steps:
+    def run(call: CommandCall) -> Steps:
         brought.append(len((yield [ReadSlot(b"%d" % i) for i in range(2500)])))
         return "OK"
 
@@ -235,7 +239,7 @@ async def test_large_replies_are_made_one_after_the_other(monkeypatch: pytest.Mo
     nodes, deadlines, together = _Nodes(monkeypatch), await _deadlines(), ReplyBudget()
     slots = [b"%d" % i for i in range(12)]
 
-    def run(call: Call) -> Steps:
+    def run(call: CommandCall) -> Steps:
         return len((yield [ReadSlot(slot) for slot in slots]))
 
     first, second, third = (_Commands(deadlines, run, memory=ReplyMemory(together)) for _ in range(3))
@@ -267,7 +271,7 @@ async def test_large_reads_are_limited_and_small_ones_never_wait(monkeypatch: py
     nodes, deadlines, together = _Nodes(monkeypatch), await _deadlines(), ReplyBudget()
     ReplyMemory(together).took([Found(b"", bytes(100_000))])  # A large value makes the gateway limit further reads.
 
-    def run(call: Call) -> Steps:
+    def run(call: CommandCall) -> Steps:
         return len((yield [ReadSlot(b"%d" % i) for i in range(16)]))
 
     warm = [ReplyMemory(together) for _ in range(3)]
@@ -330,7 +334,7 @@ async def test_later_commands_run_after_an_earlier_one_times_out(monkeypatch: py
     calls = []
     for number, name in enumerate((b"set", b"get")):
         command = replace(COMMANDS[name], run=_reading(b"%d" % number))
-        calls.append((number, Call(command, [name, b"k", b"v"], cast(Any, None), cast(Any, _Place(0)))))
+        calls.append((number, CommandCall(command, [name, b"k", b"v"], cast(Any, None), cast(Any, _Place(0)))))
     RunningSteps(cast(Any, None), deadlines, ReplyMemory(ReplyBudget()), calls, replies, ends.append).start()
     assert nodes.asked == [[b"0"]]
     clock.go_on(1.01)
@@ -351,7 +355,7 @@ async def test_a_closed_client_fails_all_waiting_commands(monkeypatch: pytest.Mo
     ends: list[Exception | None] = []
     for number in range(count):
         command = replace(COMMANDS[b"append"], run=_reading(b"a"))
-        calls.append((number, Call(command, [b"APPEND", b"k", b"v"], cast(Any, None), cast(Any, _Place(0)))))
+        calls.append((number, CommandCall(command, [b"APPEND", b"k", b"v"], cast(Any, None), cast(Any, _Place(0)))))
     RunningSteps(cast(Any, None), deadlines, ReplyMemory(ReplyBudget()), calls, replies, ends.append).start()
     assert ends == [None]
     assert all("the client is closed" in str(reply) for reply in replies)
@@ -384,7 +388,7 @@ async def test_a_closed_connection_stops_its_commands_and_frees_resources(monkey
     nodes, deadlines = _Nodes(monkeypatch), await _deadlines()
     closed: list[bool] = []
 
-    def run(call: Call) -> Steps:
+    def run(call: CommandCall) -> Steps:
         try:
             yield [ReadSlot(b"a")]
         finally:
@@ -404,7 +408,7 @@ async def test_a_bug_ends_the_commands_and_is_reported(monkeypatch: pytest.Monke
     """An unexpected exception ends all commands of the request, and is passed on."""
     nodes, deadlines = _Nodes(monkeypatch), await _deadlines()
 
-    def run(call: Call) -> Steps:
+    def run(call: CommandCall) -> Steps:
         yield [ReadSlot(b"a")]
         raise ZeroDivisionError
 
@@ -428,12 +432,12 @@ async def test_a_bug_ends_the_commands_and_is_reported(monkeypatch: pytest.Monke
 def test_a_partly_successful_write_has_an_unknown_outcome(kinds: list[str], said: str) -> None:
     """If any part of a write may have succeeded, the error says that the outcome is unknown."""
     outcomes: list[Outcome] = [Failed(kind, "why") if kind else Written(b"") for kind in kinds]
-    with pytest.raises(Fault) as caught:
+    with pytest.raises(ErrorReply) as caught:
         check_written(outcomes)
     assert str(caught.value) == said
     check_written([Written(b"")])
     full = Failed(UNKNOWN, "it may have taken effect: the node is full, and evicts nothing from exact namespaces")
-    with pytest.raises(Fault, match=r"^OOM 2 of 2 writes failed. One of the errors: .*it may have taken effect"):
+    with pytest.raises(ErrorReply, match=r"^OOM 2 of 2 writes failed. One of the errors: .*it may have taken effect"):
         check_written([Failed(UNAVAILABLE, "why"), full])
 
 
@@ -470,8 +474,8 @@ class _Database:
 
 def test_an_error_after_a_write_says_that_the_value_was_written() -> None:
     """If a later step fails, the error says that the value was written."""
-    call = Call(cast(Any, None), [], cast(Any, None), cast(Any, _Database()))
+    call = CommandCall(cast(Any, None), [], cast(Any, None), cast(Any, _Database()))
     steps = write_strings(call, {b"k": b"v"}, None)
     next(steps)
-    with pytest.raises(Fault, match=r"^OUTCOMEUNKNOWN written, but"):
+    with pytest.raises(ErrorReply, match=r"^OUTCOMEUNKNOWN written, but"):
         steps.send([Written(b""), Failed(UNAVAILABLE, "why")])

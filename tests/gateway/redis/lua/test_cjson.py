@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from tests.support.lua import plainly
 
 
@@ -65,7 +65,7 @@ def test_decode_matches_redis() -> None:
         if isinstance(expected, bytes):
             assert again(text) == expected, text
         else:
-            with pytest.raises(Fault, match=f"^ERR user_script:1: .*{expected}"):
+            with pytest.raises(ErrorReply, match=f"^ERR user_script:1: .*{expected}"):
                 again(text)
 
 
@@ -92,7 +92,7 @@ def test_null_differs_from_nil() -> None:
     ],
 )
 def test_invalid_calls_raise_script_errors(source: str, told: str) -> None:
-    with pytest.raises(Fault, match=f"^ERR user_script:1: .*{told}"):
+    with pytest.raises(ErrorReply, match=f"^ERR user_script:1: .*{told}"):
         plainly(source)
 
 
@@ -103,7 +103,7 @@ def test_a_thousand_levels_of_nesting_are_allowed() -> None:
 
 @pytest.mark.thorough
 def test_the_memory_limit_also_holds_inside_cjson() -> None:
-    with pytest.raises(Fault, match="more than 64 MiB"):
+    with pytest.raises(ErrorReply, match="more than 64 MiB"):
         plainly("local t = {} for n = 1, 900 do t = {t, t} end cjson.encode(t)")
 
 

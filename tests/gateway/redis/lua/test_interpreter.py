@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from tests.support.lua import run
 
 
@@ -71,7 +71,7 @@ def test_results_match_redis(values: str, expected: list[Any]) -> None:
     ],
 )
 def test_bad_arguments_are_errors_with_a_line(call: str, problem: str) -> None:
-    with pytest.raises(Fault, match=f"ERR user_script:2: .*{problem}.* on @user_script:2"):
+    with pytest.raises(ErrorReply, match=f"ERR user_script:2: .*{problem}.* on @user_script:2"):
         run(b"\n" + call.encode(), [], [], list)
 
 

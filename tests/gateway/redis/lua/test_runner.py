@@ -15,8 +15,8 @@ import pytest
 
 from quorumcache.gateway.lua_worker import confinement
 from quorumcache.gateway.redis.lua import process
-from quorumcache.gateway.redis.lua.runner import Runner
-from quorumcache.redis_store.errors import Fault
+from quorumcache.gateway.redis.lua.runner import ScriptRunner
+from quorumcache.redis_store.errors import ErrorReply
 from tests.support.lua import plainly, runner
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -24,18 +24,18 @@ thorough = pytest.mark.thorough
 
 
 @pytest.fixture(scope="module")
-def hasty() -> Iterator[Runner]:
+def hasty() -> Iterator[ScriptRunner]:
     with closing(runner(0.1)) as made:
         yield made
 
 
 @pytest.fixture
-def lua() -> Iterator[Runner]:
+def lua() -> Iterator[ScriptRunner]:
     with closing(runner()) as made:
         yield made
 
 
-def pid_of(lua: Runner) -> int:
+def pid_of(lua: ScriptRunner) -> int:
     assert plainly("return 1", on=lua) == 1
     assert lua.process is not None
     return lua.process.pid
@@ -55,9 +55,9 @@ def pid_of(lua: Runner) -> int:
         pytest.param("local t = {1, 2} for _ = 1, 40 do t = {t, t} end return t", marks=thorough),
     ],
 )
-def test_an_endless_script_is_ended_with_its_worker(hasty: Runner, source: str) -> None:
+def test_an_endless_script_is_ended_with_its_worker(hasty: ScriptRunner, source: str) -> None:
     before = pid_of(hasty)
-    with pytest.raises(Fault, match="ran for more than 100 ms"):
+    with pytest.raises(ErrorReply, match="ran for more than 100 ms"):
         plainly(source, on=hasty)
     with pytest.raises(ProcessLookupError):
         os.kill(before, 0)
@@ -75,26 +75,26 @@ def test_an_endless_script_is_ended_with_its_worker(hasty: Runner, source: str) 
         ),
     ],
 )
-def test_scripts_work_after_one_that_took_too_much_memory(lua: Runner, source: str) -> None:
+def test_scripts_work_after_one_that_took_too_much_memory(lua: ScriptRunner, source: str) -> None:
     before = pid_of(lua)
-    with pytest.raises(Fault, match="needs more than 64 MiB"):
+    with pytest.raises(ErrorReply, match="needs more than 64 MiB"):
         lua.run(source.encode(), [], [], lambda words: bytes(33 << 20))
     for _ in range(50):  # Python's collector has to run meanwhile.
         assert plainly("return #cmsgpack.unpack(cmsgpack.pack({{}, {}, {}}))", on=lua) == 3
     assert pid_of(lua) == before
 
 
-def test_a_crash_of_lua_is_an_error(lua: Runner) -> None:
+def test_a_crash_of_lua_is_an_error(lua: ScriptRunner) -> None:
     """Lua's matcher calls itself for each `?`, until the stack of the process is full."""
-    with pytest.raises(Fault, match=f"Lua worker ended with signal {signal.SIGSEGV:d}"):
+    with pytest.raises(ErrorReply, match=f"Lua worker ended with signal {signal.SIGSEGV:d}"):
         plainly("return ('a'):rep(1e6):find(('a?'):rep(1e6))", on=lua)
     assert plainly("return 1", on=lua) == 1
 
 
-def test_a_paused_worker_is_replaced(hasty: Runner, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_paused_worker_is_replaced(hasty: ScriptRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     os.kill(pid_of(hasty), signal.SIGSTOP)
     monkeypatch.setattr(process, "PATIENCE_S", 0.1)
-    with pytest.raises(Fault, match=r"did not answer|ran for more than"):
+    with pytest.raises(ErrorReply, match=r"did not answer|ran for more than"):
         plainly("return 1", bytes(1 << 20), on=hasty)
     monkeypatch.undo()
     assert plainly("return 1", on=hasty) == 1
@@ -102,15 +102,15 @@ def test_a_paused_worker_is_replaced(hasty: Runner, monkeypatch: pytest.MonkeyPa
 
 def test_endless_scripts_let_other_clients_have_their_turn() -> None:
     next_turn: list[Callable[[], None]] = []
-    with closing(Runner(0.1, next_turn.append)) as lua:
+    with closing(ScriptRunner(0.1, next_turn.append)) as lua:
         for problem in ("ran for more than", "ran for more than", "^BUSY"):
-            with pytest.raises(Fault, match=problem):
+            with pytest.raises(ErrorReply, match=problem):
                 plainly("while true do end", on=lua)
         next_turn[0]()
         assert plainly("return 1", on=lua) == 1
 
 
-def test_each_script_gets_its_own_result_whatever_ended_the_one_before(lua: Runner) -> None:
+def test_each_script_gets_its_own_result_whatever_ended_the_one_before(lua: ScriptRunner) -> None:
     chance = random.Random(1)
     for number in range(150):
         pid, at = pid_of(lua), chance.randrange(4)
@@ -127,13 +127,13 @@ def test_each_script_gets_its_own_result_whatever_ended_the_one_before(lua: Runn
         if event == "none":
             assert lua.run(source, [], [b"%d" % number], ask) == [b"%d" % number] * 4
         else:
-            with pytest.raises({"stop": LookupError, "kill": Fault, "interrupt": KeyboardInterrupt}[event]):
+            with pytest.raises({"stop": LookupError, "kill": ErrorReply, "interrupt": KeyboardInterrupt}[event]):
                 lua.run(source, [], [b"%d" % number], ask)
 
 
 @on_linux
 def test_the_worker_inherits_no_variable_and_no_file(
-    lua: Runner, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    lua: ScriptRunner, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WRITER_KEY", "secret")
     with (tmp_path / "key").open("w") as key:

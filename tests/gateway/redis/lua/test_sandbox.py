@@ -11,7 +11,7 @@ from quorumcache.gateway.lua_worker.interpreter import _bytecode_of
 from quorumcache.gateway.lua_worker.unused import lines_with_unused_results
 from quorumcache.gateway.lua_worker.varargs import padded
 from quorumcache.gateway.redis.lua.scripting import SCRIPTS_MAX, Scripts
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from tests.support.lua import plainly, run, runner
 
 
@@ -23,7 +23,7 @@ from tests.support.lua import plainly, run, runner
     ],
 )  # fmt: skip
 def test_nothing_of_this_machine_is_in_reach(name: str) -> None:
-    with pytest.raises(Fault, match=r"nonexistent global variable|a nil value"):
+    with pytest.raises(ErrorReply, match=r"nonexistent global variable|a nil value"):
         plainly(f"return {name}.x")
 
 
@@ -44,14 +44,14 @@ def test_server_is_another_name_for_redis() -> None:
 
 
 def test_bytecode_is_refused() -> None:
-    with pytest.raises(Fault, match="bytecode"):
+    with pytest.raises(ErrorReply, match="bytecode"):
         run(b"\x1bLua", [], [], lambda words: None)
 
 
 def test_results_and_errors_call_no_metamethods() -> None:
     endless = "setmetatable({}, {__index = function() while true do end end, __tostring = error})"
     assert plainly(f"return {endless}") == []
-    with pytest.raises(Fault, match="failed with a table"):
+    with pytest.raises(ErrorReply, match="failed with a table"):
         plainly(f"error({endless})")
 
 
@@ -65,7 +65,7 @@ def test_results_and_errors_call_no_metamethods() -> None:
     ],
 )
 def test_values_that_leave_lua_are_bounded(source: str, problem: str) -> None:
-    with pytest.raises(Fault, match=problem):
+    with pytest.raises(ErrorReply, match=problem):
         plainly(source)
 
 
@@ -74,7 +74,7 @@ def test_values_that_leave_lua_are_bounded(source: str, problem: str) -> None:
     ["0, 2147483647", "-2147483648, 2147483647", "'-2', '2147483647'", "-1, 2^32 + 2^31 - 1", "2^31, -2^31 - 1"],
 )
 def test_unpack_refuses_a_range_that_overflows(limits: str) -> None:
-    with pytest.raises(Fault, match="too many results to unpack"):
+    with pytest.raises(ErrorReply, match="too many results to unpack"):
         plainly(f"return {{unpack({{1, 2, 3}}, {limits})}}")
 
 
@@ -123,7 +123,7 @@ def test_a_padded_function_does_the_same(source: str, expected: Any) -> None:
 
 
 def test_a_padded_script_keeps_its_line_numbers() -> None:
-    with pytest.raises(Fault, match=r"user_script:3: no .* on @user_script:3"):
+    with pytest.raises(ErrorReply, match=r"user_script:3: no .* on @user_script:3"):
         plainly("local function f(a, b, c, d, ...)\n\nerror('no') end\nf()")
 
 
@@ -207,8 +207,8 @@ def test_a_loop_of_single_items_is_joined_in_its_order(call: str, item_words: in
 @pytest.mark.parametrize("rest", ["return 1", "error('later')", "return redis.pcall('later')"])
 def test_a_joined_command_that_fails_ends_the_script_in_its_line(rest: str) -> None:
     source = f"\nfor i = 1, 100 do redis.call('rpush', 'k', tostring(i)) end\n{rest}".encode()
-    with pytest.raises(Fault, match=r"^MY words script: .* on @user_script:2"):
-        run(source, [], [], lambda words: Fault("MY words") if b"99" in words else 1)
+    with pytest.raises(ErrorReply, match=r"^MY words script: .* on @user_script:2"):
+        run(source, [], [], lambda words: ErrorReply("MY words") if b"99" in words else 1)
 
 
 @pytest.mark.parametrize("rest", ["return 1", "error('later')", "return redis.call('later')"])
@@ -219,9 +219,9 @@ def test_a_deferred_command_that_fails_ends_the_script_in_its_line(rest: str) ->
 
     def ask(words: list[bytes]) -> Any:
         asked.extend(words)
-        return Fault("MY words") if words == [b"bad"] else 1
+        return ErrorReply("MY words") if words == [b"bad"] else 1
 
-    with pytest.raises(Fault, match=r"^MY words script: .* on @user_script:2"):
+    with pytest.raises(ErrorReply, match=r"^MY words script: .* on @user_script:2"):
         run(source, [], [], ask)
     assert asked == [b"good", b"bad"]
     assert plainly("return 1") == 1

@@ -22,17 +22,17 @@ from quorumcache.gateway.redis.protocol.parsing import (
     LINE_BYTES_MAX,
     Oversized,
     ProtocolFault,
-    Requests,
+    RequestParser,
     split_line,
 )
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.globs import Glob
 
 arguments = st.lists(st.binary(max_size=20) | st.just(b"\r\n") | st.just(b"*3\r\n$1\r\n"), min_size=1, max_size=5)
 
 
 def parsed(chunks: list[bytes]) -> list[list[bytes]]:
-    requests, found = Requests(), []
+    requests, found = RequestParser(), []
     for chunk in chunks:
         requests.feed(chunk)
         while (request := requests.next()) is not None:
@@ -59,13 +59,13 @@ def test_any_bytes_give_the_same_requests_or_the_same_fault_however_they_are_cut
     def result(chunks: list[bytes]) -> object:
         found: list[object] = []
         try:
-            requests = Requests()
+            requests = RequestParser()
             for chunk in chunks:
                 requests.feed(chunk)
                 while (request := requests.next()) is not None:
                     found.append(request)
-        except ProtocolFault as fault:
-            found.append(str(fault))
+        except ProtocolFault as error:
+            found.append(str(error))
         return found
 
     assert result(cut(data, places)) == result([data])
@@ -96,7 +96,7 @@ def test_a_malformed_request_is_a_fault_at_once(data: bytes) -> None:
 
 def test_a_header_of_a_few_bytes_takes_no_memory() -> None:
     """A command that announces a large size uses no memory before its data arrives."""
-    requests = Requests()
+    requests = RequestParser()
     requests.feed(b"*%d\r\n$%d\r\n" % (ARGUMENTS_MAX, ARGUMENT_BYTES_MAX))
     assert requests.next() is None
     assert requests.held_bytes < 1000
@@ -105,7 +105,7 @@ def test_a_header_of_a_few_bytes_takes_no_memory() -> None:
 @pytest.mark.parametrize(("count", "size"), [(1, 30 << 20), (30, 1 << 20), (ARGUMENTS_MAX + 1, 0)])
 def test_an_oversized_request_is_dropped_and_the_next_one_is_parsed(count: int, size: int) -> None:
     data = b"*%d\r\n" % count + b"$%d\r\n%b\r\n" % (size, bytes(size)) * count + b"PING\r\n"
-    requests, found = Requests(), []
+    requests, found = RequestParser(), []
     for at in range(0, len(data), 99_991):
         requests.feed(data[at : at + 99_991])
         found += iter(requests.next, None)
@@ -163,7 +163,7 @@ def test_errors_pushes_sets_and_numbers_are_encoded_as_the_protocol_has_them() -
             made.append(b"".join(out))
         return made[0], made[1]
 
-    assert both(Fault("ERR a\r\nb")) == (b"-ERR a  b\r\n",) * 2
+    assert both(ErrorReply("ERR a\r\nb")) == (b"-ERR a  b\r\n",) * 2
     assert both(Push([b"a"])) == (b"*1\r\n$1\r\na\r\n", b">1\r\n$1\r\na\r\n")
     assert both(Several([1, None])) == (b":1\r\n$-1\r\n", b":1\r\n_\r\n")
     assert both({b"b", b"a"}) == (b"*2\r\n$1\r\na\r\n$1\r\nb\r\n", b"~2\r\n$1\r\na\r\n$1\r\nb\r\n")
@@ -202,14 +202,14 @@ def test_integers_are_those_of_64_bits(number: int) -> None:
     if -(2**63) <= number < 2**63:
         assert integer(word) == number
     else:
-        with pytest.raises(Fault):
+        with pytest.raises(ErrorReply):
             integer(word)
 
 
 @pytest.mark.parametrize("word", [b"", b"-", b"1.0", b" 1", b"+1", b"01", b"1_0", b"-0", "٣".encode()])
 def test_integers_are_parsed_as_strictly_as_in_redis(word: bytes) -> None:
     """Only texts that Redis accepts as integers are integers."""
-    with pytest.raises(Fault, match="not an integer"):
+    with pytest.raises(ErrorReply, match="not an integer"):
         integer(word)
 
 
@@ -223,7 +223,7 @@ _PIECES = (
 
 def test_runs_of_gets_are_parsed_as_single_requests_are() -> None:
     def parsed(chunks: list[bytes], count_max: int) -> list[object]:
-        requests, seen = Requests(), list[object]()
+        requests, seen = RequestParser(), list[object]()
         try:
             for chunk in chunks:
                 requests.feed(chunk)
@@ -237,8 +237,8 @@ def test_runs_of_gets_are_parsed_as_single_requests_are() -> None:
                     else:
                         seen.append([request[0].upper(), *request[1:]])
                 seen.append(requests.held_bytes)
-        except ProtocolFault as fault:
-            seen.append(str(fault))
+        except ProtocolFault as error:
+            seen.append(str(error))
         return seen
 
     draw, runs = random.Random(1), list[int]()

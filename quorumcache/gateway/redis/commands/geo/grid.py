@@ -21,31 +21,31 @@ _AROUND: Final = ((0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1,
 _GEOHASH_DIGITS: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
 
-class Position(NamedTuple):
+class GeoPosition(NamedTuple):
     """A point on the earth, in degrees."""
 
     longitude: float
     latitude: float
 
 
-def score_of(position: Position, latitude_max: float = LATITUDE_MAX) -> int:
+def score_of(position: GeoPosition, latitude_max: float = LATITUDE_MAX) -> int:
     """Return the score of the cell that contains a position."""
     return _interleaved(_index(position.longitude, LONGITUDE_MAX), _index(position.latitude, latitude_max))
 
 
-def position_of(score: float) -> Position:
+def position_of(score: float) -> GeoPosition:
     """Return the middle of a score's cell. Any score has a position, because ZADD may have stored it."""
     bits = f"{int(score) % (1 << 64) if math.isfinite(score) else 0:064b}"
-    return Position(_middle(int(bits[::2], 2), LONGITUDE_MAX), _middle(int(bits[1::2], 2), LATITUDE_MAX))
+    return GeoPosition(_middle(int(bits[::2], 2), LONGITUDE_MAX), _middle(int(bits[1::2], 2), LATITUDE_MAX))
 
 
-def geohash_of(position: Position) -> bytes:
+def geohash_of(position: GeoPosition) -> bytes:
     """Return the standard geohash with 11 characters. As in Redis, the last one is always 0."""
     bits = score_of(position, 90.0)
     return bytes(_GEOHASH_DIGITS[bits >> shift & 31] for shift in range(2 * _BITS - 5, 0, -5)) + b"0"
 
 
-def distance_m(one: Position, other: Position) -> float:
+def distance_m(one: GeoPosition, other: GeoPosition) -> float:
     """Return the distance on a sphere, by the haversine formula."""
     first, second = math.radians(one.latitude), math.radians(other.latitude)
     across = math.sin((math.radians(other.longitude) - math.radians(one.longitude)) / 2)
@@ -59,16 +59,16 @@ def distance_m(one: Position, other: Position) -> float:
 class Area(NamedTuple):
     """A circle or a box. It reaches `east_m` to the east and west, and `north_m` to the north and south."""
 
-    center: Position
+    center: GeoPosition
     east_m: float
     north_m: float
     is_circle: bool
 
-    def contains(self, position: Position) -> bool:
+    def contains(self, position: GeoPosition) -> bool:
         """Return whether a position is inside. The width of a box counts at the position's latitude."""
         if self.is_circle:
             return distance_m(self.center, position) <= self.east_m
-        corner = Position(self.center.longitude, position.latitude)
+        corner = GeoPosition(self.center.longitude, position.latitude)
         return distance_m(self.center, corner) <= self.north_m and distance_m(position, corner) <= self.east_m
 
     def score_ranges(self) -> list[tuple[int, int]]:

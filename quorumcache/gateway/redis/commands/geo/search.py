@@ -6,14 +6,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorumcache.gateway.redis.commands.geo.grid import Area, Position, distance_m, position_of
+from quorumcache.gateway.redis.commands.geo.grid import Area, GeoPosition, distance_m, position_of
 from quorumcache.gateway.redis.commands.geo.places import distance_text, take_position, take_unit_m
 from quorumcache.gateway.redis.commands.paged import TWO_KEYS
 from quorumcache.gateway.redis.commands.sorted_sets import open_sorted, store_sorted
-from quorumcache.gateway.redis.execution.table import ONE_KEY, Call, atomic
+from quorumcache.gateway.redis.execution.table import ONE_KEY, CommandCall, atomic
 from quorumcache.gateway.redis.protocol.numbers import double, integer
 from quorumcache.gateway.redis.protocol.words import Words
-from quorumcache.redis_store.errors import SYNTAX, Fault, shown
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply, shown
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.redis_store.keyspace.view import NotLoaded
 from quorumcache.redis_store.structures.sorted_set import SortedSet
@@ -27,7 +27,7 @@ _command = partial(atomic, group="geo")
 class _Place(NamedTuple):
     member: bytes
     score: float
-    position: Position
+    position: GeoPosition
     #: From the center, in the unit of the search.
     distance: float
 
@@ -37,7 +37,7 @@ class _Search:
     """The arguments of a search in `members`. The methods `take_...` read them."""
 
     members: SortedSet
-    center: Position = Position(0.0, 0.0)  # noqa: RUF009 - a tuple
+    center: GeoPosition = GeoPosition(0.0, 0.0)  # noqa: RUF009 - a tuple
     #: The radius, or the width and the height.
     sizes: list[float] = field(default_factory=list)
     unit_m: float = 1.0
@@ -54,12 +54,12 @@ class _Search:
         if (score := self.members.scores([member]).get(member)) is not None:
             self.center = position_of(score)
         elif self.members:
-            raise Fault("ERR could not decode requested zset member")
+            raise ErrorReply("ERR could not decode requested zset member")
 
     def take_sizes(self, words: Words, *names: str) -> None:
         self.sizes = [double(words.take(), f"ERR need numeric {name}") for name in names]
         if min(self.sizes) < 0:
-            raise Fault(f"ERR {' or '.join(reversed(names))} cannot be negative")
+            raise ErrorReply(f"ERR {' or '.join(reversed(names))} cannot be negative")
         self.unit_m = take_unit_m(words)
 
     def take_option(self, words: Words, name: str) -> None:
@@ -70,7 +70,7 @@ class _Search:
         elif option == b"COUNT":
             self.count = integer(words.take())
             if self.count <= 0:
-                raise Fault("ERR COUNT must be > 0")
+                raise ErrorReply("ERR COUNT must be > 0")
         elif option in _STORES and name in ("georadius", "georadiusbymember"):
             self.destination, self.stores_distances = words.take(), option == b"STOREDIST"
         elif option == b"STOREDIST" and name == "geosearchstore":
@@ -84,7 +84,7 @@ class _Search:
         elif is_new and option == b"BYBOX" and b"BYRADIUS" not in given and len(words) >= 3:
             self.take_sizes(words, "width", "height")
         elif option not in (*_DETAILS, b"ANY"):
-            raise Fault(SYNTAX)
+            raise ErrorReply(SYNTAX)
 
     @property
     def area(self) -> Area:
@@ -93,7 +93,7 @@ class _Search:
         return Area(self.center, reaches_m[0], reaches_m[-1], is_circle)
 
 
-def _parse(call: Call, keys: Keys) -> _Search:
+def _parse(call: CommandCall, keys: Keys) -> _Search:
     name, words = call.command.name, Words(call.arguments[1:])
     destination = words.take() if name == "geosearchstore" else None
     search = _Search(open_sorted(keys, words.take())[1], destination=destination)
@@ -108,12 +108,12 @@ def _parse(call: Call, keys: Keys) -> _Search:
         search.take_option(words, name)
     if search.destination is not None and not search.given.isdisjoint(_DETAILS):
         what = "STORE option in GEORADIUS" if destination is None else "GEOSEARCHSTORE"
-        raise Fault(f"ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+        raise ErrorReply(f"ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
     for choice in ("FROMMEMBER or FROMLONLAT", "BYRADIUS and BYBOX") if name.startswith("geosearch") else ():
         if search.given.isdisjoint(choice.encode().split()[::2]):
-            raise Fault(f"ERR exactly one of {choice} can be specified for {shown(call.arguments[0])}")
+            raise ErrorReply(f"ERR exactly one of {choice} can be specified for {shown(call.arguments[0])}")
     if b"ANY" in search.given and search.count is None:
-        raise Fault("ERR the ANY argument requires COUNT argument")
+        raise ErrorReply("ERR the ANY argument requires COUNT argument")
     return search
 
 
@@ -150,7 +150,7 @@ def _radius_keys(words: list[bytes]) -> list[bytes]:
 @_command("georadius_ro", -6, "readonly", ONE_KEY, summary="Does GEORADIUS without STORE.")
 @_command("georadiusbymember", -5, "write denyoom", _radius_keys, summary="Finds the places around a place.")
 @_command("georadiusbymember_ro", -5, "readonly", ONE_KEY, summary="Does GEORADIUSBYMEMBER without STORE.")
-def geosearch(call: Call, keys: Keys) -> object:
+def geosearch(call: CommandCall, keys: Keys) -> object:
     search = _parse(call, keys)
     found = _find(search) if search.members else []
     if search.is_descending is not None or (search.count and b"ANY" not in search.given):

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from quorumcache.core.client.outcome import Missed
 from quorumcache.core.model import DELETE, PUT
 from quorumcache.gateway.redis.commands.generic import conditions_of, expiry_reply
-from quorumcache.gateway.redis.execution.table import Call, plain
+from quorumcache.gateway.redis.execution.table import CommandCall, plain
 from quorumcache.gateway.redis.protocol.numbers import DEADLINES, deadline_ms, expiry_of
 from quorumcache.redis_store.database import (
     STRING,
@@ -35,12 +35,12 @@ def delete_keys(database: Database, keys: Sequence[bytes]) -> Steps:
 
 
 @plain("del", "unlink")
-def del_(call: Call) -> Steps:
+def del_(call: CommandCall) -> Steps:
     return (yield from delete_keys(call.database, call.arguments[1:]))
 
 
 @plain("exists", "touch")
-def exists(call: Call) -> Steps:
+def exists(call: CommandCall) -> Steps:
     keys = call.arguments[1:]
     wanted = list(dict.fromkeys(keys))
     seen = yield from call.database.look_up(wanted, strings_only=True)
@@ -49,13 +49,13 @@ def exists(call: Call) -> Steps:
 
 
 @plain("type")
-def type_(call: Call) -> Steps:
+def type_(call: CommandCall) -> Steps:
     (seen,) = yield from call.database.look_up([call.arguments[1]], strings_only=True)
     return seen.kind or "none"
 
 
 @plain("ttl", "pttl", "expiretime", "pexpiretime")
-def ttl(call: Call) -> Steps:
+def ttl(call: CommandCall) -> Steps:
     (seen,) = yield from call.database.look_up([call.arguments[1]], strings_only=True)
     if seen.found is None:
         return -2
@@ -64,7 +64,7 @@ def ttl(call: Call) -> Steps:
 
 
 @plain("expire", "pexpire", "expireat", "pexpireat")
-def expire(call: Call) -> Steps:
+def expire(call: CommandCall) -> Steps:
     _, key, word, *options = call.arguments
     database, name, now_ms = call.database, call.command.name, call.database.now_ms
     conditions, at_ms = conditions_of(options), deadline_ms(name, word, now_ms)

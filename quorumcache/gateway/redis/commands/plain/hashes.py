@@ -13,24 +13,24 @@ from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.gateway.redis.commands.hashes import random_count, random_reply
 from quorumcache.gateway.redis.commands.picking import SCANNED_MIN, random_positions, scan_options
 from quorumcache.gateway.redis.commands.strings import pairs_of
-from quorumcache.gateway.redis.execution.table import ALL_FIELDS, ONE_FIELD, PAIRS, Call, plain
+from quorumcache.gateway.redis.execution.table import ALL_FIELDS, ONE_FIELD, PAIRS, CommandCall, plain
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.numbers import integer
 from quorumcache.redis_store.database import Database, Entry, Steps, check_written
-from quorumcache.redis_store.errors import Fault
+from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.globs import Glob
 from quorumcache.redis_store.whole_values import HASH
 
 
 def check_collections(database: Database, kind: str) -> None:
-    """Raise Fault if the database cannot store this type."""
+    """Raise ErrorReply if the database cannot store this type."""
     if kind not in database.collections:
         what = "hashes" if kind == HASH else "sets"
-        raise Fault(f"ERR database {database.number} has no namespace for {what}")
+        raise ErrorReply(f"ERR database {database.number} has no namespace for {what}")
 
 
 def read_names(database: Database, kind: str, key: bytes, names: list[bytes]) -> Steps:
-    """Return the entry of each named field or member, or None if it does not exist. Raises Fault WRONGTYPE."""
+    """Return the entry of each named field or member, or None if it does not exist. Raises ErrorReply WRONGTYPE."""
     check_collections(database, kind)
     wanted = list(dict.fromkeys(names))
     probes = database.probes(key, but=kind)
@@ -46,14 +46,14 @@ def read_names(database: Database, kind: str, key: bytes, names: list[bytes]) ->
 
 
 def read_all(database: Database, kind: str, key: bytes) -> Steps:
-    """Return all fields or members by name. Raises Fault WRONGTYPE."""
+    """Return all fields or members by name. Raises ErrorReply WRONGTYPE."""
     check_collections(database, kind)
     found = database.names_in((yield from _read(database, kind, key, database.base_slot(kind, key))))
     return {name: found[name] for name in sorted(found)}
 
 
 def count_all(database: Database, kind: str, key: bytes) -> Steps:
-    """Return the number of fields or members, without reading them. Raises Fault WRONGTYPE."""
+    """Return the number of fields or members, without reading them. Raises ErrorReply WRONGTYPE."""
     check_collections(database, kind)
     outcome = yield from _read(database, kind, key, COUNT.slot(database.base_slot(kind, key)))
     if database.is_there(outcome) and outcome.fields is None:
@@ -61,8 +61,8 @@ def count_all(database: Database, kind: str, key: bytes) -> Steps:
     return outcome.count if database.is_there(outcome) else 0
 
 
-def read_page(call: Call, kind: str, limit: int) -> Steps:
-    """Return the next cursor and some fields or members by name, for HSCAN and SSCAN. Raises Fault."""
+def read_page(call: CommandCall, kind: str, limit: int) -> Steps:
+    """Return the next cursor and some fields or members by name, for HSCAN and SSCAN. Raises ErrorReply."""
     database, key, word = call.database, call.arguments[1], call.arguments[2]
     if word == b"0":
         here = Range.first_page((yield from count_all(database, kind, key)), limit)
@@ -70,7 +70,7 @@ def read_page(call: Call, kind: str, limit: int) -> Steps:
         try:
             here = Range.at(integer(word))
         except ValueError:
-            raise Fault("ERR invalid cursor") from None
+            raise ErrorReply("ERR invalid cursor") from None
     outcome = yield from _read(database, kind, key, here.slot(database.base_slot(kind, key)))
     if database.is_there(outcome) and outcome.fields is None:
         return b"0", (yield from read_all(database, kind, key))
@@ -78,14 +78,14 @@ def read_page(call: Call, kind: str, limit: int) -> Steps:
 
 
 def _read(database: Database, kind: str, key: bytes, slot: bytes) -> Steps:
-    """Read a hash or set, or a range of it. Raises Fault WRONGTYPE if the key has another type."""
+    """Read a hash or set, or a range of it. Raises ErrorReply WRONGTYPE if the key has another type."""
     probes = database.probes(key, but=kind)
     string, *others, outcome = yield [ReadSlot(database.string_slot(key)), *probes, ReadSlot(slot)]
     yield from database.refuse_others(key, kind, string, others)
     return outcome
 
 
-def put_names(call: Call, kind: str, items: dict[bytes, bytes]) -> Steps:
+def put_names(call: CommandCall, kind: str, items: dict[bytes, bytes]) -> Steps:
     """Write fields or members of the key. Return how many did not exist when they were read."""
     database, key = call.database, call.arguments[1]
     check_collections(database, kind)
@@ -95,7 +95,7 @@ def put_names(call: Call, kind: str, items: dict[bytes, bytes]) -> Steps:
     return before.count(None)
 
 
-def remove_names(call: Call, kind: str, names: list[bytes]) -> Steps:
+def remove_names(call: CommandCall, kind: str, names: list[bytes]) -> Steps:
     """Remove fields or members of the key. Return how many existed when they were read."""
     database, key = call.database, call.arguments[1]
     wanted = list(dict.fromkeys(names))
@@ -111,7 +111,7 @@ def remove_names(call: Call, kind: str, names: list[bytes]) -> Steps:
 
 
 def chosen(names: list[bytes], count: int) -> list[bytes]:
-    """Return random names, as `random_positions` picks them. Raises Fault."""
+    """Return random names, as `random_positions` picks them. Raises ErrorReply."""
     return [names[at] for at in random_positions(random.Random(), len(names), count)]
 
 
@@ -120,69 +120,69 @@ def _value(database: Database, entry: Entry | None) -> bytes | None:
 
 
 @plain("hset", fields=PAIRS)
-def hset(call: Call) -> Steps:
+def hset(call: CommandCall) -> Steps:
     return (yield from put_names(call, HASH, dict(pairs_of(call, 2))))
 
 
 @plain("hmset", fields=PAIRS)
-def hmset(call: Call) -> Steps:
+def hmset(call: CommandCall) -> Steps:
     yield from put_names(call, HASH, dict(pairs_of(call, 2)))
     return OK
 
 
 @plain("hget", fields=ONE_FIELD)
-def hget(call: Call) -> Steps:
+def hget(call: CommandCall) -> Steps:
     (entry,) = yield from read_names(call.database, HASH, call.arguments[1], call.arguments[2:])
     return _value(call.database, entry)
 
 
 @plain("hmget", fields=ALL_FIELDS)
-def hmget(call: Call) -> Steps:
+def hmget(call: CommandCall) -> Steps:
     entries = yield from read_names(call.database, HASH, call.arguments[1], call.arguments[2:])
     return [_value(call.database, entry) for entry in entries]
 
 
 @plain("hgetall")
-def hgetall(call: Call) -> Steps:
+def hgetall(call: CommandCall) -> Steps:
     found = yield from read_all(call.database, HASH, call.arguments[1])
     return {name: _value(call.database, entry) for name, entry in found.items()}
 
 
 @plain("hkeys")
-def hkeys(call: Call) -> Steps:
+def hkeys(call: CommandCall) -> Steps:
     return list((yield from read_all(call.database, HASH, call.arguments[1])))
 
 
 @plain("hvals")
-def hvals(call: Call) -> Steps:
+def hvals(call: CommandCall) -> Steps:
     found = yield from read_all(call.database, HASH, call.arguments[1])
     return [_value(call.database, entry) for entry in found.values()]
 
 
 @plain("hlen")
-def hlen(call: Call) -> Steps:
+def hlen(call: CommandCall) -> Steps:
     return (yield from count_all(call.database, HASH, call.arguments[1]))
 
 
 @plain("hexists", fields=ONE_FIELD)
-def hexists(call: Call) -> Steps:
+def hexists(call: CommandCall) -> Steps:
     (entry,) = yield from read_names(call.database, HASH, call.arguments[1], call.arguments[2:])
     return int(entry is not None)
 
 
 @plain("hstrlen", fields=ONE_FIELD)
-def hstrlen(call: Call) -> Steps:
+def hstrlen(call: CommandCall) -> Steps:
     (entry,) = yield from read_names(call.database, HASH, call.arguments[1], call.arguments[2:])
     return len(_value(call.database, entry) or b"")
 
 
 @plain("hdel", fields=ALL_FIELDS)
-def hdel(call: Call) -> Steps:
+def hdel(call: CommandCall) -> Steps:
     return (yield from remove_names(call, HASH, call.arguments[2:]))
 
 
 @plain("hrandfield")
-def hrandfield(call: Call) -> Steps:
+def hrandfield(call: CommandCall) -> Steps:
     options = call.arguments[2:]
     count = random_count(options)
     found = yield from read_all(call.database, HASH, call.arguments[1])
@@ -190,7 +190,7 @@ def hrandfield(call: Call) -> Steps:
 
 
 @plain("hscan")
-def hscan(call: Call) -> Steps:
+def hscan(call: CommandCall) -> Steps:
     options = scan_options(call.arguments[3:], b"NOVALUES")
     cursor, found = yield from read_page(call, HASH, max(options.limit, SCANNED_MIN))
     names = list(filter(Glob(options.pattern).matches, found))

@@ -19,11 +19,11 @@ from quorumcache.gateway.redis.commands.strings import (
     setex_ms,
 )
 from quorumcache.gateway.redis.execution.jobs import REPLIES_BYTES_MAX, TOO_MUCH
-from quorumcache.gateway.redis.execution.table import Call, plain
+from quorumcache.gateway.redis.execution.table import CommandCall, plain
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.numbers import OPTIONS, expiry_of, integer, option_ms
 from quorumcache.redis_store.database import STRING, Steps, check_written, needs_exact
-from quorumcache.redis_store.errors import WRONG_TYPE, Fault
+from quorumcache.redis_store.errors import WRONG_TYPE, ErrorReply
 from quorumcache.redis_store.executor.store import record_of
 from quorumcache.redis_store.records import BODY_AT, id_in
 from quorumcache.redis_store.structures.long_string import LongString
@@ -35,8 +35,8 @@ _STRING_READS_MAX: Final = 16
 
 
 @plain("get")
-def get(call: Call) -> Steps:
-    """Return the string under a key, or None if the key does not exist. Raises Fault WRONGTYPE."""
+def get(call: CommandCall) -> Steps:
+    """Return the string under a key, or None if the key does not exist. Raises ErrorReply WRONGTYPE."""
     database, key = call.database, call.arguments[1]
     slot = database.string_slot(key)
     (outcome,) = (yield [ReadSlot(slot)]) if call.outcome is None else [call.outcome]
@@ -48,23 +48,23 @@ def get(call: Call) -> Steps:
     if value is not None and database.is_exact:
         call.session.gateway.executor.eviction.use(slot)
     if value is None and database.other_kind_in(outcome) not in (None, STRING):
-        raise Fault(WRONG_TYPE)
+        raise ErrorReply(WRONG_TYPE)
     if value is None and database.collections:
         (other,) = yield from database.look_up_collections([key], (yield database.probes(key)))
         if other.kind is not None:
-            raise Fault(WRONG_TYPE)
+            raise ErrorReply(WRONG_TYPE)
     call.session.gateway.counts.tally.note_lookups(1, value is not None)
     return value
 
 
-def _read_long_string(call: Call, slot: bytes, outcome: Outcome) -> Steps:
+def _read_long_string(call: CommandCall, slot: bytes, outcome: Outcome) -> Steps:
     """Read the pages of the string whose root is in `outcome`. Return the last read of `slot`, and its string or None.
 
     A key whose pages are gone counts as missing. The executor or the next sweep deletes it.
     """
     database, counted_bytes = call.database, 0
     if not database.is_exact:
-        raise Fault("ERR a value above 1 MiB in a plain database: read it with the Python client or over HTTP")
+        raise ErrorReply("ERR a value above 1 MiB in a plain database: read it with the Python client or over HTTP")
     pages: dict[bytes, bytes] = {}
     for _ in range(_STRING_READS_MAX):
         if not isinstance(outcome, Found) or database.other_kind_in(outcome) != STRING:
@@ -74,7 +74,7 @@ def _read_long_string(call: Call, slot: bytes, outcome: Outcome) -> Steps:
         call.session.read_bytes += len(text) - counted_bytes
         counted_bytes = len(text)
         if call.session.read_bytes > REPLIES_BYTES_MAX:
-            raise Fault(TOO_MUCH)
+            raise ErrorReply(TOO_MUCH)
         slots = {number: database.page_slot(id_in(root), number) for number in text.page_numbers()}
         pages = {each: pages[each] for each in slots.values() if each in pages}
         missing = [each for each in slots.values() if each not in pages]
@@ -88,10 +88,10 @@ def _read_long_string(call: Call, slot: bytes, outcome: Outcome) -> Steps:
         before, (outcome,) = outcome, (yield [ReadSlot(slot, is_certain=True)])
         if isinstance(outcome, Found) and outcome.header == before.header:
             return outcome, None
-    raise Fault("UNAVAILABLE the string changed again and again while it was read. Try again")
+    raise ErrorReply("UNAVAILABLE the string changed again and again while it was read. Try again")
 
 
-def write_strings(call: Call, items: dict[bytes, bytes], expiry: Expiry | None) -> Steps:
+def write_strings(call: CommandCall, items: dict[bytes, bytes], expiry: Expiry | None) -> Steps:
     """Set keys, whatever their present values. `expiry` is when they expire, or None for never."""
     database, deadlines = call.database, call.deadlines or {}
     parts: list[Operation] = []
@@ -118,7 +118,7 @@ def write_strings(call: Call, items: dict[bytes, bytes], expiry: Expiry | None) 
 
 
 @plain("mget")
-def mget(call: Call) -> Steps:
+def mget(call: CommandCall) -> Steps:
     database, keys = call.database, call.arguments[1:]
     values: list[bytes | None] = []
     size = 0
@@ -133,34 +133,34 @@ def mget(call: Call) -> Steps:
             values.append(value)
             size += len(value or b"")
             if size > REPLY_BYTES_MAX:
-                raise Fault(TOO_MANY_BYTES)
+                raise ErrorReply(TOO_MANY_BYTES)
         if call.session.read_bytes > REPLIES_BYTES_MAX:
-            raise Fault(TOO_MUCH)
+            raise ErrorReply(TOO_MUCH)
     call.session.gateway.counts.tally.note_lookups(len(values), len(values) - values.count(None))
     return values
 
 
 @plain("strlen")
-def strlen(call: Call) -> Steps:
+def strlen(call: CommandCall) -> Steps:
     return len((yield from get(call)) or b"")
 
 
 @plain("getrange", "substr")
-def getrange(call: Call) -> Steps:
+def getrange(call: CommandCall) -> Steps:
     start, end = map(integer, call.arguments[2:])
     value = (yield from get(call)) or b""
     return value[slice(*byte_range(start, end, len(value)))]
 
 
 @plain("getex")
-def getex(call: Call) -> Steps:
+def getex(call: CommandCall) -> Steps:
     if any(options_of(call.arguments[2:], (b"PERSIST",))):
         raise needs_exact("GETEX")
     return (yield from get(call))
 
 
 @plain("set")
-def set_(call: Call) -> Steps:
+def set_(call: CommandCall) -> Steps:
     _, key, value, *words = call.arguments
     flags, option = options_of(words, SET_FLAGS)
     now_ms = call.database.now_ms
@@ -171,12 +171,12 @@ def set_(call: Call) -> Steps:
 
 
 @plain("setex", "psetex")
-def setex(call: Call) -> Steps:
+def setex(call: CommandCall) -> Steps:
     _, key, _, value = call.arguments
     now_ms = call.database.now_ms
     return (yield from write_strings(call, {key: value}, expiry_of(setex_ms(call, now_ms), now_ms, since_epoch=False)))
 
 
 @plain("mset")
-def mset(call: Call) -> Steps:
+def mset(call: CommandCall) -> Steps:
     return (yield from write_strings(call, dict(pairs_of(call, 1)), None))

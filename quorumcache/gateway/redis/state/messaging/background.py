@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.errors import QuorumCacheError
 
 _RETRY_S: Final = 1.0
@@ -15,7 +15,7 @@ _RETRY_S: Final = 1.0
 log: Final = logging.getLogger("quorumcache.gateway")
 
 
-class Background:
+class BackgroundTasks:
     """A set of such tasks. Each name says what the task does, and completes "the gateway cannot ..." in the log."""
 
     def __init__(self) -> None:

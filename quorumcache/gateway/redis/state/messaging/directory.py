@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import msgspec
 
 from quorumcache.client import Client
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.globs import PATTERN_BYTES_MAX, Glob
 
@@ -54,7 +54,7 @@ NO_INTEREST: Final = Interest()
 _Entries = dict[Annotated[bytes, msgspec.Meta(max_length=64)], tuple[int, Interest]]
 
 
-class Directory:
+class GatewayDirectory:
     """The directory as the gateway `own_id` sees it."""
 
     def __init__(self, client: Client, own_id: bytes) -> None:

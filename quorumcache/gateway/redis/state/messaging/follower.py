@@ -20,7 +20,7 @@ from quorumcache.driver.namespace.changers import existing
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.envelope import present
 from quorumcache.errors import QuorumCacheError
-from quorumcache.gateway.redis.state.messaging.background import Background, wait_for
+from quorumcache.gateway.redis.state.messaging.background import BackgroundTasks, wait_for
 from quorumcache.redis_store.database import STRING, Database
 
 EXPIRIES_MAX: Final = 1 << 19
@@ -35,7 +35,7 @@ _UNREAD_MAX: Final = 1 << 16
 _FIELD_EVENTS: Final = {"hash": (b"hset", b"hdel"), "set": (b"sadd", b"srem")}
 
 
-class Expiries:
+class KeyExpiries:
     """Keeps the times of up to `EXPIRIES_MAX` keys."""
 
     def __init__(self) -> None:
@@ -67,7 +67,7 @@ class Expiries:
 
 
 class Observed(NamedTuple):
-    """A change of a key. `kind` is that of the `Follower`, and `found` is the entry that a read showed afterwards."""
+    """A change of a key. `kind` is that of the follower, and `found` is the entry that a read showed afterwards."""
 
     database: Database
     key: bytes
@@ -77,7 +77,7 @@ class Observed(NamedTuple):
     found: Found | None
 
 
-class Follower:
+class NamespaceFollower:
     """Follows the namespace of `client`, in which `databases` keep keys.
 
     `kind` is the Redis type for which they use this namespace: "string", "hash" or "set".
@@ -104,13 +104,13 @@ class Follower:
         #: Whether a client is already listening. It has to be told if keys may have expired during a scan.
         self.is_relied_on = False
         self._needs_scan = asyncio.Event()
-        self._expiries = Expiries()
+        self._expiries = KeyExpiries()
         #: Stored key -> its last change that no read has shown yet. Reporting the change earlier would let a client
         #: read the old value again, and cache it.
         self._unread: dict[bytes, Change] = {}
         self._has_unread = asyncio.Event()
 
-    def run_in(self, background: Background) -> None:
+    def run_in(self, background: BackgroundTasks) -> None:
         """Start the tasks. The caller opens and closes `watch`."""
         self._needs_scan.set()
         for verb, step in (

@@ -22,10 +22,10 @@ from typing import Final
 from quorumcache.client import Client
 from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.model import SALT_BYTES
-from quorumcache.gateway.redis.state.messaging.background import Background, wait_for
+from quorumcache.gateway.redis.state.messaging.background import BackgroundTasks, wait_for
 from quorumcache.gateway.redis.state.messaging.channels import Channels
 from quorumcache.gateway.redis.state.messaging.directory import Interest
-from quorumcache.gateway.redis.state.messaging.follower import Follower, Observed
+from quorumcache.gateway.redis.state.messaging.follower import NamespaceFollower, Observed
 from quorumcache.gateway.redis.state.messaging.relay import KeyEvents, News, Published, Relay
 from quorumcache.gateway.redis.state.messaging.tracking import Tracking
 from quorumcache.redis_store.database import STRING, Database
@@ -99,8 +99,8 @@ class Notifications:
         self.letters = parse_letters("AKE")
         self.is_configured = False
         self._wants_events = False
-        self._followers: list[Follower] = []
-        self._background = Background()
+        self._followers: list[NamespaceFollower] = []
+        self._background = BackgroundTasks()
         self._beginning = asyncio.Lock()
         self._histories: OrderedDict[bytes, _History] = OrderedDict()
 
@@ -128,7 +128,7 @@ class Notifications:
                     if space.namespace not in places:
                         places[space.namespace] = (self._client.within(space.namespace), kind, [])
                     places[space.namespace][2].append(database)
-            followers = [Follower(*place, self._observed, self._gap) for place in places.values()]
+            followers = [NamespaceFollower(*place, self._observed, self._gap) for place in places.values()]
             for follower in followers:
                 await follower.watch.__aenter__()
             self._followers = followers

@@ -16,10 +16,10 @@ from typing import ClassVar, Final
 import msgspec
 
 from quorumcache.client import Client
-from quorumcache.driver.runtime.line import unrefused
+from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
-from quorumcache.gateway.redis.state.messaging.background import Background, log, wait_for
-from quorumcache.gateway.redis.state.messaging.directory import LEASE_S, NO_INTEREST, Directory, Interest
+from quorumcache.gateway.redis.state.messaging.background import BackgroundTasks, log, wait_for
+from quorumcache.gateway.redis.state.messaging.directory import LEASE_S, NO_INTEREST, GatewayDirectory, Interest
 from quorumcache.gateway.redis.state.messaging.mailbox import PARCEL_BYTES_MAX, Mailbox, Sender
 
 #: PUBLISH waits while more than this is unsent. Commits cannot wait, so their events are dropped above
@@ -72,10 +72,10 @@ class Relay:
         self._interest = interest
         self._deliver = deliver
         own_id = secrets.token_bytes(8)
-        self.directory = Directory(client, own_id)
+        self.directory = GatewayDirectory(client, own_id)
         self._mailbox = Mailbox(client, own_id, self._unpack)
         self._senders: dict[bytes, Sender] = {}
-        self._background = Background()
+        self._background = BackgroundTasks()
         #: This gateway's entry in the directory. None if its last write may have failed.
         self._entered: Interest | None = NO_INTEREST
         self._entered_s = 0.0

@@ -10,7 +10,7 @@ import pytest_asyncio
 from redis.asyncio import Connection, Redis
 
 from quorumcache.client import Client
-from quorumcache.gateway.redis.state.messaging.follower import Follower
+from quorumcache.gateway.redis.state.messaging.follower import NamespaceFollower
 from tests.support.redis_gateway import WITH_EXACT, Raw, refused, serving, words
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -169,7 +169,7 @@ async def test_a_script_publishes_once_although_it_runs_again(listener: Connecti
 
 async def test_the_follower_of_maps_reports_no_key_of_the_exact_namespace(client: Client, near: Any) -> None:
     maps = client.within(next(each.name for each in client.configuration.namespaces if each.type == "map"))
-    async with Follower(maps, "hash", [], print, print).watch as watch:
+    async with NamespaceFollower(maps, "hash", [], print, print).watch as watch:
         await near.set("exact string", "v")
         await near.hset("exact hash", "a", "v")
         assert await watch.next(1) is None

@@ -1,0 +1,154 @@
+"""Decides when a worker's operation may begin: workers take the window's places in turn, one at a time."""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from typing import Protocol
+
+from quorumcache.core.client.outcome import Outcome
+from quorumcache.driver.runtime.engine import Engine
+from quorumcache.driver.runtime.requests import ReadEntry, Request
+from quorumcache.errors import QuorumCacheError
+
+
+class Owner(Protocol):
+    """The connection of a worker."""
+
+    #: Its operations that wait for a place.
+    backlog: OrderedDict[WorkerJob, None]
+    #: Whether it has stopped reading its answers.
+    is_blocked: bool
+
+    def end_job(self, job: WorkerJob, outcome: Outcome) -> None:
+        """Answer a request."""
+
+    def drop(self, error: Exception) -> None:
+        """End the connection."""
+
+
+class WorkerJob:
+    """One request of a worker, and its token."""
+
+    __slots__ = ("has_ended", "is_queued", "number", "owner", "request", "root", "sibling_of", "size_bytes")
+    request: Request
+
+    def __init__(self, owner: Owner, number: int, size_bytes: int) -> None:
+        self.owner, self.number, self.size_bytes = owner, number, size_bytes
+        self.request = _NOT_MADE
+        self.has_ended, self.is_queued = False, True
+        #: The root that an exact write has replaced, and the key to which a write adds a sibling.
+        self.root = self.sibling_of = b""
+
+    def done(self) -> bool:
+        return self.has_ended
+
+    def set_result(self, outcome: Outcome, /) -> None:
+        self.owner.end_job(self, outcome)
+
+    def note_queued(self, is_queued: bool) -> None:
+        self.is_queued = is_queued
+
+    def note_root(self, _slot: bytes, root: bytes) -> None:
+        self.root = root
+
+
+_NOT_MADE = ReadEntry(b"")
+
+
+class RoundRobin:
+    """The one `Waiter` in the agent's window. It refuses nothing, because each worker sends only its `share`."""
+
+    patience_s = math.inf
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._owners: OrderedDict[Owner, None] = OrderedDict()
+        #: All workers have the agent's nonce, so they may write only one sibling of a key at a time (§6). These are the
+        #: keys with such a write, and the writes that wait for it.
+        self._siblings: dict[bytes, OrderedDict[WorkerJob, None]] = {}
+
+    @property
+    def share(self) -> int:
+        """The places that one worker should ask for."""
+        return self._engine.window.size // (len(self._owners) or 1)
+
+    def add(self, job: WorkerJob) -> None:
+        """Begin `job` now or later."""
+        if not (job.owner.backlog or job.owner.is_blocked) and self._engine.window.take():
+            self._submit(job)
+        else:
+            job.owner.backlog[job] = None
+            self.resume(job.owner)
+
+    def remove(self, job: WorkerJob) -> None:
+        """Forget `job` if it has not begun."""
+        job.owner.backlog.pop(job, None)
+        if job.sibling_of in self._siblings:
+            self._siblings[job.sibling_of].pop(job, None)
+
+    def resume(self, owner: Owner) -> None:
+        """Let the backlog of `owner` go on."""
+        was_done, self._owners[owner] = self.done(), None
+        if was_done:
+            self._engine.window.line_up(self)
+
+    def done(self) -> bool:
+        return not self._owners
+
+    def begin(self) -> None:
+        owner = self._owners.popitem(last=False)[0]
+        if owner.is_blocked or not owner.backlog:
+            self._engine.window.enter(-1)
+            return
+        self._submit(owner.backlog.popitem(last=False)[0])
+        if owner.backlog:
+            self._owners[owner] = None
+
+    def refuse(self) -> None:
+        raise AssertionError("a waiter with endless patience is never refused")
+
+    def close(self, error: QuorumCacheError) -> None:
+        self._owners.clear()  # The agent ends all connections.
+
+    def _submit(self, job: WorkerJob) -> None:
+        """Begin `job`, which has a place."""
+        if job.sibling_of in self._siblings:
+            self._siblings[job.sibling_of][job] = None
+            self._engine.window.enter(-1)
+        elif self._start(job) and job.sibling_of:
+            self._siblings[job.sibling_of] = OrderedDict()
+
+    def _start(self, job: WorkerJob) -> bool:
+        job.is_queued = False
+        try:
+            self._engine.submit(job.request, _Sibling(self, job) if job.sibling_of else job)
+        except Exception as error:  # noqa: BLE001 - it is logged, and ends only the worker that has caused it
+            self._engine.window.enter(-1)
+            job.owner.drop(error)
+            return False
+        self._engine.kick()
+        return True
+
+    def next_sibling(self, base: bytes) -> None:
+        """Give the place of a sibling's write that has ended to the key's next one."""
+        waiting = self._siblings[base]
+        while waiting and not self._engine.closed:
+            self._engine.window.enter(1)
+            if self._start(waiting.popitem(last=False)[0]):
+                return
+        del self._siblings[base]
+
+
+class _Sibling:
+    """The token of a sibling's write. The next one has to wait for its end, even if its worker has left."""
+
+    def __init__(self, rota: RoundRobin, job: WorkerJob) -> None:
+        self._rota, self._job = rota, job
+
+    def done(self) -> bool:
+        return False
+
+    def set_result(self, outcome: Outcome, /) -> None:
+        self._job.set_result(outcome)
+        self._rota.next_sibling(self._job.sibling_of)

@@ -1,0 +1,1 @@
+"""A node takes at most 1 MiB for one key. This package stores larger values as a root with several pages."""

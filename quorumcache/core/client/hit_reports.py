@@ -1,0 +1,43 @@
+"""Tells the reserve which keys a client has read without it, so that all nodes evict the same keys (§4, read 1h)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from quorumcache.core import messages as m
+from quorumcache.core.config import Configuration
+
+#: Uses wait until there are this many, or for op_time divided by `_WAIT_PART`. They leave with the next read.
+USES_MAX: Final = 256
+_WAIT_PART: Final = 5
+
+
+class HitReports:
+    """The hits of one client that some nodes have not seen."""
+
+    __slots__ = ("_configuration", "_count", "_slots", "due_us")
+
+    def __init__(self, configuration: Configuration) -> None:
+        self._configuration = configuration
+        self._slots: dict[tuple[int, ...], list[bytes]] = {}
+        self._count = 0
+        #: Call `take` with the first read after this time.
+        self.due_us = 0
+
+    def note(self, reserve: tuple[int, ...], slots: list[bytes]) -> None:
+        """Note that the client has found `slots` without asking the nodes in `reserve`."""
+        self._slots.setdefault(reserve, []).extend(slots)
+        self._count += len(slots)
+        if self._count >= USES_MAX:
+            self.due_us = 0
+
+    def take(self, now_us: int) -> Iterator[tuple[tuple[int, ...], list[bytes]]]:
+        """Yield nodes, and the slots of one read for them. Exact keys are left out, because nodes evict none."""
+        waiting, self._slots, self._count = self._slots, {}, 0
+        self.due_us = now_us + self._configuration.op_time_us // _WAIT_PART
+        exact = tuple(self._configuration.exact_prefixes)
+        for reserve, slots in waiting.items():
+            plain = [slot for slot in slots if not slot.startswith(exact)]
+            for at in range(0, len(plain), m.READ_SLOTS_MAX):
+                yield reserve, plain[at : at + m.READ_SLOTS_MAX]

@@ -1,0 +1,185 @@
+"""Checks rights to read and write, and finds room for promises and entries (§3, rules 1 and 7; §9).
+
+The rules that depend on a slot's entry and promises are in prepare.py and handlers/fields/rules.py.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorumcache.core import messages as m
+from quorumcache.core.config.model import EXACT
+from quorumcache.core.config.rights import DELETE_ROLE, READ, WRITE
+from quorumcache.core.model import DELETE, HEADER_BYTES_MAX, SALT_BYTES, VALUE_BYTES_MAX, Header, slot_parts
+from quorumcache.core.node.handlers.fields import rules as fields
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.memory import entry_cost
+from quorumcache.core.node.store.records import StoredEntry
+from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES
+from quorumcache.core.types.base import base_slot_of
+from quorumcache.core.types.pages import may_ask_for
+
+#: The most memory that one entry can cost.
+_COST_MAX: Final = entry_cost(HEADER_BYTES_MAX, SALT_BYTES + VALUE_BYTES_MAX, needs_reaping=True)
+
+
+def denial(node: NodeState, header: Header, now_us: int, mode: str = "quorum") -> str:
+    """Return why the writer may not write `header`, or an empty string (prepare rule 1). `mode` is how it is written.
+
+    The fast path skips this function for headers that `plain_size_max` allows. Add each new rule there too.
+    """
+    configuration = node.configuration
+    namespace = configuration.namespace(header.namespace)
+    if namespace is None:
+        return "the configuration has no such namespace"
+    if namespace.type == EXACT:
+        if mode != EXACT:
+            return "the namespace is exact: it is written by compare-and-set alone"
+    elif namespace.mode != mode:
+        return f"the namespace's mode is {namespace.mode}, but the write uses another mode"
+    writer, role = header.writer, DELETE_ROLE if header.kind == DELETE else WRITE
+    slot = header.slot
+    name_at = 3 + slot[0]
+    name_end = name_at + (slot[name_at - 2] << 8 | slot[name_at - 1])
+    name, field = slot[name_at:name_end], len(slot) > name_end + 2
+    if not node.rights.may(writer, role, header.namespace, name):
+        return node.rights.missing(writer, role, header.namespace, name)
+    if namespace.value_bytes_max and header.size > namespace.value_bytes_max:
+        return f"values in this namespace have at most {namespace.value_bytes_max} bytes"
+    is_value_of_key = header.kind != DELETE and not field
+    if namespace.ttl_s_max and is_value_of_key:
+        latest = now_us + namespace.ttl_s_max * 1_000_000 + node.configuration.max_skew_us
+        if not 0 < header.expires_at_us <= latest:
+            return f"values in this namespace live at most {namespace.ttl_s_max} s"
+    allowances = node.slots.allowances
+    if allowances is not None and (fault := allowances.fault(header, now_us)):
+        return fault
+    if node.slots.types and (kind := node.slots.type_of(slot)) is not None:
+        return fields.fault_of(kind, header)
+    has_stray_metadata = header.metadata and mode != EXACT
+    if has_stray_metadata or field:
+        return "a register has neither fields nor metadata"
+    return ""
+
+
+def plain_size_max(node: NodeState, writer: bytes, namespace: bytes) -> int:
+    """Return the largest value that `denial` allows `writer` under every plain key of `namespace`.
+
+    Return -1 if each header has to be checked by itself. The fast path asks this once for many headers.
+    """
+    configuration, slots = node.configuration, node.slots
+    info = configuration.namespace(namespace)
+    if (
+        info is None
+        or info.ttl_s_max
+        or info.mode != "quorum"
+        or info.type == EXACT
+        or slots.allowances is not None
+        or slots.types.get(bytes((len(namespace),)) + namespace) is not None
+        or not node.rights.may(writer, WRITE, namespace, b"")  # The right to the whole namespace.
+    ):
+        return -1
+    return info.value_bytes_max or VALUE_BYTES_MAX
+
+
+def has_room_for_all(slots: Slots, headers: list[Header]) -> bool:
+    """Return whether `may_promise` and `may_store` certainly find room for each of `headers`, without evicting.
+
+    A prepare stores no entries, so `may_store` sees the same free room for every header. Room for one entry of the
+    largest size is therefore enough.
+    """
+    headers_bytes = sum([len(header.raw) for header in headers])
+    return has_spare_room(slots, headers[0].writer, len(headers), headers_bytes)
+
+
+def has_spare_room(slots: Slots, writer: bytes, count: int = 1, headers_bytes: int = HEADER_BYTES_MAX) -> bool:
+    """Do the same as `has_room_for_all` for any `count` headers of `writer` that have `headers_bytes` together."""
+    memory = slots.memory
+    return (
+        not slots.frozen
+        and (slots.values is None or slots.values.fits(_COST_MAX))
+        and len(slots.promises) + count <= slots.promises_max
+        and memory.fits_any_key(_COST_MAX + HOT_OVERHEAD_BYTES)
+        and memory.fits_promises(writer, count, headers_bytes)
+    )
+
+
+def admits(node: NodeState, header: Header, held: StoredEntry | None, now_us: int) -> bool:
+    """Return whether rights, limits and room allow `header`. This may evict entries.
+
+    The result is always False for a key with fields, because handlers/fields/rules.py has its rules.
+    """
+    slots = node.slots
+    return (
+        not denial(node, header, now_us)
+        and may_promise(slots, header.writer, now_us)
+        and may_store(slots, header, now_us)
+        and (slots.allowances is None or not slots.allowances.refusal(header, held, now_us)[0])
+        and (not slots.types or slots.type_of(header.slot) is None)
+    )
+
+
+def may_promise(slots: Slots, writer: bytes, now_us: int) -> bool:
+    """Return whether there is room for one more promise of `writer` (rule 7). Drop old promises if that helps."""
+    excess = len(slots.promises) - slots.promises_max + 1
+    if excess > 0 and slots.drop_old_promises(now_us, max(16, excess)) < excess:
+        return False
+    fits = slots.memory.fits_promise
+    return fits(writer) or (slots.drop_old_promises(now_us, 64) > 0 and fits(writer))
+
+
+def may_store(slots: Slots, header: Header, now_us: int) -> bool:
+    """Return whether there is room for the entry of `header`. Evict old entries if that helps.
+
+    The writer thus learns of a full node before its commit.
+    """
+    if slots.frozen:
+        return False
+    cost, place = cost_of(header), header.slot
+    if slots.types and slots.type_of(place) is not None:
+        cost -= slots.freed_by(place, header.raw)
+        place = base_slot_of(place)
+    if slots.values is not None:
+        cost += HOT_OVERHEAD_BYTES
+        if not slots.make_stored_room(place, len(header.raw) + SALT_BYTES + header.size, now_us):
+            return False
+    return slots.memory.fits(place, cost) or slots.make_room(place, cost, now_us)
+
+
+def reading_denial(node: NodeState, request: m.Request, client: bytes) -> str:
+    """Return why `client` may not read what `request` asks for, or an empty string if it may."""
+    rights = node.rights
+    asker = node.configuration.node_by_key(client)
+    if isinstance(request, m.Report | m.ShardList | m.ExactReport):
+        groups = node.configuration.shard_groups
+        if isinstance(request, m.ShardList) or request.shard >= len(groups):
+            is_member = asker is not None
+        else:
+            # Refuse a node that joins the group only in the next epoch. Until this node seals its epoch, it may confirm
+            # further writes, which the report would lack. After the seal, ended_epoch.py answers the joining node.
+            is_member = asker is not None and asker.index in groups[request.shard].members
+        if is_member:
+            return ""
+        node.denied(client, "report")
+        return "reports on shards are for the cluster's nodes"
+    if isinstance(request, m.Scan | m.Changes):
+        if rights.may(client, READ, request.namespace, request.prefix):
+            return ""
+        node.denied(client, READ)
+        return rights.missing(client, READ, request.namespace, request.prefix)
+    for slot in m.slots_read_by(request):
+        if may_ask_for(rights, client, slot):
+            continue
+        namespace, name, _ = slot_parts(slot)  # Raises Malformed, which `group_of` does not.
+        # A node that serves the slot too may have missed a write.
+        if asker is None or asker.index not in node.configuration.group_of(slot).members:
+            node.denied(client, READ)
+            return rights.missing(client, READ, namespace, name)
+    return ""
+
+
+def cost_of(header: Header) -> int:
+    """Return how many bytes of the node's memory the entry of `header` would cost."""
+    needs_reaping = header.kind == DELETE or header.expires_at_us > 0
+    return entry_cost(len(header.raw), SALT_BYTES + header.size, needs_reaping=needs_reaping)

@@ -1,0 +1,214 @@
+"""Verifies certified entries and stores them (§3, commit). `store` has the rules for one entry."""
+
+from __future__ import annotations
+
+from quorumcache.core import messages as m
+from quorumcache.core.messages.verification import check_leaves, check_position
+from quorumcache.core.model import (
+    SLOT_WITHOUT_METADATA_AT,
+    STAMP_AT,
+    Header,
+    Malformed,
+    digest_of,
+    header_slot,
+    stamp_time,
+)
+from quorumcache.core.node.handlers import misbehaviour, primary
+from quorumcache.core.node.handlers.exact import rules as exact
+from quorumcache.core.node.handlers.fields import checkpoints
+from quorumcache.core.node.handlers.fields import rules as fields
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store import bulk
+from quorumcache.core.node.store.records import Promise, StoredEntry
+from quorumcache.core.node.store.suspects import CLIENT, ITSELF
+from quorumcache.core.proofs.batch import Batch
+from quorumcache.core.proofs.certificate import check_value, check_value_of
+from quorumcache.core.types.base import rank_of
+from quorumcache.core.types.revoked import is_dropped
+
+
+def commit(node: NodeState, request: m.Commit, now_us: int) -> m.Reply:
+    """Answer a `Commit`. Raises Malformed."""
+    codes = bytearray()
+    floors: list[int] = []
+    for bundle in request.bundles:
+        commit_bundle(node, bundle, now_us, codes, floors)
+    return m.CommitReply(request.id, now_us, bytes(codes), floors if any(floors) else [])
+
+
+def commit_bundle(
+    node: NodeState, bundle: m.Bundle, now_us: int, codes: bytearray, floors: list[int], batch: Batch | None = None
+) -> Batch:
+    """Verify and store entries of one batch, and append a code and a floor for each.
+
+    `batch` is what an earlier call returned for other items of the same bundle. Raises Malformed. Entries before the
+    malformed one stay stored.
+    """
+    certificate = bundle.certificate
+    configuration, group, counts = node.verifier.check_certificate(
+        certificate, bundle.items[0].header if certificate.ballot and bundle.items else b""
+    )
+    leaves = bundle.leaves
+    if batch is None:
+        check_leaves(bundle)
+        batch = Batch.of(certificate, leaves, counts)
+        if batch.count > 1 and not leaves:  # Readers write the entries of a batch back one by one.
+            batch = node.slots.memory.batch_with(certificate) or batch
+    slots, q, is_this_epoch = node.slots, configuration.q, configuration is node.configuration
+    open_, current, types, missed = slots.open, slots.current, slots.types, node.missed
+    writer, group_id = certificate.writer, certificate.group
+    # The fast path: slot -> entry and promise, for entries that every rule allows. The promise is the slot's only one,
+    # the key has no fields, and the stamp is above the current entry and all floors.
+    fast: dict[bytes, tuple[StoredEntry, Promise]] = {}
+    is_by_promises = is_this_epoch and bool(certificate.grants) and not certificate.ballot
+    may_have_fields = is_by_promises and bool(types)
+    is_plain = is_by_promises and bulk.may_store_all(slots) and not configuration.is_revoked(writer)
+    try:
+        for item in bundle.items:
+            position, raw, salted = item.position, item.header, item.salted
+            slot = raw[SLOT_WITHOUT_METADATA_AT]
+            here = open_.get(slot, ())
+            if not here and may_have_fields:
+                here = open_.get(slot := header_slot(raw), ())  # The header of a field has metadata.
+            header = promise = None
+            for promise in here:
+                # The header was parsed, hashed and checked when it was prepared, under the same configuration.
+                known = promise.header
+                if known.raw == raw and known.writer == writer and promise.group == group_id:
+                    header = known
+            digest = digest_of(raw) if header is None else header.digest
+            if item.path or leaves[position << 5 : (position + 1) << 5] != digest:
+                check_position(bundle, item, digest)
+            if counts and counts[position] < q:
+                raise Malformed("too few grants promise this header")
+            held = StoredEntry(digest, raw, salted, batch, position, None if batch.leaves else item.path)
+            if header is None:
+                check_value(raw, salted)
+                header = node.verifier.check_header(raw, certificate, configuration, group)
+                if not is_this_epoch and node.index not in node.configuration.group_of(header.slot).members:
+                    raise Malformed("this node does not serve the entry's shard")
+                if is_this_epoch and node.index not in group.members:
+                    raise Malformed("this node does not serve the entry's group")
+            else:
+                check_value_of(header, salted)
+                before = current.get(slot)
+                if (
+                    is_plain
+                    and promise is not None
+                    and len(here) == 1
+                    and (before is None or before.header[STAMP_AT] < header.stamp)
+                    and header.time_us > slots.floors.max_us
+                    and not (types and slot[: 1 + slot[0]] in types)
+                    and slot not in fast
+                    and slot not in missed
+                ):
+                    fast[slot] = held, promise
+                    codes.append(m.OK)
+                    floors.append(0)
+                    continue
+            if fast:
+                _store_fast(node, fast, now_us, codes, floors)
+            is_written_back = header.time_us < now_us - configuration.op_time_us and header.slot not in current
+            _note_code(node, offer(node, header, held, now_us, is_urgent=True), header, codes, floors)
+            if is_written_back and header.slot in slots.memory.places:
+                slots.note_fetched(header.slot, is_used=True)
+    finally:
+        _store_fast(node, fast, now_us, codes, floors)
+    return batch
+
+
+def offer(node: NodeState, header: Header, held: StoredEntry, now_us: int, *, is_urgent: bool = False) -> int:
+    """Do the same as `store` for an entry that only its certificate speaks for.
+
+    An orphan is not even confirmed as outdated, because a reader would count that and return it. A late base or
+    end needs holders too.
+    """
+    is_earlier = not node.verifier.is_latest(held.batch.origin.configuration)
+    is_orphan = is_earlier and _needs_holders(node, header, held, now_us)
+    is_of_base = header.slot in node.slots.keys
+    is_late = is_of_base and (fields.is_late_base(node, header, now_us) or fields.is_late_end(node, header, now_us))
+    if is_orphan or is_late:
+        before = node.slots.current.get(header.slot)
+        is_news = before is None or before.digest != held.digest
+        if is_news and not is_dropped(node.configuration, header.raw):
+            node.suspects.add("orphan", header.slot, CLIENT if is_urgent else ITSELF)
+            return m.ORPHAN
+    return store(node, header, held, now_us)
+
+
+def _needs_holders(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> bool:
+    """Return whether the rules for orphans apply. A former writer's end is exempt while its commit may be under way."""
+    certificate = held.batch.certificate
+    if node.slots.outlives(now_us, header.stamp):
+        return node.verifier.needs_holders(held.header, certificate, held.position)
+    return node.verifier.is_orphan(certificate, held.position)
+
+
+def store(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> int:
+    """Apply the commit rules of §3 in order to one verified entry, and return a commit code."""
+    slots = node.slots
+    origin = held.batch.origin
+    if not origin.grants_count:
+        return primary.restore(node, header, held, now_us)
+    slot, stamp = header.slot, header.stamp
+    before = slots.current.get(slot)
+    if before is not None and before.digest == held.digest:
+        return m.OK
+    if is_dropped(node.configuration, header.raw):
+        return m.REVOKED
+    if origin.ballot:
+        return exact.store(node, header, held, now_us)
+    if slot in node.missed:
+        _note_missed(node, header)
+    if slots.types and (kind := slots.type_of(header.slot)) is not None:
+        return fields.store(node, kind, header, held, now_us)
+    if before is not None:
+        if stamp <= before.stamp:
+            if stamp == before.stamp:
+                misbehaviour.accuse_both_certified(node, before, held)
+            return m.OK
+    elif header.time_us <= slots.floors.max_us:
+        shard = slots.shard(slot)
+        if header.time_us <= slots.floor_of(slot) and not any(
+            p.header.digest == held.digest for p in slots.open.get(slot, ())
+        ):
+            if slots.frozen and slot in slots.open:
+                return m.COMMIT_FULL  # The promise would have to be dropped, which storage cannot write at present.
+            slots.settle_promises(slot, stamp)
+            return m.RECOVERING if shard.recovering else m.EVICTED
+    if not (slots.store_plain if slots.values is None else slots.store)(slot, held, now_us):
+        return m.COMMIT_FULL
+    here = slots.open.get(slot)
+    if here is not None and here[0].header.digest != held.digest:
+        misbehaviour.check_against_promises(node, header, held, here)
+    slots.settle_promises(slot, stamp)
+    return m.OK
+
+
+def _note_missed(node: NodeState, header: Header) -> None:
+    """Keep the node from taking less from its peers than it confirms with this commit (§8, rule 10)."""
+    slot, rank = header.slot, rank_of(header.raw)
+    if stamp_time(rank) > node.slots.floor_of(slot) or slot in node.slots.open:
+        del node.missed[slot]  # The node may store the key, confirm fields, and drop it again.
+    else:
+        node.missed[slot] = max(node.missed[slot], rank)
+
+
+def _store_fast(
+    node: NodeState, fast: dict[bytes, tuple[StoredEntry, Promise]], now_us: int, codes: bytearray, floors: list[int]
+) -> None:
+    """Store the entries in `fast`, which are the last ones in `codes` and `floors`."""
+    if fast and not bulk.store_all(node.slots, fast, now_us):
+        del codes[-len(fast) :], floors[-len(fast) :]
+        for held, promise in fast.values():
+            _note_code(node, store(node, promise.header, held, now_us), promise.header, codes, floors)
+    fast.clear()
+
+
+def _note_code(node: NodeState, code: int, header: Header, codes: bytearray, floors: list[int]) -> None:
+    if code == m.OK and header.metadata:
+        code = m.RECOVERING if fields.is_contested(node, header) else checkpoints.confirmation(node, header)
+    elif code == m.EVICTED:
+        node.slots.note_misses([node.slots.place_of(header.slot)])
+    codes.append(code)
+    floors.append(node.slots.floor_of(header.slot) if code == m.EVICTED else 0)

@@ -1,0 +1,104 @@
+"""The fast path that votes for, locks or stores a whole batch of exact headers without rivals (§17, "Together").
+
+Each function does what the rules of handlers/exact/rules.py do for each header, or returns False and changes nothing.
+tests/core/node/handlers/exact/test_fast_path.py compares the two. The caller has checked signatures, and that the slots
+differ.
+"""
+
+from __future__ import annotations
+
+from quorumcache.core import messages as m
+from quorumcache.core.model import ABSENT_DIGEST, Header
+from quorumcache.core.node.handlers.exact import room as exact_room
+from quorumcache.core.node.handlers.exact import rules as exact
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.exact.instances import NONE, Instances
+from quorumcache.core.node.store.records import Instance, Proofs, StoredEntry, packed_batch
+from quorumcache.core.proofs.lineage import FIRST, successor_of
+
+
+def vote(node: NodeState, instances: Instances, headers: list[Header], now_us: int, client: bytes | None) -> bool:
+    """Vote for `headers` of one writer, if their slots have no votes or locks."""
+    if client not in (None, headers[0].writer) or not _are_ordinary(node, instances, headers, now_us):
+        return False
+    current, voted = node.slots.current, {}
+    for header in headers:
+        slot = header.slot
+        held = current.get(slot)
+        if (
+            instances.get(slot) is not NONE
+            or slot in instances.turns
+            or header.metadata != (FIRST if held is None else successor_of(held.header, held.digest))
+            or (held is not None and header.time_us <= held.time_us)
+            or exact.writer_denial(node, header)
+        ):
+            return False
+        voted[slot] = Instance(header.stamp, header.digest)
+    return instances.add_votes(voted)
+
+
+def lock(
+    node: NodeState,
+    instances: Instances,
+    headers: list[Header],
+    locks: list[m.Locked],
+    now_us: int,
+    client: bytes | None,
+) -> bool:
+    """Take the `locks` of `headers` of one writer, if nothing has happened in their slots since their votes."""
+    if client not in (None, headers[0].writer) or not _are_ordinary(node, instances, headers, now_us):
+        return False
+    current, locked = node.slots.current, {}
+    for header, own in zip(headers, locks, strict=True):
+        held = current.get(header.slot)
+        # The vote has compared the header's line and time with the entry whose digest begins the metadata.
+        is_next = header.metadata.startswith(ABSENT_DIGEST if held is None else held.digest)
+        if not is_next or instances.get(header.slot) != Instance(header.stamp, header.digest):
+            return False
+        locked[header.slot] = Instance(header.stamp, header.digest, own)
+    return instances.add_locks(locked)
+
+
+def store(
+    node: NodeState, instances: Instances, request: m.CommitAll, headers: list[Header], tails: list[bytes], now_us: int
+) -> bool:
+    """Store the locked `headers`, if their slots have seen no later ballot. `tails` complete the request's grants."""
+    if not _are_ordinary(node, instances, headers, now_us):
+        return False
+    slots, entries = node.slots, {}
+    batch = packed_batch(request.configuration, request.group, slots.memory.batch_with)
+    for header, tail in zip(headers, tails, strict=True):
+        slot = header.slot
+        instance, before = instances.get(slot), slots.current.get(slot)
+        locked = instance.locked
+        if (
+            locked is None
+            or not instance.promised == locked.ballot == header.stamp
+            or slot in instances.turns
+            or (before is not None and header.stamp <= before.stamp)
+        ):
+            return False
+        proofs = Proofs(locked.signature, request.grants, tail).packed()
+        entries[slot] = StoredEntry(header.digest, header.raw, locked.salted, batch, 0, proofs)
+    if not instances.untouched.isdisjoint(entries):
+        return False
+    if not exact_room.has_room_beside(slots, entries.values()):
+        return False
+    slots.put_packed(entries)
+    instances.remove_locked(entries)
+    return True
+
+
+def _are_ordinary(node: NodeState, instances: Instances, headers: list[Header], now_us: int) -> bool:
+    """Return whether no limit, silence, revocation, floor, clock or lack of room can affect one of `headers`."""
+    slots, configuration = node.slots, node.configuration
+    is_unsure = instances.silent or instances.doubtful
+    if slots.allowances is not None or is_unsure:
+        return False
+    times_us = [header.time_us for header in headers]
+    return (
+        min(times_us) > max(slots.floors.max_us, now_us - instances.life_us)
+        and max(times_us) <= now_us + configuration.max_skew_us
+        and not any(map(configuration.is_revoked, {header.writer for header in headers}))
+        and exact_room.has_room_beside(slots, ())
+    )

@@ -1,0 +1,412 @@
+"""The node's side of compare-and-set (§17): the rules to vote, lock and store, and reports for recovery.
+
+store/exact/instances.py holds the votes and locks, one `Instance` for each slot. handlers/exact/fast_path.py skips
+these rules for ordinary batches, so add each new rule there too.
+"""
+
+from __future__ import annotations
+
+import heapq
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorumcache.core import merkle, old_tickets
+from quorumcache.core import messages as m
+from quorumcache.core.config.model import EXACT, Group
+from quorumcache.core.config.rights import WRITE
+from quorumcache.core.messages.floors import floors_of
+from quorumcache.core.model import (
+    Grant,
+    Header,
+    Malformed,
+    parse_header,
+    slot_parts,
+    stamp_parts,
+    stamp_time,
+)
+from quorumcache.core.node.handlers import admission
+from quorumcache.core.node.handlers.exact import room as exact_room
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.exact.instances import Instances
+from quorumcache.core.node.store.records import Instance, StoredEntry
+from quorumcache.core.proofs.certificate import check_value, exact_grant_string, intent_string, vote_string
+from quorumcache.core.proofs.lineage import FIRST, check_lineage, is_ballot, passes_over, successor_of
+
+NOT_SIGNED: Final = "the header is not signed by its writer"
+#: A client may set a new header's time up to op_time / `_EARLY_PART` before cluster time (core/client/exact/draft.py).
+_EARLY_PART: Final = 8
+
+
+def vote(node: NodeState, request: m.Vote, now_us: int, client: bytes | None) -> m.Reply:
+    """Answer a `Vote`. Raises Malformed if no correct client would send it."""
+    is_locked = bool(request.lock_ballot or request.votes)
+    instances, header, root = _proposal(node, request, is_locked=is_locked)
+    if not root:
+        return m.Reject(request.id, now_us, m.BAD_SIGNATURE, NOT_SIGNED)
+    ballot = request.ballot
+    unlocks = False
+    if is_locked:
+        if not is_ballot(request.lock_ballot) or not header.stamp <= request.lock_ballot < ballot:
+            raise Malformed("a lock whose ballot is not between the header's stamp and the request's ballot")
+        then = node.verifier.check_votes(header.slot, root, request.lock_ballot, request.votes)
+        own = instances.get(header.slot).locked
+        matches_own_lock = own is not None and own.header == header.raw
+        unlocks = not node.verifier.are_former(request.votes, then) or matches_own_lock
+    refusal = take_vote(node, instances, request, header, now_us, client, unlocks=unlocks)
+    if refusal is not None:
+        return _with_current_entry(node, header, refusal)
+    return _signed(node, request, now_us, vote_string(node.configuration.digest, request.group, root, ballot))
+
+
+def take_vote(
+    node: NodeState,
+    instances: Instances,
+    request: m.Vote,
+    header: Header,
+    now_us: int,
+    client: bytes | None,
+    *,
+    unlocks: bool,
+    takes_turns: bool = True,
+) -> m.BallotReply | None:
+    """Vote for a well-formed `header` and return None, or return the refusal without the current entry.
+
+    `unlocks` says that the caller has verified a lock of the header in `request.lock_ballot`. Without `takes_turns`,
+    the ballot has no ticket.
+    """
+    ballot, slot = request.ballot, header.slot
+    if (denied := _denied(node, request, header, now_us, client, is_locked=unlocks)) is not None:
+        return denied
+    wait_us = 0
+    if takes_turns:
+        wait_us = old_tickets.wait_us(instances.turns, node.configuration, slot, ballot, vacant_us(node, slot), now_us)
+    if (refusal := _refused(node, instances, request, header, now_us)) is not None:
+        return refusal
+    instance = instances.get(slot)
+    is_second_header = ballot == instance.promised and instance.voted != header.digest
+    is_outbid = ballot < instance.promised or is_second_header
+    if wait_us or is_outbid:
+        return m.BallotReply(request.id, now_us, m.BUSY, ballot=instance.promised, time_us=wait_us)
+    locked = instance.locked
+    if (
+        locked is not None
+        and locked.header != header.raw
+        and not (unlocks and locked.ballot < request.lock_ballot < ballot)
+    ):
+        return m.BallotReply(request.id, now_us, m.LOCKED, locked=locked)
+    is_counted = unlocks or instance.voted == header.digest
+    if not is_counted and (over := _over_limits(node, request, header, now_us)):
+        return over
+    instances.put(slot, Instance(ballot, header.digest, locked, instance.lapsed_us, instance.ending_us))
+    return None
+
+
+def vacant_us(node: NodeState, slot: bytes) -> int:
+    """Return from when on `slot` has no value."""
+    held = node.slots.current.get(slot)
+    return 0 if held is None else node.slots.instances.ended_at_us(held.header)
+
+
+def _over_limits(node: NodeState, request: m.Vote, header: Header, now_us: int) -> m.BallotReply | None:
+    """Return a refusal if the header's writer has reached a limit. Otherwise count the header towards the limits.
+
+    Call this only before the first vote for a header. Later the header may be decided, so no limit may stop it.
+    """
+    allowances, slot = node.slots.allowances, header.slot
+    if allowances is None:
+        return None
+    code, over = allowances.refusal(header, node.slots.current.get(slot), now_us)
+    if over:
+        node.denied(header.writer, "limit")
+        return m.BallotReply(request.id, now_us, code, detail=over)
+    allowances.granted(header, now_us)
+    allowances.voted(slot, header)
+    return None
+
+
+def lock(node: NodeState, request: m.Lock, now_us: int, client: bytes | None) -> m.Reply:
+    """Answer a `Lock`. Raises Malformed if no correct client would send it."""
+    instances, header, root = _proposal(node, request, is_locked=True)
+    if not root:
+        return m.Reject(request.id, now_us, m.BAD_SIGNATURE, NOT_SIGNED)
+    ballot = request.ballot
+    if node.verifier.are_former(request.votes, node.verifier.check_votes(header.slot, root, ballot, request.votes)):
+        raise Malformed("a lock with the votes of former nodes")
+    refusal = take_lock(node, instances, request, header, now_us, client)
+    if refusal is not None:
+        return _with_current_entry(node, header, refusal)
+    return _signed(node, request, now_us, exact_grant_string(node.configuration.digest, request.group, root, ballot))
+
+
+def take_lock(
+    node: NodeState, instances: Instances, request: m.Lock, header: Header, now_us: int, client: bytes | None
+) -> m.BallotReply | None:
+    """Lock a `header` whose votes were verified and return None, or return the refusal without the current entry."""
+    ballot = request.ballot
+    denied = _denied(node, request, header, now_us, client, is_locked=True)
+    reply = denied or _refused(node, instances, request, header, now_us)
+    if reply is not None:
+        return reply
+    instance = instances.get(header.slot)
+    if ballot < instance.promised:
+        return m.BallotReply(request.id, now_us, m.BUSY, ballot=instance.promised)
+    locked = m.Locked(header.raw, request.salted, request.signature, ballot, request.votes)
+    if not instances.make_room(header.slot, now_us, locked):
+        node.refused_counts[m.FULL] += 1
+        return m.BallotReply(
+            request.id, now_us, m.FULL, detail=exact_room.why_full(node.slots, "has no room for a lock")
+        )
+    voted = instance.voted if ballot == instance.promised else b""
+    instances.put(header.slot, Instance(ballot, voted, locked, ending_us=instance.ending_us))
+    return None
+
+
+def _with_current_entry(node: NodeState, header: Header, refusal: m.BallotReply) -> m.BallotReply:
+    """Add the current entry to a STALE refusal.
+
+    This is a separate step because the value may have to come from disk.
+    """
+    held = node.slots.current.get(header.slot)
+    if refusal.code == m.STALE and held is not None:
+        refusal.entry = node.slots.entry_of(held)
+    return refusal
+
+
+def _signed(node: NodeState, request: m.Vote | m.Lock, now_us: int, message: bytes) -> m.BallotReply:
+    """Return the reply with a vote or grant that the node has recorded. The signature may be added later."""
+    reply = m.BallotReply(request.id, now_us, 0)
+    node.ballots.add(reply, message, partial(node.verifier.remember, node.key))
+    return reply
+
+
+def _proposal(node: NodeState, request: m.Vote | m.Lock, *, is_locked: bool) -> tuple[Instances, Header, bytes]:
+    """Check a proposal. Return the node's instances, the header, and its root, which is empty if the intent is invalid.
+
+    The intent has to be of this epoch, unless the header `is_locked`. Otherwise a later epoch could accept a write
+    after its client was told that it is denied.
+    """
+    configuration, instances = node.configuration, instances_of(node)
+    group = node.served_group(request.group)
+    header = parse_header(request.header)
+    check_slot(node, group, header.slot)
+    check_lineage(header)
+    if not is_ballot(request.ballot) or request.ballot < header.stamp:
+        raise Malformed("a ballot that is not a stamp, or is below its header's stamp")
+    check_value(header.raw, request.salted)
+    root = merkle.root_of(header.digest)
+    verifier, signature = node.verifier, request.signature
+    if is_locked:
+        is_signed = verifier.has_signed_intent(header.writer, header.slot, root, signature)
+    else:
+        intent = intent_string(configuration.digest, group.id, root)
+        is_signed = verifier.is_ballot_signed(header.writer, intent, signature)
+    return instances, header, root if is_signed else b""
+
+
+def instances_of(node: NodeState) -> Instances:
+    """Return the node's votes and locks. Raises Malformed if no namespace is exact."""
+    if not node.slots.instances.prefixes:
+        raise Malformed("the configuration has no exact namespaces")
+    return node.slots.instances
+
+
+def check_slot(node: NodeState, group: Group, slot: bytes) -> None:
+    """Raise Malformed unless `slot` belongs to `group` and to an exact namespace."""
+    if node.configuration.group_of(slot) is not group:
+        raise Malformed("the header's slot does not belong to the group that the ballot names")
+    if not node.configuration.is_exact(slot):
+        raise Malformed("compare-and-set is for exact namespaces")
+
+
+def _denied(
+    node: NodeState, request: m.Vote | m.Lock, header: Header, now_us: int, client: bytes | None, *, is_locked: bool
+) -> m.BallotReply | None:
+    """Return a refusal if the header's writer or its proposer lacks the right to write.
+
+    If the header `is_locked`, q nodes have checked its writer's right, and it may be decided. It has to be finished
+    even if its writer has retired since. Other writers finish a revoked header, if it counts as a tombstone.
+    """
+    proposer = stamp_parts(request.ballot)[1]
+    why, who = "", header.writer
+    is_finished_by_other = proposer != who and node.configuration.counts_as_tombstone(header.raw)
+    is_barred = node.configuration.is_revoked(who) and not is_finished_by_other
+    if not is_locked or is_barred:
+        why = writer_denial(node, header)
+    if not why and client is not None and client != proposer:
+        why, who = "the sender is not the proposer that the ballot names", client
+    if not why and proposer != header.writer:
+        namespace, name, _ = slot_parts(header.slot)
+        if not node.rights.may(proposer, WRITE, namespace, name):
+            why, who = node.rights.missing(proposer, WRITE, namespace, name), proposer
+    if not why:
+        return None
+    node.denied(who, WRITE)
+    return m.BallotReply(request.id, now_us, m.DENIED, detail=why[:200])
+
+
+def writer_denial(node: NodeState, header: Header) -> str:
+    """Return why its writer may not write `header`, or an empty string."""
+    # The limit on the time to live counts from the header's time. If it counted from the node's clock, a denied
+    # header would be accepted a little later.
+    return admission.denial(node, header, header.time_us + node.configuration.op_time_us // _EARLY_PART, EXACT)
+
+
+def _refused(
+    node: NodeState, instances: Instances, request: m.Vote | m.Lock, header: Header, now_us: int
+) -> m.BallotReply | None:
+    """Return a refusal if `header` breaks rules 1 to 3, or if there is no room for it."""
+    slots, slot, ballot_us = node.slots, header.slot, stamp_time(request.ballot)
+    shard = slots.shard(slot)
+    if instances.is_silent(slot):
+        detail = "the node started without stored state, and is still recovering"
+        if slot in instances.doubtful:
+            detail = "nodes lost this key with their memory; if this lasts, see quorumcache status"
+        return m.BallotReply(request.id, now_us, m.SILENT, detail=detail)
+    held = slots.current.get(slot)
+    begins_again = held is not None and header.metadata == FIRST
+    if begins_again and (hidden_us := instances.hidden_until_us(slot, now_us)):
+        if header.time_us <= hidden_us:
+            return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=max(shard.floor_us, hidden_us))
+        held = None
+    lineage = FIRST if held is None else successor_of(held.header, held.digest)
+    is_stored = held is not None and held.digest == header.digest
+    if is_stored or header.metadata != lineage:
+        return m.BallotReply(request.id, now_us, m.STALE, time_us=shard.floor_us)
+    if held is not None and header.time_us <= held.time_us:
+        return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=held.time_us)
+    is_below_floor = held is None and header.time_us <= shard.floor_us
+    if is_below_floor and not is_open(instances, header, now_us):
+        return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=shard.floor_us)
+    least_us = max(shard.floor_us, now_us - instances.life_us)
+    if ballot_us <= least_us:
+        # Naming the ballot tells the client that another ballot may succeed with the same header.
+        return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=least_us, ballot=request.ballot)
+    if ballot_us > now_us + node.configuration.max_skew_us:
+        return m.BallotReply(request.id, now_us, m.AHEAD)
+    if not instances.make_room(slot, now_us):
+        return m.BallotReply(request.id, now_us, m.BUSY, detail="the node's table of ballots is full")
+    if not exact_room.may_vote(slots, header, now_us):
+        instances.isolation.lacks_room(now_us, slots.limiting_pool(slot))
+        node.refused_counts[m.FULL] += 1
+        why = exact_room.why_full(slots, "is full, and evicts nothing from exact namespaces")
+        return m.BallotReply(request.id, now_us, m.FULL, detail=why)
+    if shard.floor_us >= ballot_us:  # Making room may have raised the floor.
+        return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=shard.floor_us, ballot=request.ballot)
+    return None
+
+
+def is_open(instances: Instances, header: Header, now_us: int) -> bool:
+    """Return whether the node has locked `header`, or has voted for it while the header is recent."""
+    instance = instances.get(header.slot)
+    if instance.locked is not None and instance.locked.header == header.raw:
+        return True
+    return instance.voted == header.digest and header.time_us > now_us - instances.gap_us
+
+
+# --- commit ---
+
+
+def store(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> int:
+    """Continue `commit.store` for an entry of an exact namespace, and return a commit code."""
+    slots, instances = node.slots, node.slots.instances
+    slot = header.slot
+    before = slots.current.get(slot)
+    if before is not None and header.stamp <= before.stamp:
+        return m.EVICTED if passes_over(before.header, header) else m.OK
+    if before is None:
+        instances.untouched.discard(slot)
+        if _keeps_out(node, instances, header, held, now_us):
+            return _refuse_entry(node, instances, header, now_us)
+    elif _is_passed_over(instances, header, held) and instances.ended_at_us(before.header) <= now_us:
+        return m.EVICTED  # The node has voted as if the slot was empty.
+    if put_entry(node, instances, header, held, now_us):
+        return m.OK
+    instances.found_no_room(header, held.ballot, now_us)
+    return m.COMMIT_FULL
+
+
+def _keeps_out(node: NodeState, instances: Instances, header: Header, held: StoredEntry, now_us: int) -> bool:
+    """Return whether an empty slot refuses the entry of `header`."""
+    if 0 < instances.get(header.slot).open_from_us <= header.time_us:
+        return False  # The node has forgotten nothing in the slot that is later than its lock.
+    if _is_passed_over(instances, header, held):
+        return True
+    return header.time_us <= node.slots.exact_floor_of(header.slot) and not is_open(instances, header, now_us)
+
+
+def _is_passed_over(instances: Instances, header: Header, held: StoredEntry) -> bool:
+    """Return whether the node has locked a later header that starts a new line without `header`."""
+    locked = instances.get(header.slot).locked
+    return locked is not None and locked.ballot > held.ballot and passes_over(locked.header, header)
+
+
+def _refuse_entry(node: NodeState, instances: Instances, header: Header, now_us: int) -> int:
+    """Return the commit code for an entry that an empty slot keeps out. EVICTED promises to take nothing older."""
+    shard, instance = node.slots.shard(header.slot), instances.get(header.slot)
+    if shard.recovering or shard.number in instances.joining:
+        return m.RECOVERING  # A node that is behind may still take an older entry from reports.
+    if instance.voted and header.time_us > now_us - instances.gap_us:
+        # The vote may be for an older header, which it would let pass the floor.
+        if node.slots.frozen:
+            return m.COMMIT_FULL
+        instances.put(header.slot, replace(instance, voted=b""))
+    return m.EVICTED
+
+
+def put_entry(node: NodeState, instances: Instances, header: Header, held: StoredEntry, now_us: int) -> bool:
+    """Make an entry that the rules allow current. Return False if there is no room, or if its ballot is forged."""
+    slots = node.slots
+    is_ahead = stamp_time(held.ballot) > node.configuration.first_floor_us(now_us)
+    if is_ahead and node.verifier.is_orphan(held.entry(with_value=False).certificate, 0):
+        return False  # Peers vouch only for the header. This ballot would keep the node from voting.
+    if not exact_room.may_store(slots, header, now_us) or not slots.store(header.slot, held, now_us):
+        return False
+    instances.stored(header.slot, header.stamp, held.ballot)
+    if header.slot in instances.turns:
+        instances.turns.stored(header.slot, (header.stamp, held.ballot), instances.ended_at_us(header.raw), now_us)
+    if header.time_us < now_us - instances.life_us:
+        instances.agreement.stored_late(slots.shard(header.slot).number, header.time_us)
+    return True
+
+
+# --- reports for recovery ---
+
+
+def report(node: NodeState, request: m.ExactReport, now_us: int) -> m.Reply:
+    """Answer an `ExactReport`: entries and locks of a shard, page by page."""
+    instances, slots = instances_of(node), node.slots
+    shard = node.shard_numbered(request.shard)
+    if request.after:
+        slot_parts(request.after)
+    if request.shard in instances.joining:
+        # This node's empty report would count among the q that the asker needs, so the asker could miss a lock. A node
+        # that only lost its state does report. Otherwise a group could never recover if all nodes lost theirs.
+        return m.Reject(request.id, now_us, m.NOT_ALLOWED, "this node joined the shard, and has not recovered it yet")
+    named = {slot for slot in shard.slots if instances.of(slot)}.union(instances.locked_in(shard))
+    after = request.after
+    names = heapq.nsmallest(m.REPORT_ENTRIES_MAX + 1, (slot for slot in named if slot > after))
+    items: list[m.ExactHeld] = []
+    size = 0
+    for slot in names[: m.REPORT_ENTRIES_MAX]:
+        held, locked = slots.current.get(slot), instances.get(slot).locked
+        entry = None
+        if held is not None:
+            entry = held.entry()
+            size += held.size + signed_bytes(entry.certificate.grants)
+        if locked is not None:
+            size += len(locked.header) + len(locked.salted) + signed_bytes(locked.votes)
+        if items and size > m.REPLY_VALUES_BYTES_MAX:
+            break
+        if held is not None:
+            slots.value_of(held)  # Load the value only if the entry is on this page.
+        items.append(m.ExactHeld(entry, locked))
+    more = len(items) < len(names)
+    floors = floors_of(shard.exact_floor_us, {} if more else slots.floors.reported(shard, is_exact=True))
+    return m.ExactReportReply(request.id, now_us, floors, items, more)
+
+
+def signed_bytes(signed: tuple[Grant, ...]) -> int:
+    """Return how many bytes the signatures or proofs of these votes or grants have."""
+    return sum(len(each.signature) for each in signed)

@@ -1,0 +1,49 @@
+"""The node's answers to clients that wait for an exact slot (§17, "Turns"). core/turns.py keeps the lines."""
+
+from __future__ import annotations
+
+from quorumcache.core import messages as m
+from quorumcache.core.config.rights import WRITE
+from quorumcache.core.messages.turns import CALL_VALUE_BYTES_MAX, CALLED, WAITING
+from quorumcache.core.model import DELETE, Header, header_is_mark, slot_parts
+from quorumcache.core.node.handlers.exact.rules import check_slot, instances_of, vacant_us
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.exact.instances import Instances
+from quorumcache.core.turns import writer_of
+
+
+def ask_turn(node: NodeState, request: m.AskTurn, now_us: int, client: bytes | None) -> m.Reply:
+    """Answer an `AskTurn`. Raises Malformed if no correct client would send it."""
+    instances, slot, writer = instances_of(node), request.slot, writer_of(request.ticket)
+    namespace, name, _ = slot_parts(slot)
+    check_slot(node, node.served_group(node.configuration.group_of(slot).id), slot)
+    if client not in (None, writer):
+        return m.Reject(request.id, now_us, m.NOT_ALLOWED, "the sender is not the writer that the ticket names")
+    if not node.rights.may(writer, WRITE, namespace, name):
+        return m.Reject(request.id, now_us, m.NOT_ALLOWED, node.rights.missing(writer, WRITE, namespace, name))
+    held = node.slots.current.get(slot)
+    state, is_crowded = instances.turns.ask(request, vacant_us(node, slot), now_us)
+    reply = m.TurnReply(request.id, now_us, state, is_crowded)
+    # An older entry may be a tombstone that reads no longer show.
+    if held is None or held.time_us <= now_us - instances.life_us:
+        return reply
+    if state == WAITING:
+        reply.header = held.header
+    elif state == CALLED and 0 < len(held.salted) <= CALL_VALUE_BYTES_MAX:
+        reply.header, reply.salted = held.header, held.salted
+    return reply
+
+
+def is_out_of_turn(node: NodeState, instances: Instances, header: Header, now_us: int) -> bool:
+    """Return whether `header` would pass a client that waits.
+
+    Deletes need no turn, because the client that has the turn may be waiting for one. Neither does the release of a
+    mark. A mark's nonce has no room for a ticket, so it is refused only during slow work, which it would always beat.
+    """
+    if instances.turns.admits(header.slot, header.stamp, now_us):
+        return False
+    held = node.slots.current.get(header.slot)
+    is_release = held is not None and header_is_mark(held.header)
+    if header.kind == DELETE or is_release:
+        return False
+    return not header_is_mark(header.raw) or instances.turns.has_slow_work(header.slot, now_us)

@@ -1,0 +1,496 @@
+"""The node's rules for keys with fields: prepare, commit and reads (§6).
+
+A node stores a field only under its key's current generation, and drops a key only as a whole. A node that reports a
+generation therefore has every field that it ever stored under it, except those that its checkpoint makes void.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from quorumcache.core import messages as m
+from quorumcache.core.blame import SAMPLE_MAX, with_blame
+from quorumcache.core.model import (
+    DELETE,
+    STAMP_CLIENT_AT,
+    Entry,
+    Header,
+    Malformed,
+    header_expires_at,
+    header_is_delete,
+    slot_parts,
+    stamp_time,
+)
+from quorumcache.core.node.handlers import misbehaviour
+from quorumcache.core.node.handlers.fields import checkpoints
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.fields.key import Key, value_of_range
+from quorumcache.core.node.store.records import Promise, StoredEntry
+from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.suspects import CLIENT
+from quorumcache.core.types.base import (
+    FIELD_ENDED,
+    GENERATION_BYTES,
+    KEY_FIELDS_MAX,
+    KEY_IS_FULL,
+    KEY_SIZE_MAX,
+    ROOM_COMES,
+    FieldType,
+    base_fault,
+    base_slot_of,
+    generation_of,
+    is_base_slot,
+    is_dead,
+    rank_of,
+)
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint_slot,
+)
+from quorumcache.core.types.digests import PACKED_BYTES_EACH, bucket_of, pack
+from quorumcache.core.types.ranges import range_of
+
+#: A larger key is left out of a reply. The client reads it in ranges.
+WHOLE_BYTES_MAX: Final = m.REPLY_VALUES_BYTES_MAX
+
+
+def fault_of(kind: FieldType, header: Header) -> str:
+    """Return why the form of `header` forbids promising it, or an empty string (prepare rule 1)."""
+    return base_fault(header) if is_base_slot(header.slot) else kind.fault(header)
+
+
+def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -> m.Refusal | None:
+    """Apply prepare rules 2 to 6 to a base or field, then the rules of its type and the bounds of its key.
+
+    Return None if all of them allow it. The caller applies rules 1 and 7.
+    """
+    position, header = wanted.position, wanted.header
+    slots = node.slots
+    slot, stamp = header.slot, header.stamp
+    base_slot = base_slot_of(slot)
+    if base_slot in slots.open:
+        _withdraw_bases(node, header)
+    held = slots.current.get(slot)
+    if held is not None:
+        if held.digest == header.digest and misbehaviour.has_granted(node, held):
+            return None
+        # Compare stamps, not ranks: any stamp up to the current one may have been promised before.
+        if stamp <= held.stamp:
+            if stamp == held.stamp and held.digest != header.digest:
+                misbehaviour.accuse_with_entry(node, held, wanted)
+            return m.Refusal(position, m.STALE, 0, held.entry(with_value=slot == base_slot))
+    here = slots.open.get(slot, ())
+    for promise in here:
+        if promise.header.stamp == stamp:
+            return misbehaviour.refusal_for_same_stamp(node, promise, wanted)
+    generation = generation_of(header.raw)
+    key = slots.keys.get(base_slot)
+    shard = slots.shard(slot)
+    if key is not None:
+        has_ended = generation == key.generation and not _is_live(key, now_us)
+        if generation < key.generation or has_ended:
+            return m.Refusal(position, m.GENERATION, 0, key.base.entry())
+    elif (
+        (generation != stamp or slot != base_slot)
+        and stamp_time(generation) <= slots.floor_of(slot)
+        and not any(p.header.stamp == generation and not p.header.metadata for p in slots.open.get(base_slot, ()))
+    ):
+        # The node can never store this generation: it is below the floor, and its base is not promised.
+        return m.Refusal(position, m.GENERATION, slots.floor_of(slot), None, "the key's generation is gone here")
+    is_new_base = slot == base_slot and generation == stamp
+    if is_new_base and header.kind != DELETE:
+        refusal = _refusal_to_begin(node, wanted, key, now_us)
+        if refusal is not None:
+            return refusal
+    floor_us = max(shard.floor_us, slots.floors.key_barrier_us, 0 if key is None else key.barrier_us)
+    if header.time_us <= floor_us:
+        return m.Refusal(position, m.BELOW_FLOOR, floor_us)
+    if max(header.time_us, 0 if slot == base_slot else kind.seen_us(header)) > now_us + node.configuration.max_skew_us:
+        return m.Refusal(position, m.AHEAD, now_us)
+    if slot == base_slot:
+        return None
+    promised, promised_bytes = slots.promised_in_key.get(base_slot, (0, 0))
+    if promised >= kind.promised_max or promised_bytes > KEY_SIZE_MAX:
+        # Promises need their own bound, because promised fields are stored even beyond the bounds below.
+        latest = (each.header for each in islice(reversed(slots.promises), SAMPLE_MAX))
+        in_key = (each.raw for each in latest if base_slot_of(each.slot) == base_slot)
+        detail = with_blame(
+            "too much is promised in this key", in_key, node.configuration, by_size=promised_bytes > KEY_SIZE_MAX
+        )
+        return m.Refusal(position, m.BUSY, 0, None, detail)
+    is_current = key is not None and generation == key.generation
+    fault = kind.fault_beside(
+        header,
+        held.header if is_current and held is not None else None,
+        # Promises of a future generation count too, because they will be stored once it begins.
+        [p.header for p in here if p.header.metadata[:GENERATION_BYTES] == generation] if here else (),
+    )
+    if fault:
+        return m.Refusal(position, m.DENIED, 0, None, fault)
+    if key is None or not is_current:
+        return None
+    if key.is_unsure:  # Further fields could keep the next checkpoint from coming.
+        return m.Refusal(position, m.BUSY, 0, None, checkpoints.UNSURE)
+    if checkpoints.is_void(kind, key, header.raw) or checkpoints.is_doomed(kind, key, header):
+        return m.Refusal(position, m.DENIED, 0, None, FIELD_ENDED)
+    if not (fault := _lack_of_room(kind, key, header, held, now_us)):
+        return None
+    fields = (each.header for each in islice(reversed(key.fields.values()), SAMPLE_MAX))
+    is_too_large = key.size + len(header.raw) + header.size > KEY_SIZE_MAX
+    return m.Refusal(position, m.DENIED, 0, None, with_blame(fault, fields, node.configuration, by_size=is_too_large))
+
+
+def _lack_of_room(kind: FieldType, key: Key, header: Header, held: StoredEntry | None, now_us: int) -> str:
+    """Return why a field does not fit into its key, or an empty string. An entry that frees room always fits.
+
+    Tombstones count only towards limits that are twice as high, so that writes need not wait for a checkpoint.
+    """
+    size = len(header.raw) + header.size
+    if header.kind != DELETE and (fault := _excess_of_put(kind, key, header, held, size)):
+        does_room_come = key.removed_count if kind.replaces else key.has_expired_fields(now_us)
+        return KEY_IS_FULL + fault + (ROOM_COMES if does_room_come else "")
+    if not key.removed_count:
+        return ""
+    growth = size - (0 if held is None else held.size)
+    has_too_many = held is None and len(key.fields) >= 2 * kind.fields_max
+    grows_too_large = growth > 0 and key.size + growth > 2 * KEY_SIZE_MAX
+    if has_too_many or grows_too_large:
+        return KEY_IS_FULL + "the key has too many removed fields" + ROOM_COMES
+    return ""
+
+
+def _excess_of_put(kind: FieldType, key: Key, header: Header, held: StoredEntry | None, size: int) -> str:
+    """Return which limit the key's fields would exceed with a put of `size` bytes, apart from tombstones."""
+    present = None if held is None or header_is_delete(key.one_as_read(held.header)) else held
+    if present is None:
+        count = len(key.fields) - key.removed_count
+        if not (kind.fits(header, list(key.headers())) if kind.replaces else count < kind.fields_max):
+            return kind.full_detail
+    if key.size + size <= KEY_SIZE_MAX:
+        return ""
+    growth = size - (0 if present is None else present.size)
+    is_too_large = growth > 0 and key.size - key.removed_size + growth > KEY_SIZE_MAX
+    if is_too_large and growth > _replaced_bytes(kind, key, header):
+        return f"the key would have more than {KEY_SIZE_MAX} bytes"
+    return ""
+
+
+def _replaced_bytes(kind: FieldType, key: Key, header: Header) -> int:
+    others = key.fields.values() if kind.replaces else ()
+    return sum(other.size for other in others if kind.replaced(other.header, (header.raw,)))
+
+
+def _refusal_to_begin(node: NodeState, wanted: Promise, key: Key | None, now_us: int) -> m.Refusal | None:
+    """Return a refusal unless a new generation of the key may begin.
+
+    It may not begin while the key is live, because that would remove the key's fields.
+    """
+    if key is not None and _is_live(key, now_us) and not key.is_given_up:
+        # The writer has not found the key, so it may be a leftover. No node drops a young key.
+        is_old = stamp_time(key.generation) < now_us - node.configuration.max_skew_us
+        if is_old and key.suspected_us < wanted.header.time_us <= now_us + node.configuration.max_skew_us:
+            key.suspected_us = wanted.header.time_us
+            node.suspects.add("leftover", wanted.header.slot, CLIENT)
+        if is_old and node.suspects.has("leftover", wanted.header.slot):
+            return m.Refusal(wanted.position, m.BUSY, 0, None, "it asks whether other nodes have dropped the key")
+        return m.Refusal(wanted.position, m.GENERATION, 0, key.base.entry())
+    if rivals := [each for each in _rival_bases(node, wanted) if _holds_back(node, each, wanted, now_us)]:
+        time_us = max(each.header.time_us for each in rivals)
+        detail = with_blame("another writer is beginning this key", (x.header.raw for x in rivals), node.configuration)
+        return m.Refusal(wanted.position, m.BUSY, time_us, None, detail)
+    if later := _later_bases(node, wanted.header):
+        # The node could confirm no field of `wanted` while these are open, and their clients may be dead.
+        return m.Refusal(wanted.position, m.BELOW_FLOOR, max(each.header.time_us for each in later))
+    return None
+
+
+def _rival_bases(node: NodeState, wanted: Promise) -> list[Promise]:
+    """Return the open promises with which other client objects want to begin the same key."""
+    client = wanted.header.stamp[STAMP_CLIENT_AT]
+    here = node.slots.open.get(wanted.header.slot, ())
+    return [each for each in here if node.slots.contests(each) and each.header.stamp[STAMP_CLIENT_AT] != client]
+
+
+def _holds_back(node: NodeState, rival: Promise, wanted: Promise, now_us: int) -> bool:
+    """Return whether the new base `wanted` has to wait, so that the client of `rival` can finish (§6, rule 4d).
+
+    The leader of a race does not wait for lower stamps. If no client leads, all nodes let higher stamps pass first.
+    """
+    is_higher = wanted.header.stamp > rival.header.stamp
+    takes_lead = is_higher and wanted.is_leading
+    if rival.is_prolonged or takes_lead:
+        return False
+    return now_us - rival.recorded_us < node.configuration.grace_us * (1 if is_higher else 3)
+
+
+def _later_bases(node: NodeState, header: Header) -> list[Promise]:
+    """Return the open promises for bases that would begin a later generation than that of `header`."""
+    return [
+        promise
+        for promise in node.slots.open.get(base_slot_of(header.slot), ())
+        if node.slots.contests(promise) and promise.header.stamp > generation_of(header.raw)
+    ]
+
+
+def _withdraw_bases(node: NodeState, header: Header) -> None:
+    """Note that the client of `header` has given up its own new bases, because it writes under an earlier one."""
+    for promise in _later_bases(node, header):
+        stamp = promise.header.stamp
+        if stamp < header.stamp and stamp[STAMP_CLIENT_AT] == header.stamp[STAMP_CLIENT_AT]:
+            promise.is_withdrawn = True
+
+
+def is_contested(node: NodeState, header: Header) -> bool:
+    """Return whether the node must not confirm a field yet, because a base that it has granted may still end it."""
+    base_slot = base_slot_of(header.slot)
+    if base_slot == header.slot or base_slot not in node.slots.open:
+        return False
+    return bool(_later_bases(node, header))
+
+
+def is_late_base(node: NodeState, header: Header, now_us: int) -> bool:
+    """Return whether `header` is the base of a creation that has failed, and would end fields written since.
+
+    Those fields may be acknowledged (§6, commit 7).
+    """
+    key = node.slots.keys.get(header.slot)
+    if key is None or header.kind == DELETE or key.is_given_up or not _is_live(key, now_us):
+        return False
+    generation = generation_of(header.raw)
+    return generation > key.generation and node.slots.outlives(key.newest_us, generation)
+
+
+def is_late_end(node: NodeState, header: Header, now_us: int) -> bool:
+    """Return whether `header` is a deletion or an expiry that has failed, and would end fields written since.
+
+    Those fields may be acknowledged (§6, commit 8).
+    """
+    key = node.slots.keys.get(header.slot)
+    if key is None or key.is_given_up or not _is_live(key, now_us):
+        return False
+    is_outlived = node.slots.outlives_end(key.newest_us, key.generation, header.raw)
+    return is_outlived and rank_of(header.raw) > rank_of(key.base.header)
+
+
+def _is_live(key: Key, now_us: int) -> bool:
+    """Return whether the key is neither deleted nor expired, by the node's clock."""
+    expires_at_us = header_expires_at(key.base.header)
+    return not key.is_deleted and not 0 < expires_at_us <= now_us
+
+
+def store(node: NodeState, kind: FieldType, header: Header, held: StoredEntry, now_us: int) -> int:
+    """Continue `commit.store` for a base or a field, and return a commit code."""
+    slots = node.slots
+    slot, stamp = header.slot, header.stamp
+    base_slot = base_slot_of(slot)
+    before = slots.current.get(slot)
+    key = slots.keys.get(base_slot)
+    rank = rank_of(header.raw)
+    generation = rank[:GENERATION_BYTES]
+    if key is None:
+        shard = slots.shard(slot)
+        if stamp_time(generation) <= slots.floor_of(slot) and not (
+            slot == base_slot
+            and generation == stamp
+            and any(p.header.digest == held.digest for p in slots.open.get(slot, ()))
+        ):
+            # A dropped generation stays dropped. If the node took it back, it would lack fields that it once confirmed.
+            if slots.frozen and slot in slots.open:
+                return m.COMMIT_FULL
+            slots.settle_promises(slot, stamp, rank)
+            return m.RECOVERING if shard.recovering else m.EVICTED
+        if slot != base_slot:
+            return m.NO_BASE
+    elif slot == base_slot:
+        if rank <= rank_of(key.base.header):
+            # A touch of an older or deleted generation has no effect. OTHER tells its writer so.
+            is_of_live_generation = generation == key.generation and not key.is_deleted
+            return m.OK if generation == stamp or is_of_live_generation else m.OTHER
+    else:
+        if generation > key.generation:
+            return m.NO_BASE
+        if generation < key.generation or key.is_deleted:
+            return m.OTHER
+        if (code := _code_if_outdated(node, kind, key, header, held, now_us)) is not None:
+            return code
+        if slots.outlives_end(header.time_us, generation, key.base.header) and not is_checkpoint_slot(slot):
+            return m.NO_BASE  # Such fields would keep the node from ever reaping an expiry that only it has.
+    if not slots.store(slot, held, now_us):
+        return m.COMMIT_FULL
+    here = slots.open.get(slot)
+    if here is not None and here[0].header.digest != held.digest:
+        misbehaviour.check_against_promises(node, header, held, here)
+    slots.settle_promises(slot, stamp, rank)
+    if is_checkpoint_slot(slot):
+        checkpoints.stored(node, base_slot)
+    elif key is not None and slot != base_slot:
+        if before is not None:
+            _note_replaced(node, key, before.header, header.time_us)
+        if kind.may_replace(header):
+            for other, field in list(key.fields.items()):
+                if other != slot and kind.replaced(field.header, (header.raw,)):
+                    _note_replaced(node, key, field.header, header.time_us)
+                    slots.replace_field(other)
+        if key.wear is not None and checkpoints.is_doomed(kind, key, header):
+            key.wear.is_unsure = True
+        slots.note_waste(base_slot)
+    return m.OK
+
+
+def _code_if_outdated(
+    node: NodeState, kind: FieldType, key: Key, header: Header, held: StoredEntry, now_us: int
+) -> int | None:
+    """Return the commit code for a field of the key's generation that is void or replaced. Otherwise None."""
+    slots, slot, stamp = node.slots, header.slot, header.stamp
+    before = slots.current.get(slot)
+    if is_checkpoint_slot(slot):
+        return m.VOID if before is not None and stamp <= before.stamp else None
+    if key.checkpoint is not None and checkpoints.is_void(kind, key, header.raw):
+        return m.OK if is_dead(header.raw, key.checkpoint.cut_us) else m.VOID
+    if before is not None and stamp <= before.stamp:
+        if stamp == before.stamp:
+            misbehaviour.accuse_both_certified(node, before, held)
+        _note_replaced(node, key, header.raw, before.time_us)
+        return m.OTHER if may_be_void_elsewhere(node, kind, header, now_us) else m.OK
+    if kind.replaces and kind.replaced(header.raw, key.headers()):
+        if slots.frozen and slot in slots.open:
+            return m.COMMIT_FULL
+        # The field is not stored, so only the barrier keeps its stamp from being promised again.
+        key.raise_barrier(header.time_us)
+        slots.settle_promises(slot, stamp, rank_of(header.raw))
+        _note_replaced(node, key, header.raw, key.newest_us)
+        return m.OK
+    return None
+
+
+def may_be_void_elsewhere(node: NodeState, kind: FieldType, header: Header, now_us: int) -> bool:
+    """Return whether other nodes may have dropped a later tombstone of a put, so that its reader has not seen that."""
+    is_put_of_shared_field = not kind.has_own_fields and header.kind != DELETE
+    return is_put_of_shared_field and header.time_us <= now_us - node.slots.promise_age_us
+
+
+def _note_replaced(node: NodeState, key: Key, raw: bytes, at_us: int) -> None:
+    if key.wear is not None:
+        key.wear.note_replaced(raw, at_us, node.slots.rounds)
+
+
+def outline(node: NodeState, request: m.Outline, now_us: int, client: bytes | None) -> m.Reply:
+    """Answer an `Outline` with all entries of a small key, or with the digests of a large key's buckets."""
+    key, floor_us = _key_at(node, request.slot), node.shown_floor_us(request.slot, now_us)
+    if key is None:
+        return m.OutlineReply(request.id, now_us, None, floor_us, [], b"")
+    if (refusal := checkpoints.abstention(node, request, [request.slot], now_us, client)) is not None:
+        return refusal
+    base = node.slots.entry_of(key.base)
+    proof_bytes = m.OUTLINE_BYTES_MAX
+    if len(key.fields) <= 512:
+        held_of = key.fields.values()
+        # Add a cost for large batches, because making a path can mean hashing the whole batch.
+        batches = {id(held.batch): len(held.batch.leaves) for held in held_of}
+        proof_bytes = sum(map(proof_cost, held_of)) + sum(batches.values()) // 8
+    if key.size + proof_bytes < m.OUTLINE_BYTES_MAX:
+        entries = [node.slots.entry_of(key.fields[slot]) for slot in sorted(key.fields)]
+        return m.OutlineReply(request.id, now_us, base, floor_us, entries, b"")
+    known = key.buckets()
+    buckets = b"".join([bytes((number,)) + known[number] for number in sorted(known)])
+    shown = [] if key.shown_checkpoint is None else [key.shown_checkpoint.entry()]
+    return m.OutlineReply(request.id, now_us, base, floor_us, shown, buckets)
+
+
+def fields(node: NodeState, request: m.Fields, now_us: int, client: bytes | None) -> m.Reply:
+    """Answer a `Fields` request with a page of the fields in some buckets of a key."""
+    key = _key_at(node, request.slot)
+    if key is None:
+        return m.FieldsReply(request.id, now_us, b"", b"", [], False)
+    if (refusal := checkpoints.abstention(node, request, [request.slot], now_us, client)) is not None:
+        return refusal
+    # Pages of two checkpoints of a counter must not be mixed, just like those of two generations.
+    version = key.generation if key.shown_checkpoint is None else key.shown_checkpoint.stamp
+    known = known_digests(request.known)
+    numbers = sorted(set(request.buckets))
+    digests: list[bytes] = []
+    entries: list[Entry] = []
+    batches: set[int] = set()
+    size = 0
+    after = (bucket_of(request.after), request.after) if request.after else (-1, b"")
+    for number in numbers:
+        bucket = key.in_bucket(number)
+        for slot in sorted(bucket):
+            if (number, slot) <= after:
+                continue
+            held = key.fields[slot]
+            if held.digest[:8] not in known:
+                size += held.size + proof_cost(held)
+                if id(held.batch) not in batches:
+                    batches.add(id(held.batch))
+                    size += len(held.batch.leaves)  # The leaves are hashed to make the path.
+                if entries and size > m.REPLY_VALUES_BYTES_MAX:
+                    return m.FieldsReply(request.id, now_us, version, b"".join(digests), entries, True)
+                entries.append(node.slots.entry_of(held))
+            digests.append(held.digest)
+            if len(digests) == KEY_FIELDS_MAX:
+                return m.FieldsReply(request.id, now_us, version, b"".join(digests), entries, True)
+    return m.FieldsReply(request.id, now_us, version, b"".join(digests), entries, False)
+
+
+def _key_at(node: NodeState, slot: bytes) -> Key | None:
+    slot_parts(slot)
+    if node.slots.type_of(slot) is None or not is_base_slot(slot):
+        raise Malformed("this is not the base of a key with fields")
+    return node.slots.keys.get(slot)
+
+
+def known_digests(known: bytes) -> set[bytes]:
+    """Split the field `known` of a request into the first 8 bytes of each digest. Raises Malformed."""
+    if len(known) % 8:
+        raise Malformed("each known digest of a field has to have 8 bytes")
+    return {known[at : at + 8] for at in range(0, len(known), 8)}
+
+
+def proof_cost(held: StoredEntry) -> int:
+    """Return about how many bytes an entry's certificate and path take in a reply."""
+    return 512 + 96 * held.batch.origin.grants_count
+
+
+def read_keys(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
+    """Answer a `Read` whose slots may belong to keys with fields."""
+    slots = node.slots
+    for slot in request.slots:
+        slot_parts(slot)  # Raises Malformed.
+    unsure = checkpoints.unsure_among(node, request.slots)
+    # No other node names this node's key as a digest, so that counts towards no quorum.
+    digests = b"".join([node.key if slot in unsure else slots.digest_at(slot) for slot in request.slots])
+    values: list[bytes] = []
+    size = 0
+    for slot in request.slots[request.values_from : request.values_to]:
+        lacked_bytes = slots.lacking_bytes
+        header, salted = _value_at(slots, slot) if size <= m.REPLY_VALUES_BYTES_MAX else (b"", b"")
+        value_bytes = len(salted) + slots.lacking_bytes - lacked_bytes
+        if value_bytes > m.REPLY_VALUES_BYTES_MAX:
+            header, salted, value_bytes = b"", b"", 0
+        values += (header, salted)
+        size += value_bytes
+    if not slots.lacking_bytes:
+        slots.memory.touched(places := [*map(slots.place_of, request.slots)])
+        if slots.evicted_count:
+            slots.note_misses(places)
+    return m.ReadReply(request.id, now_us, digests, values)
+
+
+def _value_at(slots: Slots, slot: bytes) -> tuple[bytes, bytes]:
+    if slots.type_of(slot) is None:
+        held = slots.current.get(slot)
+        return (b"", b"") if held is None else (held.header, slots.value_of(held))
+    key = slots.keys.get(base_slot_of(slot))
+    if key is None:
+        return b"", b""
+    if is_base_slot(slot):
+        if key.size + PACKED_BYTES_EACH * len(key.fields) > WHOLE_BYTES_MAX:
+            return b"", b""
+        return key.base.header, pack((key.fields[s].header, slots.value_of(key.fields[s])) for s in sorted(key.fields))
+    here = range_of(slot) if key.shown_checkpoint is None else None
+    if here is not None:
+        value = value_of_range(key, here, slots.value_of, m.REPLY_VALUES_BYTES_MAX)
+        return (key.base.header, value) if value else (b"", b"")
+    held = key.fields.get(slot)
+    return key.base.header, b"" if held is None else pack([(held.header, slots.value_of(held))])

@@ -1,0 +1,126 @@
+"""The node's side of listings and watches: its keys, and their changes (§4, scan and watch).
+
+A scan walks the shards of one group in ascending order, and each shard's slots in the order of their bytes. The size of
+a reply and the number of examined slots are bounded. Only slots with the prefix are examined, but always all of one
+shard, because store/index.py has another order.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable
+from typing import Final
+
+from quorumcache.core import messages as m
+from quorumcache.core.model import (
+    EXPIRY_AT,
+    NO_EXPIRY,
+    SLOT_AT,
+    Malformed,
+    digest_of,
+    header_expires_at,
+    header_is_delete,
+    header_is_mark,
+    slot_of,
+)
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.records import StoredEntry
+from quorumcache.core.node.store.slots import Slots
+
+#: After this many examined slots, a reply stops at the end of the shard.
+EXAMINED_SLOTS_MAX: Final = 8192
+
+
+def scan(node: NodeState, request: m.Scan, now_us: int) -> m.ScanReply:
+    """Answer a `Scan` with keys that are live by the node's clock. Raises Malformed."""
+    slots, configuration = node.slots, node.configuration
+    group = node.served_group(request.group)
+    head = bytes((len(request.namespace),)) + request.namespace
+    key_at = len(head) + 2
+    start = request.start
+    after = head + len(start.after).to_bytes(2, "big") + start.after + b"\0\0" if start.after else b""
+    keys: list[bytes] = []
+    digests: list[bytes] = []
+    size = looked_at = 0
+    stop = None
+    is_exact = head in configuration.exact_prefixes
+    for shard in configuration.shards_of_groups[group.id]:
+        if shard < start.shard:
+            continue
+        if looked_at >= EXAMINED_SLOTS_MAX:
+            stop = m.Position(shard)
+            break
+        here = slots.shards[shard].slots.starting_with(head, request.prefix)
+        if not here:
+            continue
+        looked_at += len(here)
+        room = request.count - len(keys)
+        matching = _matching(slots, here, after if shard == start.shard else b"", head, request.prefix, now_us)
+        for slot in sorted(matching) if len(matching) <= room else heapq.nsmallest(room, matching):
+            key = slot[key_at:-2]
+            keys.append(key)
+            # A key with a transaction's mark may have no value, so the client has to read it. It does that if the
+            # nodes' digests differ. To make them differ, each node lists the hash of its own public key.
+            is_marked = is_exact and header_is_mark(slots.current[slot].header)
+            digests.append(digest_of(node.key) if is_marked else slots.digest_at(slot))
+            size += len(key)
+            if len(keys) == request.count or size >= m.SCAN_BYTES_MAX:
+                return m.ScanReply(request.id, now_us, keys, b"".join(digests), m.Position(shard, key))
+    return m.ScanReply(request.id, now_us, keys, b"".join(digests), stop)
+
+
+def _matching(
+    slots: Slots, here: Iterable[bytes], after: bytes, head: bytes, prefix: bytes, now_us: int
+) -> list[bytes]:
+    """Return the slots in `here` above `after` that stand for a live key with `prefix` in the namespace `head`.
+
+    This is one expression for speed, because it runs for each slot of a shard.
+    """
+    current, configuration = slots.current, slots.configuration
+    has_revoked = bool(configuration.revoked_with_tombstones)
+    length_at, key_at = len(head), len(head) + 2
+    return [
+        slot
+        for slot in here
+        if type(held := current[slot]) is StoredEntry  # Any other is a tombstone in a grave.
+        and slot > after
+        and slot.startswith(prefix, key_at, -2)
+        and len(slot) == key_at + (slot[length_at] << 8 | slot[length_at + 1]) + 2
+        and not header_is_delete(header := held.header)
+        and (header[EXPIRY_AT] == NO_EXPIRY or header_expires_at(header) > now_us)
+        and not (has_revoked and configuration.counts_as_tombstone(header))
+    ]
+
+
+def changes(node: NodeState, request: m.Changes, now_us: int) -> m.ChangesReply:
+    """Answer a `Changes` request with the headers of watched keys that were stored since the previous request."""
+    feed = node.slots.feed
+    feed.id = feed.id or now_us
+    if not request.feed:
+        return m.ChangesReply(request.id, now_us, feed.id, feed.head, [], False, False)
+    if request.feed != feed.id or not feed.tail <= request.after <= feed.head:
+        return m.ChangesReply(request.id, now_us, feed.id, feed.head, [], True, False)
+    head = bytes((len(request.namespace),)) + request.namespace
+    if request.whole:
+        if not request.prefix:
+            raise Malformed("the watched key is empty")
+        begin, length_min = slot_of(request.namespace, request.prefix)[:-2], 0
+    else:
+        begin, length_min = head, len(request.prefix)
+    key_at = SLOT_AT + len(head) + 2
+    found: list[bytes] = []
+    size, following = 0, request.after
+    for header in feed.since(request.after):
+        following += 1
+        if header.startswith(begin, SLOT_AT) and (
+            not length_min
+            or (
+                header.startswith(request.prefix, key_at)
+                and (header[key_at - 2] << 8 | header[key_at - 1]) >= length_min
+            )
+        ):
+            found.append(header)
+            size += len(header)
+            if len(found) == m.CHANGES_MAX or size >= m.CHANGES_BYTES_MAX:
+                break
+    return m.ChangesReply(request.id, now_us, feed.id, following, found, False, following < feed.head)

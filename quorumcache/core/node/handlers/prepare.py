@@ -1,0 +1,310 @@
+"""Answers a prepare (§3): checks the batch, promises its headers, and signs the grant.
+
+`refusal_of` has the rules for one header. `promise` skips it for ordinary headers, so a new rule also needs a condition
+there. tests/core/node/store/test_bulk.py checks that the two agree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorumcache.core import merkle
+from quorumcache.core import messages as m
+from quorumcache.core.config import Group
+from quorumcache.core.config.rights import DELETE_ROLE, WRITE
+from quorumcache.core.model import (
+    BATCH_COUNT_MAX,
+    DELETE,
+    PUT,
+    STAMP_AT,
+    STAMP_CLIENT_AT,
+    Entry,
+    Header,
+    Malformed,
+    header_slot,
+    header_stamp,
+    parse_header,
+)
+from quorumcache.core.node.handlers import admission, misbehaviour
+from quorumcache.core.node.handlers.fields import checkpoints
+from quorumcache.core.node.handlers.fields import rules as fields
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store import bulk
+from quorumcache.core.node.store.records import Promise
+from quorumcache.core.proofs.certificate import grant_string, intent_string
+from quorumcache.core.quorum import bitmap_of, full_bitmap
+from quorumcache.core.types.base import base_slot_of, generation_of
+from quorumcache.core.types.checkpoints import (
+    is_checkpoint_slot,
+)
+
+_NO_MORE_PROMISES: Final = "the node's table of promises is full"
+_FROZEN: Final = "the node's storage takes no writes, perhaps because its disk is full; see its log"
+
+
+def prepare(node: NodeState, request: m.Prepare, now_us: int) -> m.Reply:
+    """Answer a `Prepare` at once. Raises Malformed."""
+    group, count = checked_group(node, request), len(request.headers)
+    headers = checked_headers(node, request, group, 0, count)
+    leaves, root = checked_batch(node, request, group, headers)
+    if not root:
+        return m.Reject(request.id, now_us, m.BAD_SIGNATURE, "the intent is not signed by the writer it names")
+    refusals: list[m.Refusal] = []
+    promise(node, request, group, headers, leaves, 0, now_us, refusals)
+    return granted(node, request, group, root, refusals, now_us)
+
+
+def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | None:
+    """Apply the prepare rules of §3 in order. Return None if the header is granted."""
+    position, header = wanted.position, wanted.header
+    if is_checkpoint_slot(header.slot) and node.slots.type_of(header.slot) is not None:
+        if header.slot not in node.slots.open and not admission.may_promise(node.slots, header.writer, now_us):
+            return m.Refusal(position, m.BUSY, 0, None, _NO_MORE_PROMISES)
+        return checkpoints.refusal_of(node, wanted, now_us)
+    denial = admission.denial(node, header, now_us)
+    if denial:
+        return m.Refusal(position, m.DENIED, 0, None, denial)
+    slots = node.slots
+    kind = slots.type_of(header.slot)
+    if kind is not None:
+        refusal = fields.refusal_of(node, kind, wanted, now_us)
+        if refusal is not None or _is_promised(node, header):
+            return refusal
+        return _refusal_for_room(node, wanted, now_us)
+    held = slots.current.get(header.slot)
+    if held is not None and header.stamp <= held.stamp:
+        if held.digest == header.digest:
+            if misbehaviour.has_granted(node, held):
+                return None
+        elif header.stamp == held.stamp:
+            misbehaviour.accuse_with_entry(node, held, wanted)
+        return m.Refusal(position, m.STALE, 0, held.entry(with_value=False))
+    here = slots.open.get(header.slot, ())
+    for promise in here:
+        if promise.header.stamp == header.stamp:
+            return misbehaviour.refusal_for_same_stamp(node, promise, wanted)
+    later = _later_promise_of_client(here, header)
+    if later is not None:
+        return m.Refusal(position, m.BELOW_FLOOR, later.header.time_us)
+    floor_us = max(slots.shard(header.slot).floor_us, slots.floors.register_barrier_us)
+    if header.time_us <= floor_us:
+        return m.Refusal(position, m.BELOW_FLOOR, floor_us)
+    if header.time_us > now_us + node.configuration.max_skew_us:
+        return m.Refusal(position, m.AHEAD, now_us)
+    return _refusal_for_room(node, wanted, now_us)
+
+
+def _refusal_for_room(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | None:
+    """Apply prepare rule 7 and the writer's limits, and check that there is room for the entry."""
+    position, header = wanted.position, wanted.header
+    slots = node.slots
+    here = slots.open.get(header.slot, ())
+    if here:
+        own = [p for p in here if p.header.writer == header.writer and not p.is_prolonged]
+        if len(own) >= node.limits.open_max:
+            if slots.types and slots.drop_void_promises(header.slot):
+                return refusal_of(node, wanted, now_us)
+            earlier = [p for p in own if p.header.stamp[STAMP_CLIENT_AT] == header.stamp[STAMP_CLIENT_AT]]
+            key = None if header.slot in slots.keys else slots.keys.get(slots.place_of(header.slot))
+            can_cover_stamp = key is not None or slots.type_of(header.slot) is None
+            may_supersede = not slots.frozen and can_cover_stamp
+            if earlier and may_supersede:
+                # A client has only one write in flight for each slot, so it has given up its earlier promises here.
+                # Drop the oldest, or the client's own late requests would block it.
+                slots.supersede_promise(first := min(earlier, key=lambda p: p.header.stamp))
+                if key is not None:
+                    key.raise_barrier(first.header.time_us)
+                return refusal_of(node, wanted, now_us)
+            oldest = min(own, key=lambda p: p.recorded_us)
+            if oldest.recorded_us + slots.promise_age_us >= now_us:
+                return m.Refusal(position, m.BUSY, 0, None, "too many of the writer's promises are open on this slot")
+            if slots.frozen:
+                return m.Refusal(position, m.FULL, 0, None, _FROZEN)
+            slots.retire_promise(oldest, now_us)
+            return refusal_of(node, wanted, now_us)
+    if slots.allowances is not None:
+        code, over = slots.allowances.refusal(header, slots.current.get(header.slot), now_us, here)
+        if code == m.BUSY:  # Only BUSY is counted here, because `promise` counts DENIED.
+            node.denied(header.writer, "limit")
+        if over:
+            return m.Refusal(position, code, 0, None, over)
+    if admission.has_spare_room(slots, header.writer):
+        return None
+    shard = slots.shard(header.slot)
+    floor_us = shard.floor_us
+    if not admission.may_promise(slots, header.writer, now_us):
+        return m.Refusal(position, m.BUSY, 0, None, _NO_MORE_PROMISES)
+    if not admission.may_store(slots, header, now_us):
+        why = _FROZEN if slots.frozen else slots.memory.why_full(header.slot, admission.cost_of(header))
+        return m.Refusal(position, m.FULL, 0, None, why)
+    # Making room may have raised the floor or evicted the current entry, so the rules apply again.
+    return None if shard.floor_us == floor_us else refusal_of(node, wanted, now_us)
+
+
+def _later_promise_of_client(here: Sequence[Promise], header: Header) -> Promise | None:
+    """Return an open promise with a later stamp from the same client object (same writer and nonce), or None."""
+    for promise in here:
+        stamp = promise.header.stamp
+        if stamp > header.stamp and stamp[STAMP_CLIENT_AT] == header.stamp[STAMP_CLIENT_AT]:
+            return promise
+    return None
+
+
+def _is_promised(node: NodeState, header: Header) -> bool:
+    """Return whether the node has promised or stored this header."""
+    here = node.slots.open.get(header.slot)
+    if here is not None and any(p.header.digest == header.digest for p in here):
+        return True
+    held = node.slots.current.get(header.slot)
+    return held is not None and held.digest == header.digest
+
+
+# --- the steps of `prepare`, which split_requests.py also calls one by one ---
+
+
+def checked_group(node: NodeState, request: m.Prepare) -> Group:
+    """Check the size of the batch, and return the group that it names. Raises Malformed."""
+    group = node.served_group(request.group)
+    if not 1 <= len(request.headers) <= BATCH_COUNT_MAX:
+        raise Malformed("a batch has 1 to 1024 headers")
+    return group
+
+
+def checked_headers(node: NodeState, request: m.Prepare | m.Put, group: Group, begin: int, end: int) -> list[Header]:
+    """Parse, check and return the batch's headers from `begin` up to `end`. Raises Malformed."""
+    configuration, writer = node.configuration, request.writer
+    headers = [parse_header(raw) for raw in request.headers[begin:end]]
+    has_other_groups = len(configuration.groups) > 1
+    for header in headers:
+        if header.writer != writer:
+            raise Malformed("a header's writer is not the intent's signer")
+        if has_other_groups and configuration.group_of(header.slot) is not group:
+            raise Malformed("a header's slot does not belong to the group that the batch names")
+    return headers
+
+
+def checked_batch(
+    node: NodeState, request: m.Prepare | m.Put, group: Group, headers: list[Header]
+) -> tuple[bytes, bytes]:
+    """Return the batch's leaves and root. The root is empty if the writer did not sign it. Raises Malformed."""
+    if len({header.slot for header in headers}) != len(headers):
+        raise Malformed("a slot occurs twice in the batch")
+    leaves = b"".join([header.digest for header in headers])
+    root = merkle.root_of(leaves)
+    message = intent_string(node.configuration.digest, group.id, root)
+    return leaves, root if node.verifier.is_signed(request.writer, message, request.signature) else b""
+
+
+def promise(
+    node: NodeState,
+    request: m.Prepare,
+    group: Group,
+    headers: list[Header],
+    leaves: bytes,
+    begin: int,
+    now_us: int,
+    refusals: list[m.Refusal],
+) -> None:
+    """Promise each of `headers`, or append its refusal to `refusals`. `begin` is the position of the first header."""
+    configuration, writer = node.configuration, request.writer
+    proof_bytes = sum(_proof_cost(each.proof) for each in refusals if each.proof is not None) if refusals else 0
+    slots = node.slots
+    current, open_ = slots.current, slots.open
+    ahead_us = now_us + configuration.max_skew_us
+    has_room, fast = admission.has_room_for_all(slots, headers), list[Promise]()
+    namespace, size_max, key_at, needs_all_rules = b"", -1, 0, False
+    # The slot and stamp of each denied header of this batch -> why it was denied.
+    denied: dict[tuple[bytes, bytes], str] = {}
+    for each in refusals:
+        if each.code == m.DENIED:
+            raw = request.headers[each.position]
+            denied[header_slot(raw), header_stamp(raw)] = each.detail
+    for position, header in enumerate(headers, begin):
+        slot = header.slot
+        held = current.get(slot)
+        if header.namespace != namespace:
+            namespace = header.namespace
+            size_max, key_at = admission.plain_size_max(node, writer, namespace), 3 + len(namespace)
+            # For a key with fields, `admits` does no more than make room.
+            needs_all_rules = has_room and slots.type_of(slot) is not None
+        promise = Promise(header, now_us, group.id, request.signature, leaves, position)
+        # The fast path is for a put of a plain key that its namespace allows, without metadata or field.
+        is_fast = (
+            has_room
+            and header.size <= size_max
+            and header.kind == PUT
+            and not header.metadata
+            and len(slot) == key_at + 2 + (slot[key_at - 2] << 8 | slot[key_at - 1])
+        )
+        if not is_fast and fast:
+            bulk.promise_all(slots, fast)
+            fast.clear()
+        if (
+            needs_all_rules
+            or slot in open_
+            or (held is not None and header.stamp <= held.header[STAMP_AT])
+            or not (is_fast or admission.admits(node, header, held, now_us))
+            # Check the floor last, because making room may have raised floors.
+            or not slots.floors.max_us < header.time_us <= ahead_us
+            or header.time_us <= slots.floors.register_barrier_us
+        ):
+            if fast:
+                bulk.promise_all(slots, fast)
+                fast.clear()
+            promise.is_leading = request.id >= m.LEADING_IDS
+            refusal = _denied_with_its_base(promise, denied) if denied and header.metadata else None
+            refusal = refusal or refusal_of(node, promise, now_us)
+            if refusal is not None:
+                if refusal.proof is not None:
+                    proof_bytes += _proof_cost(refusal.proof)
+                    if proof_bytes > m.REPLY_VALUES_BYTES_MAX:
+                        refusal.proof = None
+                node.refused_counts[refusal.code] += 1
+                if refusal.code == m.DENIED:
+                    denied[slot, header.stamp] = refusal.detail
+                    node.denied(writer, DELETE_ROLE if header.kind == DELETE else WRITE)
+                refusals.append(refusal)
+                continue
+            if _is_promised(node, header):
+                continue
+        elif is_fast:
+            fast.append(promise)
+            continue
+        slots.add_promise(promise)
+        if slots.allowances is not None:
+            slots.allowances.granted(header, now_us)
+    bulk.promise_all(slots, fast)
+
+
+def _denied_with_its_base(wanted: Promise, denied: dict[tuple[bytes, bytes], str]) -> m.Refusal | None:
+    """Refuse a field if the same batch has the base of its generation, and that base was denied.
+
+    The field can never be stored, and its promise would count towards its writer's limits.
+    """
+    header = wanted.header
+    why = denied.get((base_slot_of(header.slot), generation_of(header.raw)))
+    return None if why is None else m.Refusal(wanted.position, m.DENIED, 0, None, why)
+
+
+def granted(
+    node: NodeState, request: m.Prepare, group: Group, root: bytes, refusals: list[m.Refusal], now_us: int
+) -> m.PrepareReply:
+    """Return the reply that grants all headers of the batch except those in `refusals`."""
+    configuration, count = node.configuration, len(request.headers)
+    if refusals:
+        refused = {refusal.position for refusal in refusals}
+        bitmap = bitmap_of([i for i in range(count) if i not in refused], count)
+        if len(refused) == count:
+            return m.PrepareReply(request.id, now_us, bitmap, b"", refusals)
+    else:
+        bitmap = full_bitmap(count)
+    message = grant_string(configuration.digest, group.id, root, bitmap)
+    signature = node.sign(message)
+    # The grant comes back in certificates, and need not be verified then.
+    node.verifier.remember(node.key, message, signature)
+    return m.PrepareReply(request.id, now_us, bitmap, signature, refusals)
+
+
+def _proof_cost(proof: Entry) -> int:
+    return len(proof.header) + len(proof.path) + 256 * (len(proof.certificate.grants) + 1)

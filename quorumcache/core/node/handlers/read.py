@@ -1,0 +1,124 @@
+"""Answers reads (§3, read). A read counts as a use of the key, and changes nothing else.
+
+handlers/fields/rules.py reads keys with fields.
+"""
+
+from __future__ import annotations
+
+from quorumcache.core import messages as m
+from quorumcache.core.model import ABSENT_DIGEST, HASH_BYTES, header_salted_bytes, slot_parts
+from quorumcache.core.node.handlers.fields import checkpoints
+from quorumcache.core.node.handlers.fields import rules as fields
+from quorumcache.core.node.state import NodeState
+
+
+def unknown_slots(node: NodeState, asked: list[bytes]) -> set[bytes]:
+    """Return the empty exact slots among `asked` in which the node is silent. Raises Malformed.
+
+    The node may have lost their entries, so it must not vouch for a miss (§17, start rule 7).
+    """
+    instances, current = node.slots.instances, node.slots.current
+    if not (instances.silent or instances.doubtful):
+        return set()
+    for slot in asked:
+        slot_parts(slot)
+    return {slot for slot in asked if instances.of(slot) and slot not in current and instances.is_silent(slot)}
+
+
+def refusal_while_joining(node: NodeState, request: m.Request, unknown: set[bytes], now_us: int) -> m.Reject | None:
+    """Refuse a read of `unknown` slots that the previous group has yet to report (§17, epoch rule 7)."""
+    slots = node.slots
+    if any(slots.shard(slot).number in slots.instances.joining for slot in unknown):
+        return m.Reject(request.id, now_us, m.OVERLOADED, "it has just joined, and still fetches exact keys")
+    return None
+
+
+def read(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
+    """Answer a `Read` with the digests of all its slots and the requested values."""
+    if not (unknown := unknown_slots(node, request.slots)):
+        return _read_current(node, request, now_us)
+    reply = refusal_while_joining(node, request, unknown, now_us) or _read_current(node, request, now_us)
+    if isinstance(reply, m.ReadReply):
+        reply.digests = digests_without(node, reply.digests, [slot in unknown for slot in request.slots])
+    return reply
+
+
+def digests_without(node: NodeState, digests: bytes, withheld: list[bool]) -> bytes:
+    """Return `digests` with the node's key in place of the `withheld` ones.
+
+    That key is no entry's digest, and no other node names it. So it counts towards no quorum.
+    """
+    return b"".join(
+        node.key if is_withheld else digests[at * HASH_BYTES : (at + 1) * HASH_BYTES]
+        for at, is_withheld in enumerate(withheld)
+    )
+
+
+def _read_current(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
+    current = node.slots.current
+    slots = request.slots
+    types = node.slots.types
+    if types and node.slots.keys:  # Without keys with fields, the faster code below handles every slot.
+        for slot in slots:
+            if not slot or slot[: 1 + slot[0]] in types:
+                return fields.read_keys(node, request, now_us)
+    found = [*map(current.get, slots)]
+    digests = b"".join([ABSENT_DIGEST if held is None else held.digest for held in found])
+    values: list[bytes] = []
+    if request.values_to > request.values_from:
+        size = 0
+        for held in found[request.values_from : request.values_to]:
+            if held is None or size > m.REPLY_VALUES_BYTES_MAX:
+                values += (b"", b"")
+            else:
+                salted = held.salted
+                if not salted:
+                    salted = node.slots.value_of(held)
+                    size += header_salted_bytes(held.header)
+                values += (held.header, salted)
+                size += len(salted)
+    if not node.slots.lacking_bytes:  # If values are missing, the driver repeats the request. Count the use only once.
+        node.slots.memory.touched(slots)
+        if node.slots.evicted_count and not all(found):
+            node.slots.note_misses(slots)
+    return m.ReadReply(request.id, now_us, digests, values)
+
+
+def confirm(node: NodeState, request: m.Confirm, now_us: int, client: bytes | None) -> m.Reply:
+    """Answer a `Confirm` with the slots that have changed, and the requested digests (§4, copies)."""
+    feed, digests = node.slots.feed, b""
+    if request.slots:
+        answer = read(node, m.Read(request.id, request.configuration, request.slots), now_us)
+        if not isinstance(answer, m.ReadReply):
+            return answer
+        digests = answer.digests
+    feed.id = feed.id or now_us
+    changed = feed.slots_since(request.after) if request.feed == feed.id else None
+    if changed is None or sum(map(len, changed)) > m.CHANGED_SLOTS_BYTES_MAX:
+        return m.ConfirmReply(request.id, now_us, feed.id, feed.slots_head, [], True, digests)
+    if changed and client is not None and not node.rights.reading_is_open:
+        changed = [slot for slot in changed if node.rights.may_read(client, slot)]
+    return m.ConfirmReply(request.id, now_us, feed.id, feed.slots_head, changed, False, digests)
+
+
+def read_full(node: NodeState, request: m.ReadFull, now_us: int, client: bytes | None) -> m.Reply:
+    """Answer a `ReadFull` with the entries, their certificates, and their shards' floors. Raises Malformed."""
+    unknown = unknown_slots(node, request.slots)
+    if unknown and (refusal := refusal_while_joining(node, request, unknown, now_us)) is not None:
+        return refusal
+    if (refusal := checkpoints.abstention(node, request, request.slots, now_us, client)) is not None:
+        return refusal
+    answers, instances = [], node.slots.instances
+    is_client = client is not None and node.configuration.node_by_key(client) is None
+    for slot in request.slots:
+        slot_parts(slot)  # Raises Malformed. Only a well-formed slot has a shard.
+        held = node.slots.current.get(slot)
+        floor_us = node.shown_floor_us(slot, now_us)
+        if slot in unknown:
+            floor_us = max(floor_us, node.configuration.first_floor_us(now_us))
+        elif is_client and instances.of(slot) and not instances.is_silent(slot):
+            hidden_us = instances.hidden_until_us(slot, now_us)
+            if held is not None and hidden_us:
+                floor_us, held = max(floor_us, held.time_us), None
+        answers.append(m.FullAnswer(None if held is None else node.slots.entry_of(held), floor_us))
+    return m.ReadFullReply(request.id, now_us, answers)

@@ -1,0 +1,163 @@
+"""Tells other nodes what a shard holds: checksums and keys for anti-entropy, and pages of entries for recovery.
+
+A key with fields may continue on the next page. That page repeats the base, so the reader sees whether the key changed.
+A key whose fields replace each other is not split if it fits on one page. Otherwise a new field in the first part could
+replace one in the second, and the reader would miss both.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+from hashlib import blake2b
+from typing import Final
+
+from quorumcache.core import messages as m
+from quorumcache.core.messages.floors import floors_of
+from quorumcache.core.model import slot_parts, stamp_time
+from quorumcache.core.node.handlers.fields.rules import known_digests
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.fields.key import Key
+from quorumcache.core.node.store.records import Shard, StoredEntry
+from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.types.base import base_slot_of
+
+SUM_BYTES: Final = 16
+#: A node names this for a shard that it recovers, so that no peer relies on having compared it.
+RECOVERING_SUM: Final = bytes(SUM_BYTES)
+#: The most entries that a node hashes for one request. Further shards wait for the next request.
+SUM_WORK_MAX: Final = 20_000
+LIST_ITEMS_MAX: Final = 1024
+
+
+def shard_sums(node: NodeState, request: m.ShardSums, now_us: int) -> m.Reply:
+    """Answer a `ShardSums` request for as many shards as `SUM_WORK_MAX` allows, but at least one."""
+    slots = node.slots
+    found: list[bytes] = []
+    work = 0
+    for shard in slots.shards[request.first : request.first + request.count]:
+        if not shard.sum:
+            work += len(shard.slots)
+            if found and work > SUM_WORK_MAX:
+                break
+        found.append(RECOVERING_SUM if shard.recovering else sum_of(slots, shard))
+    return m.ShardSumsReply(request.id, now_us, b"".join(found))
+
+
+def sum_of(slots: Slots, shard: Shard) -> bytes:
+    """Return a shard's checksum (16 bytes). It covers the slots of its keys, in order, and their digests."""
+    if not shard.sum:
+        keys, current = slots.keys, slots.current
+        digests = b"".join([x + (keys[x].digest() if x in keys else current[x].digest) for x in sorted(shard.slots)])
+        shard.sum = blake2b(digests, digest_size=SUM_BYTES).digest()
+    return shard.sum
+
+
+def shard_list(node: NodeState, request: m.ShardList, now_us: int) -> m.Reply:
+    """Answer a `ShardList` request with a page of the shard's keys: slot, digest and time of each."""
+    slots = node.slots
+    shard = node.shard_numbered(request.shard)
+    page = heapq.nsmallest(LIST_ITEMS_MAX + 1, (slot for slot in shard.slots if slot > request.after))
+    more = len(page) > LIST_ITEMS_MAX
+    items = [m.Named(slot, slots.digest_at(slot), latest_at(slots, slot)) for slot in page[:LIST_ITEMS_MAX]]
+    return m.ShardListReply(request.id, now_us, items, more)
+
+
+def time_at(slots: Slots, slot: bytes) -> int:
+    """Return the time that is compared with floors: the entry's, or the generation's if the key has fields."""
+    key = slots.keys.get(slot)
+    return slots.current[slot].time_us if key is None else stamp_time(key.generation)
+
+
+def latest_at(slots: Slots, slot: bytes) -> int:
+    """Return the time of a key's latest entry."""
+    key = slots.keys.get(slot)
+    return slots.current[slot].time_us if key is None else key.newest_us
+
+
+def report(node: NodeState, request: m.Report, now_us: int) -> m.Reply:
+    """Answer a recovering node's `Report` with a page of a shard's entries. Raises Malformed."""
+    shard = node.shard_numbered(request.shard)
+    if request.after:
+        slot_parts(request.after)
+    known = request.known if isinstance(request, m.ReportRest) else b""
+    page, more, partial = page_of(
+        node.slots, shard, request.after, m.REPORT_ENTRIES_MAX, m.REPLY_VALUES_BYTES_MAX, request.since_us, known
+    )
+    floor_us, own = shard.plain_floor_us, {} if more else node.slots.floors.reported(shard, is_exact=False)
+    if request.since_us and not more:  # A node that joins also takes exact entries from its second report.
+        own.update(dict.fromkeys(sorted(node.configuration.exact_prefixes), shard.floor_us))
+    if shard.recovering:
+        floor_us = max(floor_us, node.configuration.first_floor_us(now_us))
+    entries = [node.slots.entry_of(held) for held in page]
+    return m.ReportReply(request.id, now_us, floors_of(floor_us, own), entries, more, partial)
+
+
+def page_of(
+    slots: Slots, shard: Shard, after: bytes, count_max: int, bytes_max: int, since_us: int = 0, known: bytes = b""
+) -> tuple[list[StoredEntry], bool, bool]:
+    """Return the shard's next entries after the slot `after`, whether more follow, and whether the last key continues.
+
+    Only keys with an entry of `since_us` or later are included. `known` is that of a `ReportRest`.
+    """
+    page: list[StoredEntry] = []
+    size = 0
+    if after and slots.types:
+        key = slots.keys.get(base_slot_of(after))
+        rest = () if key is None else heapq.nsmallest(count_max, _rest_of(key, after, known))
+        if key is not None and rest:
+            page, size, whole = _part_of(key, list(rest), count_max, bytes_max)
+            if not whole or len(page) >= count_max:
+                return page, True, not whole
+    names = (s for s in shard.slots if s > after)
+    if since_us:
+        names = (s for s in names if slots.newest_us(s) >= since_us)
+    following = heapq.nsmallest(count_max + 1, names)
+    for slot in following:
+        held = slots.current[slot]
+        size += held.size
+        is_too_large = page and size > bytes_max
+        if len(page) >= count_max or is_too_large:
+            return page, True, False
+        key = slots.keys.get(slot) if slots.types else None
+        if key is None or not (entries := key.entries()):
+            page.append(held)
+            continue
+        room = count_max - len(page)
+        if room < 2 or (page and _needs_own_page(slots, slot, key, room, count_max, bytes_max - size, bytes_max)):
+            return page, True, False
+        rest = heapq.nsmallest(room, entries)
+        part, more_size, whole = _part_of(key, list(rest), room, bytes_max - size)
+        page += part
+        size += more_size
+        if not whole or len(rest) < len(entries):
+            return page, True, True
+    return page, len(following) > count_max, False
+
+
+def _rest_of(key: Key, after: bytes, known: bytes) -> Iterator[bytes]:
+    if not known:
+        return (slot for slot in key.entries() if slot > after)
+    digests = known_digests(known)
+    return (slot for slot, held in key.entries().items() if held.digest[:8] not in digests)
+
+
+def _needs_own_page(slots: Slots, slot: bytes, key: Key, room: int, count_max: int, left: int, bytes_max: int) -> bool:
+    """Return whether the key has to wait for the next page to avoid being split."""
+    kind, count = slots.type_of(slot), 1 + len(key.entries())
+    if kind is None or not kind.replaces or (count <= room and key.size <= left):
+        return False
+    return count <= count_max and key.size <= bytes_max
+
+
+def _part_of(key: Key, chosen: list[bytes], count_max: int, bytes_max: int) -> tuple[list[StoredEntry], int, bool]:
+    """Return the base with the `chosen` fields that fit (at least one), their size, and whether all of them fit."""
+    page, size, entries = [key.base], 0, key.entries()
+    for slot in chosen:
+        held = entries[slot]
+        size += held.size
+        is_page_full = size > bytes_max or len(page) >= count_max
+        if len(page) > 1 and is_page_full:
+            return page, size, False
+        page.append(held)
+    return page, size, True

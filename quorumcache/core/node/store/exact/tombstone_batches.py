@@ -1,0 +1,116 @@
+"""Knows a node's graves (tombstone_batch.py): their memory, when they are due, and how fast clients may add to them."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from quorumcache.core.model import header_is_delete
+from quorumcache.core.node.store.exact.tombstone_batch import BURIED_BYTES, BatchedTombstone, TombstoneBatch
+from quorumcache.core.node.store.memory import Pool
+from quorumcache.core.node.store.promises import Promises
+from quorumcache.core.node.store.records import PACKED, StoredEntry
+
+#: At the pace of `deletes_max`, tombstones take this share of the memory.
+_TOMBSTONES_SHARE: Final = 0.75
+#: Clients may make up for slow deleting, or get ahead of the pace, by these parts of a tombstone's lifetime.
+_SAVED_PART: Final = 16
+_AHEAD_PART: Final = 32
+#: The usual cost of a tombstone in a grave.
+_USUAL_BYTES: Final = 400
+#: A tombstone without a grave costs about this much more.
+_SAVED_BYTES: Final = 3 * _USUAL_BYTES
+
+
+class TombstoneBatches:
+    """The graves of one node. `waiting` has the slots of new packed tombstones."""
+
+    __slots__ = ("_counts", "_due", "_kept_us", "_paced_us", "_slots", "saved_bytes", "waiting")
+
+    def __init__(self, slots: Promises) -> None:
+        configuration = slots.configuration
+        self._slots = slots
+        #: The lifetime of a tombstone: `gap + life`.
+        self._kept_us = 3 * configuration.op_time_us + 4 * configuration.max_skew_us
+        self.waiting: dict[bytes, None] = {}
+        #: Grave -> how many of its tombstones are current.
+        self._counts: dict[TombstoneBatch, int] = {}
+        #: A heap with the time of each grave's oldest tombstone, and its slots.
+        self._due: list[tuple[int, tuple[bytes, ...]]] = []
+        #: For each pool: when the deletions so far would be over, if they had come at the right pace.
+        self._paced_us = [0] * len(slots.memory.pools)
+        #: For each pool: about how much more its tombstones would cost without graves.
+        self.saved_bytes = [0] * len(slots.memory.pools)
+
+    def take_over(self, old: TombstoneBatches, *, is_counted: bool) -> None:
+        """Take the graves of `old`, which is given up. Without `is_counted`, the caller has to `count` them again."""
+        self.waiting, self._due = old.waiting, old._due
+        if is_counted:
+            self._counts, self._paced_us, self.saved_bytes = old._counts, old._paced_us, old.saved_bytes
+
+    def planned(self) -> set[bytes]:
+        """Return the slots that `take_waiting` or `due` will still name."""
+        return {slot for _, slots in self._due for slot in slots}.union(self.waiting)
+
+    def take_waiting(self, count_max: int) -> dict[bytes, StoredEntry]:
+        """Return at most `count_max` tombstones that wait for a grave, by slot."""
+        current, journal = self._slots.current, self._slots.journal
+        tombstones: dict[bytes, StoredEntry] = {}
+        for slot in list(islice(self.waiting, count_max)):
+            if journal is not None and slot in journal.entries:
+                continue  # It has no row in storage yet.
+            del self.waiting[slot]
+            held = current.get(slot)
+            if type(held) is StoredEntry and held.batch.origin.ballot == PACKED and header_is_delete(held.header):
+                tombstones[slot] = held
+        return tombstones
+
+    def add(self, grave: TombstoneBatch, now_us: int) -> None:
+        """Count a new grave, all of whose tombstones are current."""
+        count = len(grave.slots)
+        self.note_deletion(grave.slots[0], self.count(grave, count), now_us)
+        heapq.heappush(self._due, (min(BatchedTombstone(grave, index).time_us for index in range(count)), grave.slots))
+
+    def due(self, now_us: int, count_max: int) -> Iterator[bytes]:
+        """Yield about `count_max` slots of graves that may be old enough to be forgotten. Each grave comes once."""
+        current = self._slots.current
+        while count_max > 0 and self._due and self._due[0][0] + self._kept_us < now_us:
+            _, slots = heapq.heappop(self._due)
+            count_max -= len(slots)
+            yield from (slot for slot in slots if isinstance(current.get(slot), BatchedTombstone))
+
+    def count(self, grave: TombstoneBatch, change: int) -> int:
+        """Note that `change` more tombstones of the grave are current, or fewer. Return the change of its memory."""
+        before = self._counts.get(grave, 0)
+        if after := before + change:
+            self._counts[grave] = after
+        else:
+            del self._counts[grave]
+        cost = change * BURIED_BYTES + (0 if before and after else grave.cost if after else -grave.cost)
+        self._slots.memory.charge_exact(grave.slots[0], cost)
+        self.saved_bytes[self._slots.memory.pool_of(grave.slots[0]).number] += change * _SAVED_BYTES
+        return cost
+
+    # --- the pace ---
+
+    def note_deletion(self, slot: bytes, cost: int, now_us: int) -> None:
+        """Count new tombstones of `cost` bytes against the pace of the slot's pool."""
+        pool = self._slots.memory.pool_of(slot)
+        paced_us = self._paced_from_us(pool, now_us) + int(cost / self._bytes_per_us(pool))
+        self._paced_us[pool.number] = min(paced_us, now_us + self._kept_us // _AHEAD_PART)
+
+    def deletes_max(self, pool: Pool, now_us: int) -> int:
+        """Return how many keys of `pool` clients should delete at present, at most. This is only advice.
+
+        At a higher pace, tombstones would fill the node. All writes would then wait until the first ones are forgotten.
+        """
+        return int(max(0, now_us - self._paced_from_us(pool, now_us)) * self._bytes_per_us(pool) / _USUAL_BYTES)
+
+    def _paced_from_us(self, pool: Pool, now_us: int) -> int:
+        return max(self._paced_us[pool.number], now_us - self._kept_us // _SAVED_PART)
+
+    def _bytes_per_us(self, pool: Pool) -> float:
+        bytes_max = self._slots.memory.bytes_max
+        return _TOMBSTONES_SHARE * max(1, min(pool.bytes_max or bytes_max, bytes_max)) / self._kept_us

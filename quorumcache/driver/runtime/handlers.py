@@ -1,0 +1,168 @@
+"""Gives requests to the core for `Engine.submit`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorumcache.core.client.coordinator import Coordinator
+from quorumcache.core.client.exact.room import RoomQuestion
+from quorumcache.core.client.exact.waiting import Waiting, leave, renew
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Heard
+from quorumcache.core.client.transaction.runner import Callback
+from quorumcache.driver.runtime import requests as r
+from quorumcache.driver.runtime.base import BaseEngine
+from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.runtime.increments import Adders
+from quorumcache.driver.runtime.tokens import AsWritten, OnlyHead, Token, tell
+from quorumcache.driver.runtime.weights import admit
+from quorumcache.net.link import Link
+
+_OTHER_SHARDS: Final = Failed(UNAVAILABLE, "the cluster has another number of shards now: list again, from the start")
+
+
+class RequestHost(BaseEngine):
+    """The part of `Engine` that requests need."""
+
+    _core: Coordinator
+    adders: Adders
+    links: dict[int, Link]
+
+
+def _read_entry(engine: RequestHost, request: r.ReadEntry, token: Token) -> None:
+    if request.head_bytes:
+        token = OnlyHead(token, request.head_bytes)
+    engine._core.read(request.slot, _seeing_marks(engine, token) if request.shows_mark else token, full=request.full)
+
+
+def _seeing_marks(engine: RequestHost, token: Token) -> Callback:
+    """Return `token` as one of the core's own, because only these get marks."""
+    return Callback(lambda outcome: engine._core.done.append((token, outcome)))
+
+
+def _read_slot(engine: RequestHost, request: r.ReadSlot, token: Token) -> None:
+    core = engine._core
+    if request.is_certain or request.slot in core.transactions.releasing:
+        core.transactions.read_value(request.slot, token)
+    else:
+        core.read(request.slot, token)
+
+
+def _read_copy(engine: RequestHost, request: r.ReadCopy, token: Token) -> None:
+    engine._core.read_copy(request.copies, request.copy, token)
+
+
+def _confirm_copies(engine: RequestHost, request: r.ConfirmCopies, token: Token) -> None:
+    engine._core.confirm(request.copies, request.wanted, token)
+
+
+def _write_slot(engine: RequestHost, request: r.WriteSlot, token: Token) -> None:
+    engine._core.write(
+        request.slot,
+        request.kind,
+        request.value,
+        request.expiry,
+        token,
+        request.details,
+        request.base_expiry,
+        request.seal,
+        request.stamp_range,
+    )
+    admit(engine, request, token)
+
+
+def _change_slot(engine: RequestHost, request: r.ChangeSlot, token: Token) -> None:
+    if request.write is not None:
+        token = AsWritten(token)
+    engine._core.exact(request.slot, request.change, token)
+    admit(engine, request, token)
+
+
+def _add_to_counter(engine: RequestHost, request: r.AddToCounter, token: Token) -> None:
+    engine.adders.of(engine, request.base).add(request.amount, request.expiry, token)
+
+
+def _read_versions(engine: RequestHost, request: r.ReadVersions, token: Token) -> None:
+    engine._core.transactions.read(request.slots, token)
+    admit(engine, request, token)
+    if request.slots:
+        engine.statistics.begins("read", request.slots[0], token)
+
+
+def _commit_writes(engine: RequestHost, request: r.CommitWrites, token: Token) -> None:
+    engine._core.transactions.commit(request.expected, request.writes, token, request.lifetimes_us, request.gives_way)
+    admit(engine, request, token)
+    if request.writes:
+        engine.statistics.begins("commit", next(iter(request.writes)), token)
+
+
+def _list_keys(engine: RequestHost, request: r.ListKeys, token: Token) -> None:
+    if request.shards == engine.configuration.shards:
+        engine._core.scan(request.namespace, request.prefix, request.start, request.count, token)
+    else:
+        engine._core.done.append((token, _OTHER_SHARDS))
+
+
+def _ask_changes(engine: RequestHost, request: r.AskChanges, token: Token) -> None:
+    engine._core.changes(request.watching, token, request.began_us)
+
+
+def _ask_room(engine: RequestHost, request: r.AskRoom, token: Token) -> None:
+    engine._core.schedule(RoomQuestion(engine._core, request.namespace, token, now_us()))
+
+
+def _await_turn(engine: RequestHost, request: r.AwaitTurn, token: Token) -> None:
+    request.operation = Waiting(
+        engine._core, request.ticket, request.until_us, now_us(), lambda *_: tell(token, Heard({}))
+    )
+
+
+def _await_changes(engine: RequestHost, request: r.AwaitChanges, token: Token) -> None:
+    request.operation = request.operation or engine._core.listen(request.watching)
+    request.operation.wait(lambda outcome: tell(token, outcome), now_us())
+
+
+def _end_wait(_engine: RequestHost, request: r.EndWait, _token: Token) -> None:
+    operation = request.wait.operation
+    if isinstance(operation, Waiting):
+        operation.stop(now_us())
+    elif operation is not None:
+        (operation.stop if request.is_final else operation.leave)()
+
+
+def _renew_turn(engine: RequestHost, request: r.RenewTurn, _token: Token) -> None:
+    renew(engine._core, request.ticket, now_us())
+    engine.kick()
+
+
+def _leave_line(engine: RequestHost, request: r.LeaveQueue, _token: Token) -> None:
+    if request.ticket.is_crowded:  # The turn may have outlasted the note from its call.
+        engine._core.tickets.note_crowd(request.ticket.slot, now_us())
+    leave(engine._core, request.ticket, request.outcome)
+    engine.kick()
+
+
+def _renew_nonce(engine: RequestHost, _request: r.RenewNonce, _token: Token) -> None:
+    engine._core.renew_nonce()
+
+
+HANDLERS: Final[dict[type, Callable[[RequestHost, Any, Token], None]]] = {
+    r.ReadEntry: _read_entry,
+    r.ReadSlot: _read_slot,
+    r.ReadCopy: _read_copy,
+    r.ConfirmCopies: _confirm_copies,
+    r.WriteSlot: _write_slot,
+    r.ChangeSlot: _change_slot,
+    r.AddToCounter: _add_to_counter,
+    r.ReadVersions: _read_versions,
+    r.CommitWrites: _commit_writes,
+    r.ListKeys: _list_keys,
+    r.AskChanges: _ask_changes,
+    r.AskRoom: _ask_room,
+    r.AwaitTurn: _await_turn,
+    r.AwaitChanges: _await_changes,
+    r.EndWait: _end_wait,
+    r.RenewTurn: _renew_turn,
+    r.LeaveQueue: _leave_line,
+    r.RenewNonce: _renew_nonce,
+}

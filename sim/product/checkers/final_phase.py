@@ -1,0 +1,92 @@
+"""The end of each run: once the nodes have repaired each other, every key can be read and written with f nodes down."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from functools import partial
+from typing import Final
+
+from quorumcache.client import Client
+from quorumcache.core.model import DELETE, header_expires_at, header_is_delete, slot_parts
+from quorumcache.core.types.base import base_slot_of
+from quorumcache.errors import OutcomeUnknown, Unavailable
+from quorumcache.redis_store.database import Database
+from quorumcache.redis_store.executor.store import change_record, raise_if_failed, read_record
+from sim.product.world.cluster import Cluster
+from sim.product.world.stage import HEALING_S_MAX, Stage
+
+_STEP_S: Final = 0.5
+#: The time for all reads and writes, with their repetitions.
+_WRITING_S: Final = 20.0
+#: A peak of load leaves thousands of keys that are all alike, so a sample stands for them.
+_KEYS_OF_PEAK_MAX: Final = 200
+
+
+async def check_writable(stage: Stage, more: Collection[bytes]) -> None:
+    """Give the verdict on each key that any node stores, and on the slots in `more`. This ends all clients."""
+    await stage.healed()
+    clusters: list[Cluster] = stage.clusters
+    kept = [stage.director, *(node.process for cluster in clusters for node in cluster.nodes)]
+    for process in stage.processes:
+        if process not in kept:
+            process.kill()
+    for cluster in clusters:
+        # Nodes that still differ after this time may block a key, and the writes then show that.
+        for _ in range(round(HEALING_S_MAX / _STEP_S)):
+            await asyncio.sleep(_STEP_S)
+            if _is_repaired(cluster):
+                break
+        slots = {*more, *(base_slot_of(slot) for node in cluster.nodes for slot in node.node.slots.current)}
+        if cluster.slowness and len(slots) > _KEYS_OF_PEAK_MAX:
+            slots = {*more, *stage.world.random("keys of a peak").sample(sorted(slots), _KEYS_OF_PEAK_MAX)}
+        down = stage.world.random("final phase").choice(cluster.nodes).process
+        down.kill()
+        stage.report.event(f"{down.name} stays down, while {len(slots)} keys are read and written")
+        failed = await stage.run_in(stage.process("last"), partial(_unwritable, cluster, sorted(slots)))
+        stage.report.verdict("writable", f"without {down.name}, these keys fail: {failed[:3]}" if failed else "")
+
+
+def _is_repaired(cluster: Cluster) -> bool:
+    """Return whether all nodes vote in the latest epoch, and have the same live entries in the exact namespace."""
+    now_us = cluster.stage.world.now_us
+
+    def is_live(header: bytes) -> bool:
+        return not (header_is_delete(header) or 0 < header_expires_at(header) < now_us)
+
+    held = {frozenset(header for header in node.exact_entries.values() if is_live(header)) for node in cluster.nodes}
+    latest = cluster.signed.configuration
+    return len(held) == 1 and all(node.is_recovered and node.node.configuration == latest for node in cluster.nodes)
+
+
+async def _unwritable(cluster: Cluster, slots: list[bytes]) -> list[tuple[bytes, str]]:
+    """Read and delete all `slots`. Return those for which that keeps failing, with their last errors."""
+    client, loop = cluster.client(), asyncio.get_running_loop()
+    end_s = loop.time() + _WRITING_S
+
+    async def error_of(slot: bytes) -> str:
+        while True:
+            try:
+                await _read_and_delete(client, slot)
+            except (Unavailable, OutcomeUnknown) as error:
+                if loop.time() > end_s:
+                    return repr(error)
+                await asyncio.sleep(_STEP_S)
+            else:
+                return ""
+
+    errors = await asyncio.gather(*map(error_of, slots))
+    return [(slot, error) for slot, error in zip(slots, errors, strict=True) if error]
+
+
+async def _read_and_delete(client: Client, slot: bytes) -> None:
+    """A deletion needs the same votes as any write, and a full namespace takes it too."""
+    operations = client.namespace(slot_parts(slot)[0].decode())._operations
+    await operations.open()
+    if operations.is_exact:
+        database = Database(0, operations, None, None, shared=False)
+        await read_record(database, slot)
+        await change_record(database, slot, lambda now: database.removal(slot))
+    else:
+        raise_if_failed(await operations.read(slot))
+        raise_if_failed(await operations.write(slot, DELETE, b"", 0))

@@ -1,0 +1,63 @@
+"""Checks *regular registers*: a read returns the last completed write, or a write that overlaps the read.
+
+This is the promise for data that is not exact, such as the fields of a map. Each register begins as None.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from sim.product.checkers.history import NEVER
+from sim.product.world.stage import Stage
+from sim.world.clock import START_US
+
+
+@dataclass
+class _Access:
+    value: object
+    start_us: int
+    end_us: int = NEVER
+
+
+class Registers:
+    """The writes and reads of named registers. Writes that are less than `margin_us` apart count as concurrent."""
+
+    def __init__(self, stage: Stage, title: str, margin_us: int = 0) -> None:
+        self._stage = stage
+        self._title = title
+        self._margin_us = margin_us
+        self._writes: defaultdict[str, list[_Access]] = defaultdict(lambda: [_Access(None, 0, 0)])
+        self._reads: list[tuple[str, _Access]] = []
+
+    @contextmanager
+    def writing(self, values: Mapping[str, object], who: str) -> Iterator[None]:
+        """Note a write that lasts as long as the block. If the block raises an error, the write stays open for ever."""
+        world, report = self._stage.world, self._stage.report
+        writes = {name: _Access(value, world.now_us) for name, value in values.items()}
+        for name, write in writes.items():
+            self._writes[name].append(write)
+        report.event(f"{who} begins to write {self._title} {dict(values)}")
+        yield
+        report.event(f"{who} has written {self._title} {dict(values)}")
+        for write in writes.values():
+            write.end_us = world.now_us + self._margin_us
+
+    def note_read(self, names: Iterable[str], found: Mapping[str, object], start_us: int, who: str) -> None:
+        """Note a read of `names` that ends now."""
+        self._stage.report.event(f"{who} has read {self._title} since {(start_us - START_US) / 1e6:.6f}: {dict(found)}")
+        self._reads += [(name, _Access(found.get(name), start_us, self._stage.world.now_us)) for name in names]
+
+    def problem(self) -> str:
+        """Return the first read that no write explains, or an empty string."""
+        for name, read in self._reads:
+            writes = self._writes[name]
+            replaced_us = max(write.start_us for write in writes if write.end_us < read.start_us)
+            if not any(x.value == read.value and x.start_us <= read.end_us and x.end_us >= replaced_us for x in writes):
+                at = f"{(read.end_us - START_US) / 1e6:.6f}"
+                return (
+                    f"the read of {self._title} that ends at {at} finds {name} = {read.value!r}, which is not current"
+                )
+        return ""

@@ -1,0 +1,473 @@
+"""Faults that the product once had, or could have. Random seeds of the named workload have to find each one.
+
+The other arguments of `_mutant` are settings of a `Plan`. A hunt runs only the seeds that draw them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from quorumcache.client.backing.behind import WriteBehind
+from quorumcache.client.collections.handle import Handle
+from quorumcache.client.collections.shared import SharedHandle
+from quorumcache.client.large_values import sweep as large_sweep
+from quorumcache.client.large_values import values as large_values
+from quorumcache.core.client.clock import ClusterClock
+from quorumcache.core.client.exact.draft import Replacement
+from quorumcache.core.client.fields.full_read import FullKeyRead
+from quorumcache.core.client.transaction import steps
+from quorumcache.core.client.transaction.commit import TransactionCommit
+from quorumcache.core.client.transaction.marks import Content
+from quorumcache.core.model import PUT
+from quorumcache.core.node.handlers import commit
+from quorumcache.core.node.upkeep import adoption
+from quorumcache.core.node.upkeep.exact import recovery as exact_recovery
+from quorumcache.core.node.upkeep.exact.disputes import Disputes
+from quorumcache.core.node.upkeep.shard_reports import ReportCollector
+from quorumcache.driver.exact import transaction
+from quorumcache.driver.exact.locks import Lock
+from quorumcache.driver.namespace.lease import Lease
+from quorumcache.frameworks import claims
+from quorumcache.frameworks.entries import Entries
+from quorumcache.gateway.redis.commands import transactions
+from quorumcache.ops import backup, revocation, rewrite
+from quorumcache.ops.restore import Restorer, revoked_in
+from quorumcache.ops.revocation import Keeper
+from quorumcache.redis_store import location
+from quorumcache.redis_store.database import Database
+from quorumcache.redis_store.executor import batch, checks, commits, moves, sweeper, victims
+from quorumcache.redis_store.executor.store import read_record
+from quorumcache.redis_store.keyspace import pages
+from quorumcache.redis_store.records import Record
+from quorumcache.redis_store.structures.long_string import LongString
+from sim.mutants.base import Catalogue, Patches
+from sim.product.day import mutants as day_mutants
+from sim.product.mutants import agents as agent_mutants
+from sim.product.mutants import checkpoints as wear_mutants
+from sim.product.mutants import lasting as lasting_mutants
+from sim.product.mutants import load as load_mutants
+from sim.product.mutants import loaders as loader_mutants
+from sim.product.mutants import outbox as outbox_mutants
+from sim.product.mutants import revocation as revocation_mutants
+from sim.product.mutants import scopes as scope_mutants
+from sim.product.mutants import verify as verify_mutants
+from sim.product.world import nodes
+from sim.product.world.process import current
+
+_CATALOGUE: Final = Catalogue()
+_mutant: Final = _CATALOGUE.add
+PRODUCT_MUTANTS: Final = _CATALOGUE.mutants
+PRODUCT_MUTANTS.update(
+    wear_mutants.catalogue.mutants
+    | lasting_mutants.catalogue.mutants
+    | agent_mutants.catalogue.mutants
+    | day_mutants.catalogue.mutants
+    | load_mutants.catalogue.mutants
+    | loader_mutants.catalogue.mutants
+    | outbox_mutants.catalogue.mutants
+    | revocation_mutants.catalogue.mutants
+    | scope_mutants.catalogue.mutants
+    | verify_mutants.catalogue.mutants
+)
+#: Calls overlap often, and few processes die with a claim that stops the others.
+_MANY_RACES: Final[dict[str, Any]] = {"think_s": 0.4, "stop_chance": 0.15, "latency_us": 4000, "node_fault_s": 0}
+
+
+async def _succeed(*_arguments: object) -> bool:
+    return True
+
+
+async def _only_read(_sweeper: object, database: Database, slot: bytes, **_options: bool) -> Record:
+    return await read_record(database, slot)
+
+
+@_mutant(
+    "redis-storage, pages 3: the pages of an expired key go without a rewrite",
+    workload="lifetimes",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Lock",
+    latency_us=200,
+    sweep_s=3,
+)
+def _expired_pages_freed_without_fence(patches: Patches) -> None:
+    def make(original: Any) -> Any:
+        return lambda *arguments, **options: (_only_read if options else original)(*arguments, **options)
+
+    patches.wrap(sweeper.Sweeper, "_rewrite", make)
+
+
+@_mutant(
+    "redis-storage, pages 4: a sweep rewrites nothing",
+    workload="lifetimes",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Commit",
+    sweep_s=0.7,
+    edits_max=0,
+)
+def _sweep_without_fence(patches: Patches) -> None:
+    def make(original: Any) -> Any:
+        return lambda *arguments, **options: (original if options else _only_read)(*arguments, **options)
+
+    patches.wrap(sweeper.Sweeper, "_rewrite", make)
+
+
+@_mutant(
+    "redis-storage, pages 2: the root of a new key does not expect its owner record",
+    workload="lifetimes",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Commit",
+    sweep_s=0.7,
+    fault_s_max=3,
+)
+def _new_root_ignores_owner(patches: Patches) -> None:
+    patches.set(commits, "_owners_of_new_keys", lambda view: [])
+
+
+@_mutant(
+    "redis-storage, pages 4: no sweep frees the pages of dead gateways",
+    workload="collections",
+    stop_chance=0.8,
+    load_s=6,
+)
+def _no_sweep(patches: Patches) -> None:
+    patches.set(sweeper.Sweeper, "sweep", _succeed)
+
+
+@_mutant(
+    "redis-storage, pages 2: a commit that lost a conflict is acknowledged", workload="queues", think_s=0.4, load_s=6
+)
+def _conflict_acknowledged(patches: Patches) -> None:
+    def make(commit_view: Any) -> Any:
+        async def commit(*arguments: Any, **options: Any) -> Any:
+            return await commit_view(*arguments, **options) or {}
+
+        return commit
+
+    patches.wrap(batch, "commit_view", make)
+
+
+@_mutant("redis-storage, pages 6: a sweep frees all pages that have no owner record", workload="revocation")
+def _ownerless_pages_freed(patches: Patches) -> None:
+    async def free(self: sweeper.Sweeper, database: Database, ownerless: set[bytes]) -> None:
+        listed = self._listed[database.strings.namespace]
+        await sweeper._delete(database, [slot for value_id in ownerless for slot in listed[value_id]])
+
+    patches.set(sweeper.Sweeper, "_mend", free)
+    patches.set(checks, "keep_owner", _succeed)
+
+
+@_mutant("redis-storage, pages 5: nobody checks the pages after a revocation", workload="revocation")
+def _no_check_after_revocation(patches: Patches) -> None:
+    patches.set(checks.Checks, "is_whole", lambda *_: True)
+
+
+@_mutant("redis-storage, strings: a sweep does not know the pages of a string", workload="strings")
+def _string_pages_swept(patches: Patches) -> None:
+    patches.set(pages.ValuePages, "numbers", lambda self, body: [])
+
+
+@_mutant(
+    "redis-storage, strings: a page that is written again keeps its patches",
+    workload="strings",
+    stop_chance=0.15,
+    think_s=0.4,
+    load_s=6,
+)
+def _old_patches_kept(patches: Patches) -> None:
+    def make(replace: Any) -> Any:
+        def keep_patches(self: LongString, index: int, content: bytes) -> None:
+            old = self._body.patches.get(index)
+            replace(self, index, content)
+            self._body.patches.update({index: old} if old else {})
+
+        return keep_patches
+
+    patches.wrap(LongString, "_replace", make)
+
+
+@_mutant(
+    "redis-storage, move: nobody finishes the move of a dead gateway",
+    workload="maps",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Commit",
+)
+def _move_left_unfinished(patches: Patches) -> None:
+    def only_own(finish: Any) -> Any:
+        return lambda *arguments, begins=False: finish(*arguments, begins=True) if begins else asyncio.sleep(0)
+
+    def only_first(must_move: Any) -> Any:
+        return lambda view, slot, place, is_write: must_move(view, slot, place, is_write=False)
+
+    patches.wrap(moves.Moves, "finish", only_own)
+    patches.wrap(moves, "_must_move", only_first)
+
+
+@_mutant(
+    "redis-storage, move 3: Python reads fields that a root has replaced",
+    workload="maps",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Commit",
+)
+def _fields_hide_root(patches: Patches) -> None:
+    def make(read_many: Any) -> Any:
+        async def read(self: SharedHandle, slots: Any) -> Any:
+            found = await Handle._read_many(self, slots)
+            return found if all(found) else await read_many(self, slots)
+
+        return read
+
+    patches.wrap(SharedHandle, "_read_many", make)
+
+
+@_mutant(
+    "redis-storage, move 1: Python looks for a root only before its write",
+    workload="maps",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Read",
+)
+def _write_during_move_lost(patches: Patches) -> None:
+    def make(read_root: Any) -> Any:
+        async def read(self: Any, slot: bytes, *, rewrites: bool = False, **more: bool) -> Any:
+            if not rewrites:
+                vars(self)["root"] = await read_root(self, slot, **more)
+            return self.root
+
+        return read
+
+    patches.wrap(SharedHandle, "_read_root", make)
+    patches.set(SharedHandle, "_stand", _succeed)
+
+
+@_mutant(
+    "backup: each key is read once, so a transaction may be there in part",
+    workload="backups",
+    stop_chance=0.15,
+    node_fault_s=0,
+)
+def _backup_without_cut(patches: Patches) -> None:
+    async def only_pages(self: backup._ExactCopy, *_arguments: object) -> bool:
+        await self._complete_without_cut()
+        return True
+
+    patches.set(backup._ExactCopy, "_find_cut", only_pages)
+
+
+@_mutant(
+    "backup: it has the pages that it has listed, and not those that its roots name",
+    workload="backups",
+    stop_chance=0.15,
+    node_fault_s=0,
+    edits_max=0,
+)
+def _backup_of_listed_pages(patches: Patches) -> None:
+    async def copy_once(self: backup._ExactCopy, *_arguments: object) -> bool:
+        await backup._copy_plain(self._reader, self._spool, self._show)
+        return True
+
+    patches.set(backup._ExactCopy, "run", copy_once)
+
+
+@_mutant(
+    "17, obsolete entries, rule 5: an entry stays at a node that has missed its deletion",
+    workload="queues",
+    node_fault_s=3,
+    fault_s_max=15,
+    node_fault="correct",
+    roomy_percent=0,
+)
+def _missed_deletion_stays(patches: Patches) -> None:
+    patches.set(Disputes, "_drop_if_obsolete", lambda self, slot, answers, now_us: None)
+
+
+@_mutant(
+    "storage: nodes run with the durability `process`, so a power cut empties them",
+    workload="queues",
+    power_cut_share=0.3,
+    node_fault_s=3,
+)
+def _power_cut_empties_nodes(patches: Patches) -> None:
+    patches.set(nodes, "DURABILITY", "process")
+
+
+@_mutant("leaked-key: a restore leaves out all keys of a revoked writer, even if it is trusted", workload="leak")
+def _restore_never_trusts(patches: Patches) -> None:
+    def make(init: Any) -> Any:
+        return lambda self, file, client, distrusted, *rest, **options: init(
+            self, file, client, revoked_in(client.configuration), *rest, **options
+        )
+
+    patches.wrap(Restorer, "__init__", make)
+
+
+@_mutant("leaked-key: `keep-data` signs the root of a collection again, but not its pages", workload="leak")
+def _keep_data_skips_pages(patches: Patches) -> None:
+    patches.set(Keeper, "_keep_pages", lambda *_: asyncio.sleep(0, []))
+
+
+@_mutant("leaked-key: `keep-data` trusts the thief's values", workload="leak")
+def _keep_data_trusts_all(patches: Patches) -> None:
+    patches.set(Keeper, "_doubts", lambda self, entries: [])
+
+
+@_mutant("leaked-key: `keep-data` finishes a thief's transaction when it sets a key back", workload="leak")
+def _keep_data_ends_any_mark(patches: Patches) -> None:
+    patches.set(Keeper, "_trusts_mark", lambda self, header: True)
+    patches.wrap(Restorer, "restore_one", lambda restore: lambda self, key, replaces: restore(self, key))
+
+
+@_mutant("redis-databases: gateways evict the exact values of Python programs", workload="full")
+def _python_value_evicted(patches: Patches) -> None:
+    patches.set(victims, "is_evictable", lambda salted: True)
+
+
+@_mutant("locks: a late holder releases the next holder's lock through a shared object", workload="locks")
+def _late_holder_releases(patches: Patches) -> None:
+    patches.set(Lock, "_hold_of", lambda self, caller, is_told=False: self._hold)
+
+
+@_mutant("loaders: a loader's result replaces a newer write or delete", workload="cached")
+def _loader_without_lease(patches: Patches) -> None:
+    async def store(self: Lease, values: dict[bytes, tuple[bytes, int]]) -> None:
+        for slot, (data, expires_at_us) in values.items():
+            await self._operations.write_many([(slot, data)], PUT, expires_at_us)
+
+    patches.set(Lease, "store", store)
+
+
+@_mutant("redis-storage, large values 2: a client frees the pages of a root that is current", workload="large")
+def _large_value_freed_unread(patches: Patches) -> None:
+    patches.set(large_values, "_is_replaced", lambda *_: True)
+
+
+@_mutant("redis-storage, large values 3: a client's sweep does not wait for slow writers", workload="large")
+def _large_value_swept_early(patches: Patches) -> None:
+    patches.set(large_sweep, "_may_be_staging", lambda *_: False)
+
+
+@_mutant("frameworks: `touch` takes no lock", workload="backends", **_MANY_RACES)
+def _backend_touches_without_lock(patches: Patches) -> None:
+    patches.set(Entries, "touch", lambda self, key, ttl: self.twin.touch(key, ttl))
+
+
+@_mutant("frameworks: a loader's result is stored without the lock", workload="backends", **_MANY_RACES)
+def _backend_loads_without_lock(patches: Patches) -> None:
+    patches.set(Entries, "_store_loaded", lambda self, lease, values: lease.store(values))
+
+
+@_mutant("frameworks: changes take turns only within one process", workload="backends")
+def _backend_locks_one_process(patches: Patches) -> None:
+    patches.wrap(claims, "name_for", lambda name_for: lambda *given: name_for(*given) + current().name.encode())
+
+
+@_mutant("frameworks: a claim is taken over before its holder has written", workload="backends", **_MANY_RACES)
+def _backend_takes_any_claim(patches: Patches) -> None:
+    patches.set(claims, "_is_outdated", lambda held, seen: True)
+
+
+@_mutant("18, rule 3: a transaction does not validate the keys that it only read", workload="skew")
+def _read_keys_not_validated(patches: Patches) -> None:
+    patches.wrap(TransactionCommit, "_validate", lambda validate: lambda self, slots: validate(self, []))
+
+
+def _expecting_only_written(commit: Any) -> Any:
+    return lambda owner, expected, writes, *more, **named: commit(
+        owner, {s: v for s, v in expected.items() if s in writes}, writes, *more, **named
+    )
+
+
+@_mutant("18, rule 1: a Python transaction forgets the keys that it only read", workload="skew")
+def _python_forgets_read_keys(patches: Patches) -> None:
+    patches.wrap(transaction, "commit", _expecting_only_written)
+
+
+@_mutant("redis-gateway: a commit forgets the keys that its commands only read", workload="skew")
+def _gateway_forgets_read_keys(patches: Patches) -> None:
+    patches.wrap(commits, "commit", _expecting_only_written)
+
+
+@_mutant("redis-gateway: EXEC ignores the watched keys", workload="skew")
+def _exec_ignores_watch(patches: Patches) -> None:
+    patches.wrap(transactions, "_commit", lambda commit: lambda session, calls, watched: commit(session, calls, {}))
+
+
+def _lasting(kind: int, value: bytes = b"", _expires_at_us: int = 0, salt: bytes = b"") -> Replacement:
+    return Replacement(kind, value, 0, salt)
+
+
+@_mutant("redis-storage, pages 4: a rewrite drops the time to live", workload="expiries", stop_chance=0.8)
+def _fence_drops_expiry(patches: Patches) -> None:
+    patches.set(sweeper, "Replacement", _lasting)
+
+
+@_mutant("redis-storage: the move of a map or set drops the time to live", workload="expiries")
+def _move_drops_expiry(patches: Patches) -> None:
+    def make(merged: Any) -> Any:
+        return lambda record, *rest: merged(record._replace(expires_at_us=0), *rest)
+
+    patches.wrap(location, "merged", make)
+
+
+@_mutant("18, rule 6: the value that replaces a mark has no time to live", workload="expiries")
+def _release_drops_expiry(patches: Patches) -> None:
+    def make(change_to: Any) -> Any:
+        return lambda content, **options: change_to(content and Content(content.salted, 0), **options)
+
+    patches.wrap(steps, "change_to", make)
+
+
+@_mutant("leaked-key: keep-data drops the time to live", workload="expiries")
+def _keep_data_drops_expiry(patches: Patches) -> None:
+    patches.set(revocation, "Replacement", _lasting)
+
+
+@_mutant("backup: a restore drops the time to live", workload="expiries")
+def _restore_drops_expiry(patches: Patches) -> None:
+    patches.set(rewrite, "Replacement", _lasting)
+
+
+@_mutant("database: nobody takes over the queue file of a dead process", workload="behind", stop_chance=0.8)
+def _queue_file_orphaned(patches: Patches) -> None:
+    patches.set(WriteBehind, "_adopt_all", _succeed)
+
+
+@_mutant(
+    "4, write 1: replies that waited during a pause set cluster time back",
+    workload="locks",
+    stop_chance=0.8,
+    node_fault_s=0,
+    weak_step="Commit",
+)
+def _late_replies_set_time_back(patches: Patches) -> None:
+    patches.wrap(ClusterClock, "__init__", lambda init: lambda self, q, guess_us, late_us: init(self, q, guess_us))
+
+
+@_mutant("9, former keys 2: a node confirms an orphan that it does not hold", workload="former")
+def _orphan_confirmed(patches: Patches) -> None:
+    patches.set(commit, "offer", lambda *arguments, is_urgent=False: commit.store(*arguments))
+
+
+@_mutant("9, former keys 3: a node takes an orphan from one peer", workload="former")
+def _orphan_of_one_peer(patches: Patches) -> None:
+    patches.set(adoption, "vouched_entry", lambda header, shown, f: shown[-1])
+
+
+@_mutant("9, former keys 4: a node takes an orphan from one report", workload="former")
+def _orphan_of_one_report(patches: Patches) -> None:
+    patches.set(ReportCollector, "_is_orphan", lambda self, entry: False)
+
+
+@_mutant("9, former keys 5: a node takes an orphaned lock from one report", workload="former")
+def _orphaned_lock_taken(patches: Patches) -> None:
+    patches.set(exact_recovery, "is_orphan_lock", lambda verifier, locked, since: False)
+
+
+@_mutant("9, former keys 6: a reader waits for a forged field", workload="former")
+def _orphan_blocks_reads(patches: Patches) -> None:
+    patches.set(FullKeyRead, "_doubt", lambda self, digest, node: None)

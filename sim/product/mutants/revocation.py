@@ -1,0 +1,71 @@
+"""Mutants of the rules that keep a revocation, a rotation or a deletion from blocking keys."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from quorumcache.core.client.coordinator import Coordinator
+from quorumcache.core.client.fields import full_read
+from quorumcache.core.client.fields.full_read import FullKeyRead
+from quorumcache.core.node.handlers import commit, listing
+from quorumcache.core.node.store.promises import Promises
+from quorumcache.core.node.upkeep import epoch_state
+from sim.mutants.base import Catalogue, Patches
+
+catalogue = Catalogue()
+add = catalogue.add
+
+
+@add("6, read 2: a node that has reaped an ended key counts for no good set", workload="interrupted")
+def _reaped_key_blocks_read(patches: Patches) -> None:
+    def make(highest_good: Any) -> Any:
+        def mutant(self: FullKeyRead, q: int, cluster_us: int) -> Any:
+            inner = Patches()
+            inner.set(full_read, "is_gone", lambda header, cluster_us: False)
+            try:
+                return highest_good(self, q, cluster_us)
+            finally:
+                inner.undo()
+
+        return mutant
+
+    patches.wrap(FullKeyRead, "_highest_good", make)
+
+
+@add("9, former keys 9: a former writer's young end needs holders", workload="interrupted")
+def _young_end_refused(patches: Patches) -> None:
+    patches.wrap(
+        commit, "_needs_holders", lambda needs: lambda node, header, held, _: needs(node, header, held, 1 << 62)
+    )
+
+
+@add("9, former keys 9: a former writer's end stays young for ever", workload="leaver")
+def _old_end_taken(patches: Patches) -> None:
+    patches.wrap(commit, "_needs_holders", lambda needs: lambda node, header, held, _: needs(node, header, held, 0))
+
+
+@add("8, rule 15: no node asks for the end of a key that it has granted", workload="interrupted")
+def _promised_end_not_fetched(patches: Patches) -> None:
+    patches.set(Promises, "overdue_ends", lambda self, now_us, count_max: [])
+
+
+@add("17, epoch rule 14: nodes never reap a revoked exact entry", workload="interrupted")
+def _revoked_exact_entry_stays(patches: Patches) -> None:
+    patches.set(epoch_state, "_revoke_exact_entries", lambda slots, before: None)
+
+
+@add("17, epoch rule 15: nodes list a revoked exact entry", workload="interrupted")
+def _revoked_exact_key_listed(patches: Patches) -> None:
+    def make(matching: Any) -> Any:
+        def mutant(slots: Any, here: Any, *rest: Any) -> list[bytes]:
+            revoked = [slot for slot in here if slots.configuration.counts_as_tombstone(slots.current[slot].header)]
+            return [*matching(slots, here, *rest), *revoked]
+
+        return mutant
+
+    patches.wrap(listing, "_matching", make)
+
+
+@add("17, epoch rule 15: nodes confirm a client's copy of a revoked exact value", workload="interrupted")
+def _revoked_exact_copy_confirmed(patches: Patches) -> None:
+    patches.set(Coordinator, "_drop_revoked", lambda self, copies, wanted: False)

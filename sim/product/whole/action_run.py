@@ -1,0 +1,205 @@
+"""A *turn* is one run of an action. It draws the arguments, and notes the steps for the model."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import Any, Final, NamedTuple
+
+from quorumcache.client import Client
+from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError, Unavailable
+from sim.product.whole.model import FOR_EVER, Condition, Effect, Life, Span, Step
+from sim.product.whole.program import Program
+from sim.product.whole.records import Family, Key, Records, Write
+
+#: The result of a read that finds nothing. None is a value, because a loader may return it.
+MISSING: Final[Any] = "missing"
+#: Longer values get pages.
+SMALL_BYTES_MAX: Final = 96
+#: The errors which promise that nothing was written.
+_REFUSALS: Final = (Unavailable, PermissionDenied, Misuse)
+
+Act = Callable[["ActionRun"], Awaitable[None]]
+
+
+class Action(NamedTuple):
+    """A way to use keys of `spaces`."""
+
+    act: Act
+    spaces: tuple[str, ...]
+    weight: float
+
+
+class Actions(list[Action]):
+    """The actions of one module."""
+
+    def on(self, *spaces: str, weight: float = 1) -> Callable[[Act], Act]:
+        """Return a decorator that adds an action."""
+
+        def add(act: Act) -> Act:
+            self.append(Action(act, spaces, weight))
+            return act
+
+        return add
+
+
+def has(content: object) -> Condition:
+    """Return the condition that a key has this content, which may be MISSING."""
+    return lambda value: bool(content == (MISSING if value is None else value.content))
+
+
+class ActionRun:
+    """`key` is the key for a simple call, and `keys` are those for a bulk call."""
+
+    def __init__(self, records: Records, program: Program, family: Family, title: str) -> None:
+        self.records = records
+        self.program = program
+        self.family = family
+        self.draw = draw = records.draw
+        self.span = Span(self.now_us)
+        (self.key,) = draw.choices(family.keys, (6, 2, 1))
+        self.keys = draw.sample(family.keys, draw.choice((0, 1, 2, 2, 2, 3, 3, 3)))
+        #: The time at which the keys were copied, if the turn reads a restored backup.
+        self.copied: Span | None = None
+        #: True if nothing fails, and no other turn runs.
+        self.is_calm = False
+        self._writes: list[Step] = []
+        self._title = f"{program.process.name} {title} in {family.space}"
+
+    @property
+    def now_us(self) -> int:
+        """The true time."""
+        return self.records.stage.world.now_us
+
+    @property
+    def so_far(self) -> Span:
+        """The time from the turn's start until now."""
+        return Span(self.span.start_us, self.now_us)
+
+    @property
+    def client(self) -> Client:
+        """The client for the family's namespace."""
+        return self.program.within(self.family.space)
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether one of the turn's writes has no known outcome."""
+        return any(step.effects and not step.is_certain for step in self._writes)
+
+    # --- arguments ---
+
+    def flip(self, chance: float = 0.5) -> bool:
+        """Return True with this chance."""
+        return self.draw.random() < chance
+
+    def either(self, name: str) -> str | bytes:
+        """Return a name as text or as bytes."""
+        return name.encode(errors="surrogateescape") if self.flip(0.2) else name
+
+    def content(self) -> bytes:
+        """Return bytes to store. Most are unique. Some are numbers, or begin like the client's own formats."""
+        draw, number = self.draw, next(self.records.numbers)
+        text = b"<%d>" % number
+        if self.flip(self.records.large_chance):
+            size = SMALL_BYTES_MAX + draw.choice((0, 1, 32, 33))
+            return (draw.choice((b"", b"", b"\xc1q")) + b"".join(b"%b%d" % (text, i) for i in range(size)))[:size]
+        odd = draw.choice((b"", b"0", b"-%d" % number, b"\xc1q" + text, b"\xc1qc\x01" + text * 6, b"\0" + text))
+        return draw.choice((text, text, b"%d000" % number, odd))
+
+    def ttl(self) -> tuple[Any, Life]:
+        """Return an argument `ttl` in any of its forms, and its meaning."""
+        draw = self.draw
+        if self.flip(self.records.expiry_chance):
+            ttl_ms = draw.choice((1, 60, 150, 400, 1500))
+        elif self.flip(0.4):
+            ttl_ms = draw.randint(10, 99) * 100_000
+        elif self.flip(0.2):
+            return math.inf, FOR_EVER
+        else:
+            return None, self.default_life
+        ttl_s = ttl_ms / 1000
+        text = f"{ttl_ms // 60_000}m{ttl_ms % 60_000}ms"
+        return draw.choice((ttl_s, text, timedelta(seconds=ttl_s))), Life(self.span, ttl_s)
+
+    @property
+    def default_life(self) -> Life:
+        """The meaning of `ttl=None`."""
+        return Life(self.span, self.program.ttl_s) if self.program.ttl_s else FOR_EVER
+
+    # --- steps ---
+
+    def tell(self, text: str) -> str:
+        """Note an event, and return its whole text."""
+        self.records.stage.report.event(text := f"{self._title}: {text}")
+        return text
+
+    def expect(self, is_right: object, text: str) -> None:
+        """Give a verdict that needs no model. `text` describes the fault."""
+        self.records.expect(is_right, f"{self._title}: {text}")
+
+    def saw(self, key: Key, result: object, condition: Condition | None = None) -> Step:
+        """Note a read that ends now. Without a `condition`, `result` is the key's content."""
+        text = self.tell(f"{key.name} gives {result!r:.200} since {self.span}")
+        step = Step(text, self.copied or self.so_far, {key.name: condition or has(result)}, {}, clock=self.so_far)
+        key.steps.append(step)
+        return step
+
+    def saw_ttl(self, key: Key, left_s: float | None) -> None:
+        """Note a result of `ttl`."""
+        self.saw(key, left_s, self.has_left(left_s))
+
+    def has_left(self, left_s: float | None) -> Condition:
+        """Return the condition for a result of `ttl`."""
+        asked = self.so_far
+        if left_s is None:
+            return has(MISSING)
+        return lambda value: value is not None and value.life.may_have_left(left_s, asked)
+
+    def saw_existence(self, key: Key, exists: bool) -> Step:
+        """Note that a key exists, or does not."""
+        return self.saw(key, f"existence {exists}", lambda value: exists == (value is not None))
+
+    def may(self, key: Key, text: str, effect: Effect, names: tuple[Any, ...] = (), *, is_news: bool = False) -> Step:
+        """Note a write that may happen at any time from the turn's start on."""
+        text = self.tell(f"{key.name} {text}")
+        step = Step(text, Span(self.span.start_us), {}, {key.name: effect}, is_certain=False)
+        key.steps.append(step)
+        self._writes.append(step)
+        key.writes.append(Write(step, names, is_news))
+        return step
+
+    def overwrites(self, key: Key) -> list[Step]:
+        """Return the list of the steps in which this program sets or deletes `key`."""
+        return self.program.kept(("overwrites", key), list)
+
+    def beside(self, key: Key, main: Step, effect: Effect) -> None:
+        """Note a side effect that may happen for as long as the step `main` may."""
+        key.steps.append(Step(main.text, main.span, {}, {key.name: effect}, is_certain=False))
+
+    @contextmanager
+    def writing(self, steps: Step | Mapping[Any, Step]) -> Iterator[None]:
+        """Settle `steps` by the way in which the block ends. Their names are those of an error's `failed`."""
+        named = {None: steps} if isinstance(steps, Step) else steps
+        try:
+            yield
+        except QuorumCacheError as error:
+            for name, step in named.items():
+                self._settle(step, error.failed.get(name) if error.failed and name is not None else error)
+            raise
+        for step in named.values():
+            self._settle(step, None)
+
+    def _settle(self, step: Step, error: Exception | None) -> None:
+        if error is None:
+            step.is_certain, step.span.end_us = True, self.now_us
+            self.records.stage.report.event(f"done: {step.text}")
+        elif isinstance(error, _REFUSALS):
+            step.effects, step.span.end_us = {}, self.now_us
+
+    def found(self, step: Step, result: object, condition: Condition) -> None:
+        """Note what the result of a write says about `key` just before it."""
+        step.conditions[self.key.name] = condition
+        step.text += f" -> {result!r:.60}"
+        self.tell(f"{self.key.name} -> {result!r:.60}")

@@ -1,0 +1,159 @@
+"""Gives the product's modules simulated clocks, random numbers, sockets and signatures, and small limits.
+
+Only the modules of `quorumcache` see the replacements. The standard library and the test runner keep the real ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import secrets
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from hashlib import blake2b
+from importlib import import_module
+from types import ModuleType, SimpleNamespace
+from typing import Any, Final
+
+from quorumcache.core.node.store.exact import instances
+from quorumcache.net import background, peers, pings, testimonies
+from quorumcache.ops import stored_keys
+from quorumcache.redis_store.executor import batch, commits, eviction, sweeper
+from quorumcache.redis_store.structures import tree
+from quorumcache.wire import keys
+from sim.mutants.base import Patches
+from sim.product.plan import STAGING_S, Plan
+from sim.product.world.network import Network
+from sim.product.world.process import Process
+from sim.world.clock import START_US, World
+from sim.world.crypto import Ledger
+
+_LEDGER: Final = Ledger()
+#: The gateway's thread waits for the Lua worker, which is a real process. So that code needs the real clock.
+_REAL: Final = ("quorumcache.gateway.redis.lua.", "quorumcache.gateway.lua_worker")
+
+
+class FastKey(keys.SigningKey):
+    """The key called `name`, with the fake signatures of sim/world/crypto.py."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(blake2b(name.encode(), digest_size=keys.SEED_BYTES).digest())
+
+    def sign(self, message: bytes) -> bytes:
+        return _LEDGER.enter(self.public, message)
+
+
+class _Module:
+    """Stands in for a module, with some other attributes."""
+
+    def __init__(self, real: ModuleType, **attributes: Any) -> None:
+        vars(self).update(vars(real) | attributes)
+
+
+def replace_machine(patches: Patches, world: World, network: Network, draw: random.Random) -> Callable[[], None]:
+    """Replace all that connects the product with the machine, until `patches` is undone.
+
+    Return a function that takes the replacements out of the modules that were imported in between.
+    """
+
+    def new_generator(seed: Any = None) -> random.Random:
+        return random.Random(draw.getrandbits(64) if seed is None else seed)
+
+    def random_hex(size: int) -> str:
+        return draw.randbytes(size).hex()
+
+    async def post_nothing(*_arguments: object, **_options: object) -> None:
+        """Testimonies travel over plain HTTP, and no stored data depends on them."""
+
+    clocks = _clocks(world)
+    drawing = {name: getattr(draw, name) for name in random.__all__ if hasattr(draw, name)}
+    pairs: list[tuple[object, object]] = [
+        (time, clocks),
+        (background.Background, partial(background.Background, vars(clocks)["monotonic"])),
+        (os, _Module(os, urandom=draw.randbytes, getpid=_process_id)),
+        (secrets, SimpleNamespace(token_bytes=draw.randbytes, randbelow=draw.randrange, token_hex=random_hex)),
+        (random, _Module(random, Random=new_generator, SystemRandom=new_generator, **drawing)),
+        (random.random, draw.random),
+        (random.Random, new_generator),
+        (keys.verify, _LEDGER.verify),
+        (peers.open_http, lambda: network),
+        (pings.cut, lambda socket: socket.cut()),
+        (testimonies.post_testimony, post_nothing),
+    ]
+    import_module("quorumcache.driver.runtime.node_connection")  # The first client would import it too late.
+    replacements = {id(real): simulated for real, simulated in pairs}
+    for module_name, module in list(sys.modules.items()):
+        if module_name.startswith("quorumcache.") and not module_name.startswith(_REAL):
+            for name, value in list(vars(module).items()):
+                if type(value) is random.SystemRandom:
+                    patches.set(module, name, draw)
+                elif id(value) in replacements:
+                    patches.set(module, name, replacements[id(value)])
+    known = set(sys.modules)
+
+    def restore_late_imports() -> None:
+        reals = {id(simulated): real for real, simulated in pairs}
+        for module_name in sys.modules.keys() - known:
+            for name, value in list(getattr(sys.modules[module_name], "__dict__", {}).items()):
+                if id(value) in reals:
+                    setattr(sys.modules[module_name], name, reals[id(value)])
+
+    return restore_late_imports
+
+
+def _process_id() -> int:
+    process = asyncio._get_running_loop()
+    return process.number if isinstance(process, Process) else 0
+
+
+def _clocks(world: World) -> _Module:
+    def wall_ns() -> int:
+        process = asyncio._get_running_loop()
+        return (world.now_us + (process.offset_us + process.ahead_us if isinstance(process, Process) else 0)) * 1000
+
+    def monotonic_us() -> int:
+        process = asyncio._get_running_loop()
+        return world.now_us - START_US + (process.ahead_us if isinstance(process, Process) else 0)
+
+    def monotonic_ns(_clock: int = 0) -> int:
+        return monotonic_us() * 1000
+
+    def working_ns() -> int:
+        process = asyncio._get_running_loop()
+        return (world.now_us - START_US + (process.spent_us if isinstance(process, Process) else 0)) * 1000
+
+    def monotonic_s() -> float:
+        return monotonic_us() / 1e6
+
+    return _Module(
+        time,
+        time=lambda: wall_ns() / 1e9,
+        time_ns=wall_ns,
+        monotonic=monotonic_s,
+        perf_counter=monotonic_s,
+        monotonic_ns=monotonic_ns,
+        perf_counter_ns=working_ns,
+        clock_gettime_ns=monotonic_ns,
+    )
+
+
+def lower_limits(patches: Patches, plan: Plan) -> None:
+    """Make the product's limits small, so that short runs reach the rare paths."""
+
+    def sooner(repeat: Callable[..., Any]) -> Callable[..., Any]:
+        return lambda pause_s, *rest: repeat(min(pause_s, plan.sweep_s), *rest)
+
+    patches.set(instances, "ROOMY_PERCENT", plan.roomy_percent)
+    patches.set(tree, "PAGE_BYTES", plan.page_bytes)
+    patches.set(tree, "TOP_BYTES", plan.page_bytes)
+    patches.set(tree, "EDITS_MAX", plan.edits_max)
+    patches.set(stored_keys, "KEYS_AT_ONCE", 2)
+    patches.set(commits, "STAGING_S_MAX", STAGING_S)
+    # These waits for room depend on how long nodes keep tombstones, which is a tenth of the real time.
+    patches.wrap(eviction, "_TOMBSTONE_S", lambda real_s: real_s / 10)
+    patches.wrap(batch, "_ROOM_S_MAX", lambda real_s: real_s / 10)
+    patches.set(sweeper, "KEPT_S", min(plan.sweep_s / 3, 0.5))
+    patches.wrap(sweeper, "_repeat", sooner)

@@ -1,0 +1,178 @@
+"""Connections between simulated processes. They stand in for aiohttp's WebSockets, so the real `Link` runs on them.
+
+A connection keeps the order of its messages, as TCP does. It may stall for any time, or break. A *partition*
+holds back all messages between some processes until it ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any, Final, Self
+from urllib.parse import urlsplit
+
+import aiohttp
+from aiohttp import WSMessage, WSMsgType
+
+from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER
+from sim.product.plan import Plan
+from sim.product.world.process import Process, current
+from sim.world.clock import World
+
+_CLOSED: Final = WSMessage(WSMsgType.CLOSED, None, None)
+
+
+class Network:
+    """All connections of a run."""
+
+    def __init__(self, world: World, plan: Plan) -> None:
+        self.world = world
+        #: Address -> the process that listens there, and its function that takes a new connection.
+        self.listeners: dict[str, tuple[Process, Callable[[Socket], object]]] = {}
+        #: After this time, connections neither stall nor break.
+        self.faulty_until_us = 0
+        #: The end of the last partition or long stall.
+        self.blocked_until_us = 0
+        #: By the names of two processes: until when a connection between them was last stalled, blocked or broken.
+        self.late_until_us: dict[frozenset[str], int] = {}
+        #: Each partition: its end, and whether it separates the first of two named processes from the second.
+        self._partitions: list[tuple[int, Callable[[str, str], bool]]] = []
+        self._plan = plan
+        self._random = world.random("network")
+
+    def set_latency(self, latency_us: int) -> None:
+        """Replace the plan's mean time of a message."""
+        self._plan = replace(self._plan, latency_us=latency_us)
+
+    def partition(self, duration_us: int, separates: Callable[[str, str], bool]) -> None:
+        """Block both directions between two processes if `separates` holds for their names in any order."""
+        self._partitions.append((end_us := self.world.now_us + duration_us, separates))
+        self.blocked_until_us = max(self.blocked_until_us, end_us)
+
+    def _blocked_us(self, first: Process, second: Process) -> int:
+        """Return how much longer the two processes are separated."""
+        now_us, names = self.world.now_us, (first.name, second.name)
+        if now_us >= self.blocked_until_us:
+            return 0
+        return max([0, *(end_us - now_us for end_us, cuts in self._partitions if cuts(*names) or cuts(*names[::-1]))])
+
+    def carry(self, socket: Socket, message: WSMessage, way_us: int = 0) -> None:
+        """Send a message to the other end of `socket`. It takes `way_us` longer than usual."""
+        plan, draw = self._plan, self._random
+        fixed_us = way_us + socket.process.spent_us + socket.process.distance_us + socket.peer.process.distance_us
+        delay_us = usual_us = fixed_us + round(plan.latency_us * (0.5 + draw.expovariate(2)))
+        if self.world.now_us < self.faulty_until_us and draw.random() < plan.stall_chance:
+            if draw.random() < 0.2:
+                socket.cut()
+                return
+            delay_us += (stall_us := plan.duration_us(draw))
+            if stall_us > plan.fault_s_max * 1e6:
+                self.blocked_until_us = max(self.blocked_until_us, self.world.now_us + stall_us)
+        delay_us += self._blocked_us(socket.process, socket.peer.process)
+        socket.arrival_us = max(socket.arrival_us, self.world.now_us + delay_us)
+        if delay_us > usual_us or message is _CLOSED:
+            self._note_late(socket.process, socket.peer.process, socket.arrival_us)
+        self.world.at(socket.arrival_us, socket.peer.process.wake, socket.peer.deliver, message)
+
+    def _note_late(self, first: Process, second: Process, until_us: int) -> None:
+        pair = frozenset((first.name, second.name))
+        self.late_until_us[pair] = max(self.late_until_us.get(pair, 0), until_us)
+
+    async def ws_connect(self, url: str, **_options: Any) -> Socket:
+        """Open a connection from the running process, as `aiohttp.ClientSession.ws_connect` does."""
+        await asyncio.sleep(2 * (self._plan.latency_us + current().distance_us) / 1e6)
+        address = urlsplit(url).netloc
+        while address in self.listeners and (wait_us := self._blocked_us(current(), self.listeners[address][0])):
+            self._note_late(current(), self.listeners[address][0], self.world.now_us + wait_us)
+            await asyncio.sleep(wait_us / 1e6)
+        process, accept = self.listeners.get(address, (None, None))
+        if process is None or accept is None or process.is_dead:
+            if process is not None:
+                self._note_late(current(), process, self.world.now_us)
+            raise aiohttp.ClientOSError("Connection refused")
+        near, far = Socket(self, current()), Socket(self, process)
+        near.peer, far.peer = far, near
+        process.call_soon(accept, far)
+        return near
+
+    # --- the rest of `aiohttp.ClientSession` that the product uses ---
+
+    async def close(self) -> None:
+        """Do nothing."""
+
+    def detach(self) -> None:
+        """Do nothing."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_error: object) -> None:
+        """Do nothing."""
+
+
+class Socket:
+    """One end of a connection, with the methods of `aiohttp.ClientWebSocketResponse` that `Link` uses."""
+
+    peer: Socket
+
+    def __init__(self, network: Network, process: Process) -> None:
+        #: When the last message that this end has sent arrives.
+        self.arrival_us = 0
+        self.process = process
+        self._network = network
+        self.is_closed = False
+        self._inbox: deque[WSMessage] = deque()
+        self._waiter: asyncio.Future[None] | None = None
+        self._response = SimpleNamespace(headers={PROTOCOLS_HEADER: OWN_PROTOCOLS})
+        self._conn = SimpleNamespace(protocol=SimpleNamespace(_data_received_cb=bool))
+        process.on_death.append(self.cut)
+
+    def deliver(self, message: WSMessage) -> None:
+        """Take a message from the network."""
+        if not self.is_closed:
+            self.is_closed = message is _CLOSED
+            self._inbox.append(message)
+            if self._waiter is not None and not self._waiter.done():
+                self._waiter.set_result(None)
+
+    def cut(self) -> None:
+        """Close this end. The other end learns that after the messages that are on their way."""
+        if not self.is_closed:
+            self.deliver(_CLOSED)
+            self._network.carry(self, _CLOSED)
+
+    async def receive(self) -> WSMessage:
+        """Return the next message."""
+        while not self._inbox:
+            if self.is_closed:
+                return _CLOSED
+            self._waiter = asyncio.Future(loop=self.process)
+            await self._waiter
+        self._conn.protocol._data_received_cb()
+        return self._inbox.popleft()
+
+    def send(self, kind: WSMsgType, data: bytes) -> None:
+        """Send a message, unless the connection is closed."""
+        if not self.is_closed:
+            self._network.carry(self, WSMessage(kind, data, None))
+
+    async def send_bytes(self, data: bytes) -> None:
+        self.send(WSMsgType.BINARY, data)
+
+    async def ping(self) -> None:
+        self.send(WSMsgType.PING, b"")
+
+    async def pong(self, data: bytes) -> None:
+        self.send(WSMsgType.PONG, data)
+
+    async def close(self) -> None:
+        self.cut()
+
+    def exception(self) -> None:
+        return None
+
+    def get_extra_info(self, _name: str) -> None:
+        return None
