@@ -75,8 +75,6 @@ class _Write(NamedTuple):
     data: bytes | None
     ttl: Duration | None = None
     keeps_ttl: bool = False
-    #: The serialized value whose unknown fields `data` has kept.
-    source: bytes | None = None
 
 
 def _must_be_awaited(method: Method) -> Method:
@@ -166,10 +164,11 @@ class Transaction:
         With `keep_ttl`, an existing key keeps its expiry, and only a missing key gets `ttl`. That counts as a read of
         the key. Raises InvalidKey and InvalidValue.
         """
-        stored = self._stored(slot) if (slot := self._slot(key)) in self._read else None
+        slot = self._slot(key)
+        stored = self._stored(slot) if slot in self._read or slot in self._writes else None
         old = present(stored or b"", 0, self._operations.cluster_us())
         source = self._origins.source_of(value, old.data if old.exists else None)
-        self._put(slot, _Write(self._operations.encode(value, source), ttl, keep_ttl, source))
+        self._put(slot, _Write(self._operations.encode(value, source), ttl, keep_ttl))
 
     def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits."""
@@ -179,8 +178,7 @@ class Transaction:
         if write.ttl is not None or not write.keeps_ttl:
             self._operations.lifetime_us(write.ttl)  # Raises now, not at the commit.
         if write.keeps_ttl and (earlier := self._writes.get(slot)) is not None:
-            ttl, keeps_ttl = (write.ttl, False) if earlier.data is None else (earlier.ttl, earlier.keeps_ttl)
-            write = write._replace(ttl=ttl, keeps_ttl=keeps_ttl)
+            write = _Write(write.data, write.ttl) if earlier.data is None else earlier._replace(data=write.data)
         self._writes[slot] = write
 
     @as_barrier
@@ -197,12 +195,8 @@ class Transaction:
         self._origins.note(value, stored)
         return value
 
-    def _check_moves(self) -> None:
-        gone = [slot for slot, write in self._writes.items() if write.data is None and slot in self._read]
-        if deleted := [stored for slot in gone if (stored := self._read[slot].value)]:
-            self._origins.check_moves(
-                deleted, [(x.data, x.source) for x in self._writes.values() if x.data is not None]
-            )
+    def _old_value(self, slot: bytes) -> bytes | None:
+        return self._read[slot].value if slot in self._read else None
 
     def _stored(self, slot: bytes) -> bytes | None:
         return self._writes[slot].data if slot in self._writes else self._read[slot].value
@@ -261,7 +255,7 @@ class Transaction:
                     "nothing was written, because the transaction did not wait for one of its calls: put `await` "
                     "before each get, get_many, ttl and incr, in an async function"
                 )
-            self._check_moves()
+            self._origins.check_moves((self._old_value(slot), write.data) for slot, write in self._writes.items())
             await self._commit()
         elif isinstance(error, Exception) and not isinstance(error, QuorumCacheError) and len(self._read) > 1:
             # A key that changed between two reads may have caused the error. If one did, raise a conflict instead.

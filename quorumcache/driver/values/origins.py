@@ -1,12 +1,13 @@
 """Keeps a transaction from giving one record the unknown fields of another, or from dropping them in a move.
 
 An object that `get` has returned keeps its fields under any key. A copy does not know its original, so it takes the
-fields of the value that it replaces. If it looks more like another value, the transaction is refused.
+fields of the value that it replaces. If it may stem from another value, the transaction is refused.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections import Counter
+from collections.abc import Iterable
 from typing import Any
 
 from quorumcache.driver.values.envelope import present
@@ -41,29 +42,26 @@ class Origins:
         source = replaced if origin is None else origin[1]
         if self._typed is not None and source:
             read = {data for _, data in self._objects.values()} - {source}
-            if others := {data for data in read if self._unknown_in(data) != self._unknown_in(source)}:
-                self._check(_fields_in(self._typed.dumps(value)), source, others, is_copy=origin is None)
+            if others := [data for data in read if self._unknown_in(data) != self._unknown_in(source)]:
+                new, own = _fields_in(self._typed.dumps(value)), self._known_in(source)
+                if any(_stems_from(new, self._known_in(other), own, is_copy=origin is None) for other in others):
+                    raise _refusal("a new value looks more like another key's value than like the one that it replaces")
         return source
 
-    def check_moves(self, deleted: Iterable[bytes], written: Collection[tuple[bytes, bytes | None]]) -> None:
-        """Raise InvalidValue if a value under a new key seems to be a copy of a deleted one with unknown fields.
+    def check_moves(self, changes: Iterable[tuple[bytes | None, bytes | None]]) -> None:
+        """Raise InvalidValue if unknown fields go with a deleted key, while a new object gets a new key.
 
-        `deleted` has stored bytes. `written` has the stored bytes of each new value, and its result of `source_of`.
+        Each change has the stored bytes of one key before and after the commit. None is a missing or unread value.
         """
-        gone = {present(stored).data for stored in deleted} - {source for _, source in written}
-        if lost := {data for _, data in self._objects.values() if data in gone and self._unknown_in(data)}:
-            for stored, source in written:
-                if not source:
-                    self._check(_fields_in(present(stored).data or b"null"), None, lost, is_copy=True)
-
-    def _check(self, new: dict[str, Any], source: bytes | None, others: set[bytes], *, is_copy: bool) -> None:
-        own = self._known_in(source) if source else {}
-        if any(_stems_from(new, self._known_in(other), own, is_copy=is_copy) for other in others):
-            raise InvalidValue(
-                "nothing was written, because a value seems to have parts of another key's value. The two differ in "
-                "fields that this program's type lacks. Move whole objects as the transaction's get has returned "
-                "them, or let the release that knows the fields make the change"
-            )
+        if not self._objects:
+            return
+        pairs = [(old and present(old).data, new and present(new).data) for old, new in changes]
+        deleted = {self._unknown_in(old) for old, new in pairs if old and new is None} - {b""}
+        if deleted and any(new and not old and not self._unknown_in(new) for old, new in pairs):
+            lost = Counter(self._unknown_in(old) for old, _ in pairs if old)
+            lost.subtract(self._unknown_in(new) for _, new in pairs if new)
+            if any(lost[fields] > 0 for fields in deleted):
+                raise _refusal("the transaction deletes one value and creates another, which may be a copy of it")
 
     def _unknown_in(self, data: bytes) -> bytes:
         assert self._typed is not None
@@ -76,6 +74,14 @@ class Origins:
         if data not in self._known:
             self._known[data] = _fields_in(self._typed.known_in(data))
         return self._known[data]
+
+
+def _refusal(reason: str) -> InvalidValue:
+    return InvalidValue(
+        f"nothing was written, because {reason}. That could lose or misplace fields that this program's type lacks. "
+        "To move a value to another key, set the object that the transaction's get has returned, and change it "
+        "afterwards. Otherwise let the release that knows the fields make the change"
+    )
 
 
 def _fields_in(data: bytes) -> dict[str, Any]:

@@ -72,7 +72,8 @@ class TypedSerializer:
             if is_interrupt(error):
                 raise
             raise InvalidValue(
-                f"the stored value is no valid {self._name}: {_reason(error)}. If the type has changed, use other keys"
+                f"the stored value is no valid {self._name}: {_reason(error)}. If the type has changed, give its new "
+                "fields defaults, or use other keys"
             ) from None
 
     def keeping(self, data: bytes, sources: Iterable[bytes]) -> bytes:

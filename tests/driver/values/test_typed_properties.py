@@ -216,18 +216,39 @@ async def test_a_copy_that_moves_to_another_key_is_refused(client: Client, targe
     assert await newer.get("a") == ADA
 
 
-@pytest.mark.parametrize("is_moved", [False, True])
-async def test_a_new_record_beside_a_deleted_one_has_no_unknown_fields(client: Client, is_moved: bool) -> None:
+async def test_a_copy_that_moves_is_refused_even_if_all_its_fields_have_changed(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    await newer.set("a", ADA)
+
+    async def rename(t: Any) -> None:
+        t.set("b", Account("ada2", (await t.get("a")).balance - 1))
+        t.delete("a")
+
+    with pytest.raises(InvalidValue, match="deletes one value and creates another"):
+        await older.transact(rename)
+    assert await newer.get_many(["a", "b"]) == {"a": ADA}
+
+
+async def test_a_moved_object_keeps_its_unknown_fields_through_a_change_and_beside_a_new_record(client: Client) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
     await newer.set("a", ADA)
     async with older.transaction() as t:
-        ada = await t.get("a")
-        if is_moved:
-            t.set("b", ada)
+        t.set("b", ada := await t.get("a"))
+        t.set("b", replace(ada, name="ada2"))
         t.delete("a")
-        t.set("c", Account("carl", balance := 10 if is_moved else 0))
-    moved = {"b": ADA} if is_moved else {}
-    assert await newer.get_many(["a", "b", "c"]) == moved | {"c": {"name": "carl", "balance": balance}}
+        t.set("c", Account("carl", 10))
+    assert await newer.get_many(["a", "b", "c"]) == {"b": ADA | {"name": "ada2"}, "c": {"name": "carl", "balance": 10}}
+
+
+@pytest.mark.parametrize("stored", [ADA, {"name": "ada", "balance": 10}])
+async def test_a_transaction_deletes_a_record_or_replaces_it_whole(client: Client, stored: Any) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    await newer.set_many({"a": stored, "b": stored})
+    async with older.transaction() as t:
+        for key in await t.get_many(["a", "b"]):
+            t.delete(key)
+        t.set("b", Account("bob", 0))
+    assert await newer.get_many(["a", "b"]) == {"b": {"name": "bob", "balance": 0}}
 
 
 async def test_a_swap_of_nested_objects_with_unknown_fields_is_refused(client: Client) -> None:
