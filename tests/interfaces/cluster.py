@@ -1,4 +1,8 @@
-"""A cluster with all its doors. Each door has those calls of `model.Key` that its interface offers."""
+"""Lets tests check that a call means the same through each interface, such as the client, Redis, HTTP or Django.
+
+`SharedCluster` runs one cluster with all these interfaces in front of it. It makes a call through one of them, makes
+the same call on a plain model (`model.Key`), and compares the results. `OFFERS` lists the calls of each interface.
+"""
 
 from __future__ import annotations
 
@@ -43,14 +47,16 @@ _MARGIN_S = 8
 _PREFIX = "django::1:"
 
 
-def doors_for(call: str, space: str) -> list[str]:
-    """Return the doors that offer a call in a namespace."""
-    doors = [door for door, calls in OFFERS.items() if call in calls.split()]
+def interfaces_for(call: str, space: str) -> list[str]:
+    """Return the interfaces that offer a call in a namespace."""
+    interfaces = [interface for interface, calls in OFFERS.items() if call in calls.split()]
     if space == "exact":
-        return doors
+        return interfaces
     if call in ("incr", "append", "update", "push"):
         return []
-    return [door for door in doors if door != "transaction" and (door, call) != ("redis", "touch")]
+    return [
+        interface for interface in interfaces if interface != "transaction" and (interface, call) != ("redis", "touch")
+    ]
 
 
 def compare(found: Any, expected: Any, *where: object) -> None:
@@ -59,7 +65,7 @@ def compare(found: Any, expected: Any, *where: object) -> None:
 
 
 class SharedCluster:
-    """`run` runs a coroutine on virtual time."""
+    """One cluster with all its interfaces. `run` runs a coroutine on virtual time."""
 
     def __init__(self, run: Callable[..., Any]) -> None:
         self.run, self.stack, self._numbers = run, AsyncExitStack(), count()
@@ -92,12 +98,12 @@ class SharedCluster:
         for key in keys:
             key.now_s = time.monotonic()
 
-    async def call(self, space: str, name: str, key: Key, door: str, call: str, *arguments: Any) -> None:
-        """Make a call through a door and in the model, and compare the results."""
+    async def call(self, space: str, name: str, key: Key, interface: str, call: str, *arguments: Any) -> None:
+        """Make a call through an interface and in the model, and compare the results."""
         await self.set_clocks(key)
-        act = partial(self._calls(door, space, name)[call], *arguments)
+        act = partial(self._calls(interface, space, name)[call], *arguments)
         try:
-            found = await (asyncio.to_thread(act) if door in ("blocking", "django") else act())
+            found = await (asyncio.to_thread(act) if interface in ("blocking", "django") else act())
             found = await found if inspect.isawaitable(found) else found
         except (InvalidValue, ResponseError, _LoaderFailed):
             found = REFUSED
@@ -108,14 +114,14 @@ class SharedCluster:
         key.now_s, before = time.monotonic(), repr(key)
         expected = getattr(key, call)(*arguments)
         if call not in ("set", "delete") or found is REFUSED:
-            compare(found, expected, space, door, call, arguments, before)
+            compare(found, expected, space, interface, call, arguments, before)
 
-    def _calls(self, door: str, space: str, name: str) -> Calls:
+    def _calls(self, interface: str, space: str, name: str) -> Calls:
         options: Any = {"cluster": self.cluster.signed, "key": self.cluster.writers["default"]}
-        if door == "blocking":
+        if interface == "blocking":
             self._blocking = self._blocking or SyncClient(**options)
             return _of_client(self._blocking.namespace(space), name)
-        if door == "django":
+        if interface == "django":
             from quorumcache.frameworks.django import QuorumCache
 
             options |= {"namespace": space, "serializer": "bytes"}
@@ -127,7 +133,7 @@ class SharedCluster:
             "near": {"get": partial(self._nears[space].get, name)},
             "http": _of_http(self._http, space, name),
             "redis": _of_redis(self.redis[space], name),
-        }[door]
+        }[interface]
 
     def _end_threads(self) -> None:
         close_all()

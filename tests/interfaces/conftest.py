@@ -10,11 +10,11 @@ from tests.support.virtual_time import VirtualLoop
 
 
 @pytest.fixture(scope="module")
-def house() -> Iterator[SharedCluster]:
+def shared() -> Iterator[SharedCluster]:
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-        house = SharedCluster(runner.run)
+        shared = SharedCluster(runner.run)
         try:
-            house.run(house.open())
-            yield house
+            shared.run(shared.open())
+            yield shared
         finally:
-            house.run(house.stack.aclose())
+            shared.run(shared.stack.aclose())

@@ -1,4 +1,4 @@
-"""Each call through each door, on each kind of stored value."""
+"""Each call through each interface, on each kind of stored value."""
 
 import time
 
@@ -7,7 +7,7 @@ from redis.exceptions import ResponseError
 
 from quorumcache.core.model import PUT
 from quorumcache.driver.values.envelope import DELETED, wrap
-from tests.interfaces.cluster import SPACES, SharedCluster, doors_for
+from tests.interfaces.cluster import SPACES, SharedCluster, interfaces_for
 from tests.interfaces.model import LONG_S, STALE_S, Key
 
 KINDS = ("value", "loaded", "stale", "persisted", "deleting", "large", "list")
@@ -21,14 +21,14 @@ READS = [("get",), ("exists",), ("ttl",), ("listed",)]
 CHANGES = [("touch", 2 * LONG_S), ("incr",), ("append",), ("update",), ("delete",)]
 
 
-async def make(house: SharedCluster, space: str, kind: str) -> tuple[str, Key]:
-    name, key, operations = house.new_name(), Key(time.monotonic()), house.client.namespace(space)._operations
+async def make(shared: SharedCluster, space: str, kind: str) -> tuple[str, Key]:
+    name, key, operations = shared.new_name(), Key(time.monotonic()), shared.client.namespace(space)._operations
     if kind in ("value", "large"):
-        await house.call(space, name, key, "client", "set", b"7" * (1 if kind == "value" else 2**20 + 1), LONG_S)
+        await shared.call(space, name, key, "client", "set", b"7" * (1 if kind == "value" else 2**20 + 1), LONG_S)
     elif kind == "loaded":
-        await house.call(space, name, key, "client", "load", b"7", LONG_S)
+        await shared.call(space, name, key, "client", "load", b"7", LONG_S)
     elif kind == "list":
-        await house.call(space, name, key, "redis", "push")
+        await shared.call(space, name, key, "redis", "push")
     else:
         stored = DELETED if kind == "deleting" else wrap(b"7", 0, operations.cluster_us() - 10**7)
         await operations.write(operations.slot(name), PUT, stored, operations.expiry(STALE_S) if kind == "stale" else 0)
@@ -38,45 +38,45 @@ async def make(house: SharedCluster, space: str, kind: str) -> tuple[str, Key]:
 
 
 @pytest.mark.parametrize(("space", "kind"), ROWS)
-def test_all_doors_agree_with_the_model(house: SharedCluster, space: str, kind: str) -> None:
+def test_all_interfaces_agree_with_the_model(shared: SharedCluster, space: str, kind: str) -> None:
     # The model has no limit of digits, and no entry for a waiting delete.
     unknown = {"large": "incr", "deleting": "listed"}.get(kind)
 
     async def check() -> None:
-        unchanged = await make(house, space, kind)
+        unchanged = await make(shared, space, kind)
         for call in READS + CHANGES:
-            for door in doors_for(call[0], space) if call[0] != unknown else ():
-                if (space, kind, door, call[0]) == ("default", "large", "redis", "get"):
+            for interface in interfaces_for(call[0], space) if call[0] != unknown else ():
+                if (space, kind, interface, call[0]) == ("default", "large", "redis", "get"):
                     with pytest.raises(ResponseError):  # Only exact databases read pages.
-                        await house.redis[space].get(unchanged[0])
+                        await shared.redis[space].get(unchanged[0])
                     continue
-                place = unchanged if call in READS else await make(house, space, kind)
-                await house.call(space, *place, door, *call)
+                place = unchanged if call in READS else await make(shared, space, kind)
+                await shared.call(space, *place, interface, *call)
                 if call in CHANGES:
-                    await house.call(space, *place, "client", "ttl")
-                    await house.call(space, *place, "client", "load", None, LONG_S)
+                    await shared.call(space, *place, "client", "ttl")
+                    await shared.call(space, *place, "client", "load", None, LONG_S)
 
-    house.run(check())
+    shared.run(check())
 
 
-def test_a_watch_with_values_outlives_a_redis_collection(house: SharedCluster) -> None:
+def test_a_watch_with_values_outlives_a_redis_collection(shared: SharedCluster) -> None:
     async def check() -> None:
-        async with house.client.namespace("exact").watch("jobs", values=True) as watch:
-            await house.redis["exact"].rpush("jobs", "one")
+        async with shared.client.namespace("exact").watch("jobs", values=True) as watch:
+            await shared.redis["exact"].rpush("jobs", "one")
             assert (await anext(watch)).value is None
 
-    house.run(check())
+    shared.run(check())
 
 
-def test_redis_reports_the_expiry_of_a_value_that_stays_for_its_loader(house: SharedCluster) -> None:
+def test_redis_reports_the_expiry_of_a_value_that_stays_for_its_loader(shared: SharedCluster) -> None:
     async def check() -> None:
-        redis = house.redis["exact"]
+        redis = shared.redis["exact"]
         await redis.config_set("notify-keyspace-events", "Kx")
         async with redis.pubsub() as events:
             await events.subscribe("__keyspace@0__:menu")
             await events.get_message(timeout=30)
-            await house.pass_time(2)
-            await house.client.namespace("exact").get_or_set("menu", lambda: b"tea", 3, stale=STALE_S)
+            await shared.pass_time(2)
+            await shared.client.namespace("exact").get_or_set("menu", lambda: b"tea", 3, stale=STALE_S)
             assert (await events.get_message(timeout=30))["data"] == b"expired"
 
-    house.run(check())
+    shared.run(check())

@@ -1,4 +1,4 @@
-"""State machines mix calls through all doors on a few keys, let time pass, and compare with the model."""
+"""State machines mix calls through all interfaces on a few keys, let time pass, and compare with the model."""
 
 from functools import partial, reduce
 from operator import or_
@@ -13,7 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, rule, run_state_machine_a
 
 from quorumcache.client.outbox.file import OutboxFile
 from quorumcache.client.outbox.rounds import Round
-from tests.interfaces.cluster import SharedCluster, compare, doors_for
+from tests.interfaces.cluster import SharedCluster, compare, interfaces_for
 from tests.interfaces.model import LONG_S, SHORT_S, Key
 
 TTLS = (SHORT_S, LONG_S, None)
@@ -38,43 +38,43 @@ class Seeded(RuleBasedStateMachine):
 
 
 class PlainKeys(Seeded):
-    def __init__(self, house: SharedCluster, _directory: Path) -> None:
+    def __init__(self, shared: SharedCluster, _directory: Path) -> None:
         super().__init__()
-        self.house = house
-        self.keys = [(space, house.new_name(), Key()) for space in ("exact", "exact", "exact", "default")]
+        self.shared = shared
+        self.keys = [(space, shared.new_name(), Key()) for space in ("exact", "exact", "exact", "default")]
 
     @rule(number=st.integers(), waits=st.booleans())
     def call(self, number: int, waits: bool) -> None:
         draw = self.draw_from(number)
         for space, name, key in self.keys * 3:
             call = draw.choice(CALLS if key.listed() else STARTS * 6 + CALLS)
-            if doors := doors_for(call[0], space):
-                self.house.run(self.house.call(space, name, key, draw.choice(doors), *call))
+            if interfaces := interfaces_for(call[0], space):
+                self.shared.run(self.shared.call(space, name, key, draw.choice(interfaces), *call))
             look = draw.choice(("get", "ttl"))
-            self.house.run(self.house.call(space, name, key, draw.choice(doors_for(look, space)), look))
+            self.shared.run(self.shared.call(space, name, key, draw.choice(interfaces_for(look, space)), look))
         if waits:
-            self.house.run(self.house.pass_time())
+            self.shared.run(self.shared.pass_time())
 
 
 class KeysWithFields(Seeded):
     """After a flush, the keys are as if the outbox's calls had been made directly, in order, at their delivery."""
 
-    def __init__(self, house: SharedCluster, directory: Path) -> None:
+    def __init__(self, shared: SharedCluster, directory: Path) -> None:
         super().__init__()
-        self.house, self.name, self.keys = house, house.new_name(), {kind: Key() for kind in TYPES}
-        self.client = house.run(house.cluster.client(serializer="json"))
-        self.direct = [self.client, house.worker.namespace(serializer="json")]
+        self.shared, self.name, self.keys = shared, shared.new_name(), {kind: Key() for kind in TYPES}
+        self.client = shared.run(shared.cluster.client(serializer="json"))
+        self.direct = [self.client, shared.worker.namespace(serializer="json")]
         self.outbox = self.client.outbox(directory / self.name, durability="process")
         self.rival = OutboxFile(str(directory / self.name))
 
     def teardown(self) -> None:
-        self.house.run(self.client.close())
+        self.shared.run(self.client.close())
 
     @rule(number=st.integers(), is_overlapping=st.booleans())
     def call(self, number: int, is_overlapping: bool) -> None:
         draw = self.draw_from(number)
-        self.house.run(self._deliver(draw, is_overlapping))
-        self.house.run(self._compare(draw))
+        self.shared.run(self._deliver(draw, is_overlapping))
+        self.shared.run(self._compare(draw))
 
     async def _deliver(self, draw: Any, is_overlapping: bool) -> None:
         finish = Round.finish
@@ -84,14 +84,14 @@ class KeysWithFields(Seeded):
             patch.undo()
             self._apply(waiting)
             waiting[:] = await self._change(self.outbox, draw, TYPES)
-            await self.house.pass_time()
-            await self.house.set_clocks(*self.keys.values())
+            await self.shared.pass_time()
+            await self.shared.set_clocks(*self.keys.values())
             await finish(round_)
 
         with self.rival.turn() as is_held:
             assert is_held
             waiting = await self._change(self.outbox, draw, TYPES * 3)
-            await self.house.set_clocks(*self.keys.values())
+            await self.shared.set_clocks(*self.keys.values())
             self._apply(await self._change(draw.choice(self.direct), draw, draw.sample(TYPES, 1)))
         with pytest.MonkeyPatch.context() as patch:
             if is_overlapping:
@@ -102,7 +102,7 @@ class KeysWithFields(Seeded):
 
     async def _compare(self, draw: Any) -> None:
         for kind, key in self.keys.items():
-            await self.house.set_clocks(key)
+            await self.shared.set_clocks(key)
             handle = self._handle(draw.choice(self.direct), kind, None)
             if kind == "set_":
                 found = dict.fromkeys(await handle.members(), True)
@@ -114,10 +114,10 @@ class KeysWithFields(Seeded):
                 await handle.delete()
                 key.delete()
 
-    async def _change(self, door: Any, draw: Any, kinds: Any) -> list[Any]:
+    async def _change(self, interface: Any, draw: Any, kinds: Any) -> list[Any]:
         calls = [(kind, draw.choice("ab"), draw.randrange(3), draw.choice((SHORT_S, *TTLS))) for kind in kinds]
         for kind, name, number, ttl in calls:
-            handle = self._handle(door, kind, ttl)
+            handle = self._handle(interface, kind, ttl)
             if kind == "counter":
                 await handle.add(number + 1)
             elif kind == "siblings":
@@ -132,16 +132,18 @@ class KeysWithFields(Seeded):
         for call in calls:
             self.keys[call[0]].change_field(*call)
 
-    def _handle(self, door: Any, kind: str, ttl: int | None) -> Any:
-        return getattr(door, kind)(self.name, ttl=ttl, **{"merge": partial(reduce, or_)} if kind == "siblings" else {})
+    def _handle(self, interface: Any, kind: str, ttl: int | None) -> Any:
+        return getattr(interface, kind)(
+            self.name, ttl=ttl, **{"merge": partial(reduce, or_)} if kind == "siblings" else {}
+        )
 
 
 @pytest.mark.parametrize("machine", [PlainKeys, KeysWithFields])
 @pytest.mark.parametrize("count", [3, pytest.param(30, marks=pytest.mark.slow)])
-def test_a_call_means_the_same_through_each_door(
-    house: SharedCluster, tmp_path: Path, machine: Any, count: int
+def test_a_call_means_the_same_through_each_interface(
+    shared: SharedCluster, tmp_path: Path, machine: Any, count: int
 ) -> None:
     limits = settings(
         max_examples=count, stateful_step_count=5, phases=[Phase.generate], suppress_health_check=list(HealthCheck)
     )
-    run_state_machine_as_test(seed(count)(lambda: machine(house, tmp_path)), settings=limits)
+    run_state_machine_as_test(seed(count)(lambda: machine(shared, tmp_path)), settings=limits)
