@@ -114,7 +114,7 @@ class Plan:
     #: The time of the program's own code in a call, and the time to live of its values.
     work_s: float = 0
     ttl_s: float = 1
-    #: "eager" tasks take their first step when they are created, and "lazy" ones in the loop's next turn.
+    #: "eager" tasks take their first step when they are created, and "lazy" ones in the next loop iteration.
     task_start: str = "lazy"
 
     def duration_us(self, draw: random.Random) -> int:

@@ -34,7 +34,7 @@ def run_seed(
 ) -> Result:
     """Run one seed, and return its violations and verdicts. Call this outside any event loop.
 
-    By default, the seed chooses the workload too. `mutant` names a fault to put in. `show` gets each event as a line.
+    By default, the seed chooses the workload too. `mutant` names a bug to put in. `show` gets each event as a line.
     `settings` replace those of the seed's `Plan`. The run ends soon after the first violation.
     """
     result = Result(seed, workload or workload_of(seed), mutant, settings=settings)

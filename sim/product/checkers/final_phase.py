@@ -1,4 +1,9 @@
-"""The end of each run: once the nodes have repaired each other, every key can be read and written with f nodes down."""
+"""Checks at the end of a simulated run that its faults have left no key unusable.
+
+A key can be damaged so that it works only while all nodes are up, which ordinary calls would not show. So this check
+lets the nodes repair each other, and then stops one node, the most that the cluster tolerates. Every stored key must
+then be readable and writable.
+"""
 
 from __future__ import annotations
 
@@ -54,9 +59,9 @@ def _is_repaired(cluster: Cluster) -> bool:
     def is_live(header: bytes) -> bool:
         return not (header_is_delete(header) or 0 < header_expires_at(header) < now_us)
 
-    held = {frozenset(header for header in node.exact_entries.values() if is_live(header)) for node in cluster.nodes}
+    stored = {frozenset(header for header in node.exact_entries.values() if is_live(header)) for node in cluster.nodes}
     latest = cluster.signed.configuration
-    return len(held) == 1 and all(node.is_recovered and node.node.configuration == latest for node in cluster.nodes)
+    return len(stored) == 1 and all(node.is_recovered and node.node.configuration == latest for node in cluster.nodes)
 
 
 async def _unwritable(cluster: Cluster, slots: list[bytes]) -> list[tuple[bytes, str]]:

@@ -1,6 +1,8 @@
-"""Records the calls on a group of keys, and checks that they are linearizable against the model.
+"""Checks that concurrent Redis commands behaved as if one server had run them one at a time (linearizability).
 
-The search is that of Wing & Gong, with Lowe's cache of visited states (see sim/checkers/linearizability.py).
+`History` sends commands and records their times and replies. It then searches for an order in which redis_model.py
+gives the same replies. The search is that of Wing & Gong, with Lowe's cache of visited states (see
+sim/checkers/linearizability.py).
 
 Clocks differ, so expiry is not one moment. A call may see a key as expired if it ends after the earliest such moment,
 and as live if it begins before the latest. A call that changes nothing leaves that choice open for the next call.

@@ -1,4 +1,8 @@
-"""Runs atomic Redis commands on records in a dict, without a cluster: `InMemory().run("lpush", "k", 1)`."""
+"""Runs the gateway's real code for atomic Redis commands without a cluster: `InMemory().run("lpush", "k", 1)`.
+
+The stored records are in a dict, and commands run one at a time. So a test can try a command quickly. A checker can
+also replay commands in order, and compare the replies with those that a cluster gave.
+"""
 
 from __future__ import annotations
 
@@ -47,13 +51,13 @@ class InMemory:
         self._seed = 0
 
     def run(self, *words: object) -> Any:
-        """Return the reply to a command. If the command raises Fault or Blocked, return that exception."""
+        """Return the reply to a command. If the command raises ErrorReply or Blocked, return that exception."""
         arguments = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         command = find(arguments[0])
         if command is None or command.atomic is None:
             return unknown_command(arguments)
-        if fault := command.check(arguments):
-            return fault
+        if error_reply := command.check(arguments):
+            return error_reply
         now_us = self.now_ms * 1000
         snapshot = RecordSnapshot(lambda slot: None)
         snapshot.roots = {slot: root for slot, root in self.roots.items() if not 0 < root.expires_at_us <= now_us}

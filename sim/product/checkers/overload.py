@@ -1,4 +1,9 @@
-"""The promise under overload, judged only by the outcomes of the calls."""
+"""Checks that an overloaded cluster keeps doing useful work, and recovers when the load falls.
+
+The checks see only the times and outcomes of calls, as a user would. Throughput must stay near the capacity, few calls
+may end with an unknown outcome, and a refused write must have no effect. Each check returns the problem as text, or an
+empty string.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Checks the stored pages: each root has all its pages, and pages without a root go in the end."""
+"""Checks that crashes of Redis gateways neither damage large values nor leak their storage.
+
+A large value is stored in pieces: a *root* record under its key, and the *pages* that the root points to. Each root
+must have all its pages. Pages that no root points to must be deleted in the end, by the gateways' background sweeps.
+"""
 
 from __future__ import annotations
 

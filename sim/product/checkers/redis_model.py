@@ -1,4 +1,8 @@
-"""A plain model of the Redis commands that the workloads send. It shares no code with the gateway."""
+"""Tells a checker which reply a Redis command should get, and how the command should change its keys.
+
+This is a small Redis on a dict, with only the commands that the simulated users send. It shares no code with the
+product's Redis gateway, so a bug there cannot hide by occurring here too. Streams are in stream_model.py.
+"""
 
 from __future__ import annotations
 

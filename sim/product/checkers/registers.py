@@ -1,6 +1,8 @@
-"""Checks *regular registers*: a read returns the last completed write, or a write that overlaps the read.
+"""Checks that reads are fresh enough, for data such as a map's fields, which does not promise linearizability.
 
-This is the promise for data that is not exact, such as the fields of a map. Each register begins as None.
+Each such value must be a *regular register*: a read returns the last completed write, or a write that overlaps the
+read. `Registers` records when each write and read began and ended, and finds a read that breaks this rule. Each
+register begins as None.
 """
 
 from __future__ import annotations

@@ -34,8 +34,8 @@ class ProgramProcess(Process):
         self.spent_us = self.ahead_us = self.ahead_us + round(duration_s * 1e6)
         self.is_paused = self.ahead_us > 0
 
-    def _turn(self, _first: None, _second: None) -> None:
-        super()._turn(None, None)
+    def _iterate(self, _first: None, _second: None) -> None:
+        super()._iterate(None, None)
         if blocked_us := self.ahead_us:
             self.spent_us = self.ahead_us = 0
             self.world.at(self.world.now_us + blocked_us, self._resume)

@@ -13,8 +13,8 @@ from quorumcache.errors import OutcomeUnknown, Unavailable
 from sim.product.plan import CLOCK_SKEW_US
 
 SKEW_S: Final = CLOCK_SKEW_US / 1e6
-#: The round trips to join a line, and to be called.
-LINE_TRIPS: Final = 2
+#: The round trips to join the queue of an exact key, and to be called.
+QUEUE_TRIPS: Final = 2
 #: A client has so many operations in flight at least. Further ones may wait for them.
 WINDOW_PLACES: Final = 256
 
@@ -92,7 +92,7 @@ def delays(calls: Sequence[Call], trip_s: float, now_s: float) -> Iterator[str]:
         ahead = _ahead_of(call, calls, allowed_s, trip_s)
         if ahead:  # The first attempt may be lost, so the call needs a turn too.
             turns = [*ahead, call] if call.takes_turns else [call]
-            allowed_s += sum(each.alone_s(trip_s) + LINE_TRIPS * trip_s for each in turns)
+            allowed_s += sum(each.alone_s(trip_s) + QUEUE_TRIPS * trip_s for each in turns)
         if took_s > allowed_s:
             verb = "takes" if call.ended_s <= now_s else "still waits after"
             yield f"{call} {verb} {took_s:.3f} s, and may take {allowed_s:.3f} s with {len(ahead)} calls ahead"
@@ -110,7 +110,7 @@ def _ahead_of(call: Call, calls: Sequence[Call], attempt_s: float, trip_s: float
 
     Clients take turns. So for each earlier call of the same client, each other client may make one call.
     """
-    joined_s = call.began_s + attempt_s + LINE_TRIPS * trip_s
+    joined_s = call.began_s + attempt_s + QUEUE_TRIPS * trip_s
     rivals = (each for each in calls if each.key == call.key and each is not call)
     # A transaction or a cancelled call tidies up after its end.
     met = [x for x in rivals if x.began_s <= call.ended_s and x.ended_s + x.trips * trip_s >= call.began_s]

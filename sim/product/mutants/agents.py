@@ -1,4 +1,9 @@
-"""Mutants that each fall into one trap of an agent."""
+"""Deliberate bugs (mutants) that test the simulator's checks of agents.
+
+An agent is a local process through which many worker processes share one client. Each mutant removes one precaution
+that this sharing needs. For example, a worker repeats its requests after the agent has crashed, or one worker starves
+the others. The workload `agents` must detect each.
+"""
 
 from __future__ import annotations
 
@@ -36,9 +41,9 @@ def _agent_replaces_blindly(patches: Patches) -> None:
 @add("agent: a worker sends its open requests to the next agent")
 def _worker_sends_again(patches: Patches) -> None:
     def make(lose: Any) -> Any:
-        def lose_and_repeat(self: AgentChannel, line: object) -> None:
+        def lose_and_repeat(self: AgentChannel, connection: object) -> None:
             sent, self._sent = self._sent, {}
-            lose(self, line)
+            lose(self, connection)
             for asked in sent.values():
                 self.ask(*asked)
 

@@ -1,6 +1,8 @@
-"""Faults that the product once had, or could have. Random seeds of the named workload have to find each one.
+"""Lists the deliberate bugs (mutants) that prove that the simulator's checkers can find real ones.
 
-The other arguments of `_mutant` are settings of a `Plan`. A hunt runs only the seeds that draw them.
+A mutant is a function that patches the product for one run. It names a workload, whose random seeds must then find a
+violation. The other arguments of `_mutant` are settings of a `Plan`, and only seeds that choose these settings are
+tried. `PRODUCT_MUTANTS` has the mutants of this module, of the others in this package, and of day/mutants.py.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ from quorumcache.redis_store.structures.long_string import LongString
 from sim.mutants.base import Catalogue, Patches
 from sim.product.day import mutants as day_mutants
 from sim.product.mutants import agents as agent_mutants
-from sim.product.mutants import checkpoints as wear_mutants
+from sim.product.mutants import checkpoints as checkpoint_mutants
 from sim.product.mutants import lasting as lasting_mutants
 from sim.product.mutants import load as load_mutants
 from sim.product.mutants import loaders as loader_mutants
@@ -59,7 +61,7 @@ _CATALOGUE: Final = Catalogue()
 _mutant: Final = _CATALOGUE.add
 PRODUCT_MUTANTS: Final = _CATALOGUE.mutants
 PRODUCT_MUTANTS.update(
-    wear_mutants.catalogue.mutants
+    checkpoint_mutants.catalogue.mutants
     | lasting_mutants.catalogue.mutants
     | agent_mutants.catalogue.mutants
     | day_mutants.catalogue.mutants

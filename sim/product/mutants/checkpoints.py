@@ -1,4 +1,10 @@
-"""Mutants of the rules of checkpoints, expiring members and revoked fields (§6), and of `keep-data` for shared keys."""
+"""Deliberate bugs (mutants) that test the simulator's checks of counters, sets, maps and siblings.
+
+Such a key is stored as many entries, its *fields*. Nodes free the obsolete fields by agreeing on a summary, a
+*checkpoint*. Each mutant breaks one rule for checkpoints, for members that expire, or for the fields of a revoked
+writer. That includes the command `keep-data`, which preserves such a writer's data. Each mutant names the workload that
+must detect it (§6).
+"""
 
 from __future__ import annotations
 
@@ -15,7 +21,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import TIME_US_MAX, header_time, header_writer
 from quorumcache.core.node.handlers.fields import checkpoints
 from quorumcache.core.node.store.fields import key as field_keys
-from quorumcache.core.node.store.fields import large_checkpoints as large_keys
+from quorumcache.core.node.store.fields import large_checkpoints
 from quorumcache.core.node.store.fields.checkpoint_state import Rounds
 from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.store.fields.large_checkpoints import Sweep, take_piece
@@ -64,7 +70,7 @@ def _draft_ends_early(patches: Patches) -> None:
         items.clear()
         return piece
 
-    patches.set(large_keys, "take_piece", first_piece)
+    patches.set(large_checkpoints, "take_piece", first_piece)
 
 
 @add("6, checkpoints: a node that works in pieces drops listed fields too")
@@ -149,7 +155,7 @@ def _compacted_share_kept(patches: Patches) -> None:
 @add("6, revoked fields: nodes drop a whole key with any entry of a revoked writer", workload="cheat")
 def _revocation_drops_shared_key(patches: Patches) -> None:
     def uncounted(old: Slots, after: Configuration, counting: object) -> dict[bytes, None]:
-        theirs = (slot for slot, held in old.current.items() if after.is_revoked(header_writer(held.header)))
+        theirs = (slot for slot, entry in old.current.items() if after.is_revoked(header_writer(entry.header)))
         return dict.fromkeys(map(old.place_of, theirs))
 
     patches.set(epoch_state, "_uncounted", uncounted)

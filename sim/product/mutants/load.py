@@ -1,4 +1,9 @@
-"""Mutants of the control of load (§14b)."""
+"""Deliberate bugs (mutants) that test the simulator's checks of overload.
+
+A client protects busy nodes: it batches calls, limits those in flight, and refuses calls that have queued for too long.
+Each mutant breaks one such rule, or the estimate of the nodes' delay behind them. The workload `peaks` must detect each
+(§14b).
+"""
 
 from __future__ import annotations
 

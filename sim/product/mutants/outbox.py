@@ -1,6 +1,8 @@
-"""Mutants of the rules in docs/internals/outbox.md. Each counts a change twice, or loses one.
+"""Deliberate bugs (mutants) that test the simulator's checks of the outbox.
 
-The scripts of workloads/outbox_scripts.py catch them with any seed.
+An outbox is a file in which a client queues changes, and from which it delivers each exactly once. Each mutant breaks a
+rule of docs/internals/outbox.md, so that a change counts twice or is lost. The scripts of workloads/outbox_scripts.py
+catch them with any seed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Mutants of the rules that keep a revocation, a rotation or a deletion from blocking keys."""
+"""Deliberate bugs (mutants) that test the simulator's checks of writers that lose their access.
+
+An administrator may revoke or replace a writer's signing key while that writer is in the middle of a call. Its
+unfinished writes and deletions must not block any key, and its revoked values must not be shown. Each mutant breaks one
+rule for this, and names the workload that must detect it.
+"""
 
 from __future__ import annotations
 
@@ -35,13 +40,13 @@ def _reaped_key_blocks_read(patches: Patches) -> None:
 @add("9, former keys 9: a former writer's young end needs holders", workload="interrupted")
 def _young_end_refused(patches: Patches) -> None:
     patches.wrap(
-        commit, "_needs_holders", lambda needs: lambda node, header, held, _: needs(node, header, held, 1 << 62)
+        commit, "_needs_holders", lambda needs: lambda node, header, stored, _: needs(node, header, stored, 1 << 62)
     )
 
 
 @add("9, former keys 9: a former writer's end stays young for ever", workload="leaver")
 def _old_end_taken(patches: Patches) -> None:
-    patches.wrap(commit, "_needs_holders", lambda needs: lambda node, header, held, _: needs(node, header, held, 0))
+    patches.wrap(commit, "_needs_holders", lambda needs: lambda node, header, stored, _: needs(node, header, stored, 0))
 
 
 @add("8, rule 15: no node asks for the end of a key that it has granted", workload="interrupted")

@@ -1,4 +1,9 @@
-"""Mutants of `verify=True` (§4, verified reads)."""
+"""Deliberate bugs (mutants) that test the simulator's checks of clients with `verify=True`.
+
+Such a client checks the writer's signature on all that it reads, so it shows no forged value even if all nodes lie.
+Each mutant leaves out one of its checks. The workload `takeover`, in which all nodes lie together, must detect each
+(§4, verified reads).
+"""
 
 from __future__ import annotations
 

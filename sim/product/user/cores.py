@@ -42,9 +42,9 @@ class CoreProcess(Process):
             self.cores = None
         super().end()
 
-    def _ask_for_turn(self) -> None:
+    def _schedule_iteration(self) -> None:
         if self.cores is None:
-            super()._ask_for_turn()
+            super()._schedule_iteration()
             return
         while self._ready and not self.is_stopped:
             self.cores.put(self, self._ready.popleft())

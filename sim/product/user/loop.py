@@ -64,7 +64,7 @@ class ProgramLoop(IdlingProcess):
         #: The `Pool` of each executor in each process.
         self.pools: dict[tuple[object, Life | None], Any] = {}
         self._default_executor: object = None
-        self.turns_count = 0
+        self.iterations_count = 0
         #: The first thing that could not be simulated. It ends the run, even if the program catches it.
         self.refusal: Exception | None = None
         #: Called before the program can see a later time.
@@ -111,7 +111,7 @@ class ProgramLoop(IdlingProcess):
         if not (life.is_dead or self.is_over):
             life.is_dead = True
             self._dead += filter(_is_dead, self._ready)
-            # A turn may be under way, which has counted the callbacks. So each dead one leaves an empty one behind.
+            # A running loop iteration has counted the callbacks. So each dead one leaves an empty one behind.
             nothing = asyncio.Handle(bool, (), self, Context())
             left = [nothing if _is_dead(handle) else handle for handle in self._ready]
             self._ready.clear()
@@ -170,7 +170,7 @@ class ProgramLoop(IdlingProcess):
             self._enqueue(handle)
             return
         self.on_time()
-        self.turns_count += 1
+        self.iterations_count += 1
         super().run_callback(handle)
 
     def end(self) -> None:
@@ -200,10 +200,10 @@ class ProgramLoop(IdlingProcess):
         else:
             super()._enqueue(handle)
 
-    def _turn(self, _first: None, _second: None) -> None:
+    def _iterate(self, _first: None, _second: None) -> None:
         self.on_time()
-        self.turns_count += 1
-        super()._turn(None, None)
+        self.iterations_count += 1
+        super()._iterate(None, None)
 
 
 def _is_dead(handle: asyncio.Handle) -> bool:

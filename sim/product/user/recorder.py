@@ -89,7 +89,7 @@ class Recorder:
             has_field_ended = isinstance(outcome, o.Failed) and outcome.reason is o.Reason.FIELD_ENDED
             for _, caller in [] if has_field_ended and not token._is_retry else token._sent:
                 self._end(caller, outcome)
-        # The door wraps some tokens.
+        # The driver's request handlers wrap some tokens.
         op = self._open.pop(token, None) or self._open.pop(getattr(token, "_token", None), None)
         if op is None:
             return

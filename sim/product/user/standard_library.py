@@ -169,9 +169,9 @@ def _watchdog(loop: ProgramLoop) -> Iterator[None]:
 
     def look(*_arguments: object) -> None:
         nonlocal seen_count
-        if seen_count == loop.turns_count and program_loop():
+        if seen_count == loop.iterations_count and program_loop():
             loop.refuse(f"code that runs for {threads.BLOCKED_S_MAX:g} s without an await, while the clock stands")
-        seen_count = loop.turns_count
+        seen_count = loop.iterations_count
 
     handler = signal.signal(signal.SIGVTALRM, look)
     timer = signal.setitimer(signal.ITIMER_VIRTUAL, threads.BLOCKED_S_MAX, threads.BLOCKED_S_MAX)

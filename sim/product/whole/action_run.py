@@ -1,4 +1,9 @@
-"""A *turn* is one run of an action. It draws the arguments, and notes the steps for the model."""
+"""Lets a simulated user call the client with random arguments, and records the results so that they can be checked.
+
+An *action* is a function that uses the client in one way, such as a `set` or a transaction. Each time it runs, it gets
+a new `ActionRun`. That object chooses the keys, values and times to live. It also notes each read and write as a
+*step*. Afterwards, model.py searches for an order of all steps that explains the results.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +56,7 @@ def has(content: object) -> Condition:
 
 
 class ActionRun:
-    """`key` is the key for a simple call, and `keys` are those for a bulk call."""
+    """One run of an action. `key` is the key for a simple call, and `keys` are those for a bulk call."""
 
     def __init__(self, records: Records, program: Program, family: Family, title: str) -> None:
         self.records = records
@@ -61,9 +66,9 @@ class ActionRun:
         self.span = Span(self.now_us)
         (self.key,) = draw.choices(family.keys, (6, 2, 1))
         self.keys = draw.sample(family.keys, draw.choice((0, 1, 2, 2, 2, 3, 3, 3)))
-        #: The time at which the keys were copied, if the turn reads a restored backup.
+        #: The time at which the keys were copied, if the action reads a restored backup.
         self.copied: Span | None = None
-        #: True if nothing fails, and no other turn runs.
+        #: True if nothing fails, and no other action runs.
         self.is_calm = False
         self._writes: list[Step] = []
         self._title = f"{program.process.name} {title} in {family.space}"
@@ -75,7 +80,7 @@ class ActionRun:
 
     @property
     def so_far(self) -> Span:
-        """The time from the turn's start until now."""
+        """The time from the action's start until now."""
         return Span(self.span.start_us, self.now_us)
 
     @property
@@ -85,7 +90,7 @@ class ActionRun:
 
     @property
     def is_unknown(self) -> bool:
-        """Whether one of the turn's writes has no known outcome."""
+        """Whether one of the action's writes has no known outcome."""
         return any(step.effects and not step.is_certain for step in self._writes)
 
     # --- arguments ---
@@ -136,7 +141,7 @@ class ActionRun:
         return text
 
     def expect(self, is_right: object, text: str) -> None:
-        """Give a verdict that needs no model. `text` describes the fault."""
+        """Give a verdict that needs no model. `text` describes the violation."""
         self.records.expect(is_right, f"{self._title}: {text}")
 
     def saw(self, key: Key, result: object, condition: Condition | None = None) -> Step:
@@ -162,7 +167,7 @@ class ActionRun:
         return self.saw(key, f"existence {exists}", lambda value: exists == (value is not None))
 
     def may(self, key: Key, text: str, effect: Effect, names: tuple[Any, ...] = (), *, is_news: bool = False) -> Step:
-        """Note a write that may happen at any time from the turn's start on."""
+        """Note a write that may happen at any time from the action's start on."""
         text = self.tell(f"{key.name} {text}")
         step = Step(text, Span(self.span.start_us), {}, {key.name: effect}, is_certain=False)
         key.steps.append(step)

@@ -140,8 +140,8 @@ class Administrator:
         for family in families * 3:
             await self._users.insist(_WRITES.get(family.space, values.set_value), family, program=guest)
         guest.process.kill()
-        t = ActionRun(records, guest, Family("all namespaces", 0), "revocation")
-        with t.writing({key: t.may(key, "is revoked", _revoked(each)) for each in families for key in each.keys}):
+        run = ActionRun(records, guest, Family("all namespaces", 0), "revocation")
+        with run.writing({key: run.may(key, "is revoked", _revoked(each)) for each in families for key in each.keys}):
             await self._change(amend.revoke_writer, "guest")
         await self._stage.healed()
         for family in families:
@@ -161,8 +161,8 @@ class Administrator:
         await asyncio.gather(take_part(), *(users.insist(_WRITES[space], family, key) for key in family.keys))
         calls = [self._stage.spawn(take_part()), self._stage.spawn(users.rush())]
         await asyncio.sleep(self._draw.uniform(0, 8 * self._stage.plan.latency_us / 1e6))
-        t = ActionRun(records, partner, family, "revocation")
-        with t.writing({key: collections.revoke_partner(t, key) for key in family.keys}):
+        run = ActionRun(records, partner, family, "revocation")
+        with run.writing({key: collections.revoke_partner(run, key) for key in family.keys}):
             await self._cluster.change(lambda last: amend.revoke_writer(last, name))
         await asyncio.gather(*calls)
         partner.process.kill()
@@ -194,7 +194,7 @@ class Administrator:
 
         await self._change(amend.add_namespace, space)
         await self._expect("app", space.name, lambda client: holder(client).set("old", b"old"), None)
-        stored = {slot: held for node in self._cluster.nodes for slot, held in node.node.slots}
+        stored = {slot: entry for node in self._cluster.nodes for slot, entry in node.node.slots}
         entries = [stored[slot].entry() for slot in sorted(stored) if slot_parts(slot)[0] == space.name.encode()]
         await self._change(amend.remove_namespace, space.name)
         await self._change(amend.add_namespace, space)
@@ -244,12 +244,12 @@ class Administrator:
     ) -> None:
         """Check the result of a call in a new program."""
 
-        async def probe(t: ActionRun) -> None:
+        async def probe(run: ActionRun) -> None:
             try:
-                result = await call(t.client)
+                result = await call(run.client)
             except PermissionDenied:
                 result = _DENIED
-            t.expect(result == right, f"{writer} gets {result!r}, and not {right!r}")
+            run.expect(result == right, f"{writer} gets {result!r}, and not {right!r}")
 
         program = Program(self._records, writer, self._cluster)  # It has the new cluster file, unlike a running agent.
         await self._users.insist(probe, Family(space, 0), program=program)

@@ -25,20 +25,22 @@ def _demand(is_done: object, text: str) -> None:
 
 
 @ACTIONS.on(*VALUES, weight=0)
-async def _load_once(t: ActionRun) -> None:
-    content, loads = b"<%d>" % next(t.records.numbers), list[int]()
+async def _load_once(run: ActionRun) -> None:
+    content, loads = b"<%d>" % next(run.records.numbers), list[int]()
 
     def loader() -> bytes:
-        loads.append(t.now_us)
+        loads.append(run.now_us)
         _demand(len(loads) == 1, "the loader runs again, and no stale value stands in")
-        put(t, t.key, content, Life(Span(t.now_us, t.now_us), _TTL_S, 1))
+        put(run, run.key, content, Life(Span(run.now_us, run.now_us), _TTL_S, 1))
         return content
 
     async def get() -> None:
-        _demand(await t.client.get_or_set(t.key.name, loader, _TTL_S, stale=1, eagerness=0) == content, "other value")
+        _demand(
+            await run.client.get_or_set(run.key.name, loader, _TTL_S, stale=1, eagerness=0) == content, "other value"
+        )
 
-    with t.writing(put(t, t.key, MISSING)):
-        await t.client.delete(t.key.name)
+    with run.writing(put(run, run.key, MISSING)):
+        await run.client.delete(run.key.name)
     await asyncio.gather(get(), get())
     await get()
     _demand(len(loads) == 1, "the result is not kept")
@@ -48,29 +50,29 @@ async def _load_once(t: ActionRun) -> None:
 
 
 @ACTIONS.on(*VALUES, weight=0)
-async def _report_without_gap(t: ActionRun) -> None:
-    content, name = b"<%d>" % next(t.records.numbers), t.key.name
+async def _report_without_gap(run: ActionRun) -> None:
+    content, name = b"<%d>" % next(run.records.numbers), run.key.name
 
     async def next_is(*right: object) -> None:
         change = await watch.next(1)
         found = isinstance(change, Change) and (change.deleted, change.value, change.writer, change.expired)
         _demand(found == right, f"the watch reports {change}")
 
-    async with t.client.watch(key=name, values=True, interval=0.01, expired=True) as watch:
-        with t.writing(put(t, t.key, MISSING)):
-            await t.client.delete(name)
-        await next_is(True, None, t.client.writer, False)
-        with t.writing(put(t, t.key, content, Life(t.span, _TTL_S))):
-            await t.client.set(name, content, ttl=_TTL_S)
-        await next_is(False, content, t.client.writer, False)
+    async with run.client.watch(key=name, values=True, interval=0.01, expired=True) as watch:
+        with run.writing(put(run, run.key, MISSING)):
+            await run.client.delete(name)
+        await next_is(True, None, run.client.writer, False)
+        with run.writing(put(run, run.key, content, Life(run.span, _TTL_S))):
+            await run.client.set(name, content, ttl=_TTL_S)
+        await next_is(False, content, run.client.writer, False)
         await next_is(True, None, None, True)
 
 
 @ACTIONS.on("locks", weight=0)
-async def _renew_and_release(t: ActionRun) -> None:
+async def _renew_and_release(run: ActionRun) -> None:
     try:
-        async with t.client.lock("renewed", _TTL_S, renew=True):
+        async with run.client.lock("renewed", _TTL_S, renew=True):
             await asyncio.sleep(3 * _TTL_S)
     except LockLost:
         _demand(False, "the lock is not renewed")
-    await t.client.lock("renewed", _TTL_S, wait=0).acquire()
+    await run.client.lock("renewed", _TTL_S, wait=0).acquire()

@@ -21,30 +21,30 @@ _SAMPLES: Final[dict[Any, tuple[Any, ...]]] = {
 
 
 @ACTIONS.on(*VALUES, weight=0.2)
-async def _check_arguments(t: ActionRun) -> None:
-    client = t.client
+async def _check_arguments(run: ActionRun) -> None:
+    client = run.client
     client.check("k" * _KEY_BYTES_MAX, b"", ttl=1e-6)
     wrong: dict[str, Callable[[], None]] = {
         "an empty key": lambda: client.check_key(""),
         "a long key": lambda: client.check_key("é" * (_KEY_BYTES_MAX // 2) + "k"),
         "text as bytes": lambda: client.check("k", "text"),
-        "a wrong ttl": lambda: client.check_ttl(t.draw.choice((0, -1, math.nan, 1e30, "soon"))),
+        "a wrong ttl": lambda: client.check_ttl(run.draw.choice((0, -1, math.nan, 1e30, "soon"))),
     }
     for text, call in wrong.items():
         try:
             call()
         except Misuse:
             continue
-        t.expect(False, f"it accepts {text}")
+        run.expect(False, f"it accepts {text}")
 
 
 @ACTIONS.on("default", weight=0.2)
-async def _visit(t: ActionRun) -> None:
+async def _visit(run: ActionRun) -> None:
     """Connect, store an object under the longest key, and close."""
-    serializer, key = t.draw.choice(list(_SAMPLES)), str(next(t.records.numbers)).ljust(_KEY_BYTES_MAX)
-    value = t.draw.choice(_SAMPLES[serializer])
-    async with await t.program.connect() as connected:
+    serializer, key = run.draw.choice(list(_SAMPLES)), str(next(run.records.numbers)).ljust(_KEY_BYTES_MAX)
+    value = run.draw.choice(_SAMPLES[serializer])
+    async with await run.program.connect() as connected:
         client = connected.within("locks").namespace(serializer=serializer)
         await client.set(key, value)
         found = await client.get(key, MISSING)
-    t.expect(repr(found) == repr(value), f"{serializer} turns {value!r} into {found!r}")
+    run.expect(repr(found) == repr(value), f"{serializer} turns {value!r} into {found!r}")

@@ -36,53 +36,55 @@ def _adding(by: int, life: Life) -> Effect:
 
 
 @ACTIONS.on("exact", weight=4)
-async def _cas(t: ActionRun) -> None:
-    key, content, (ttl, life) = t.key, t.content(), t.ttl()
-    expected = t.draw.choice([MISSING, *(each for each in key.known[-2:] if each is not None)])
+async def _cas(run: ActionRun) -> None:
+    key, content, (ttl, life) = run.key, run.content(), run.ttl()
+    expected = run.draw.choice([MISSING, *(each for each in key.known[-2:] if each is not None)])
     fits, text = has(expected), f"from {expected!r:.40} to {content!r:.40} for {life.ttl_s}"
-    with t.writing(step := t.may(key, text, lambda old: Value(content, life) if fits(old) else old)):
-        if expected is MISSING and t.flip(0.7):
-            token = await t.client.add(key.name, content, ttl=ttl)
+    with run.writing(step := run.may(key, text, lambda old: Value(content, life) if fits(old) else old)):
+        if expected is MISSING and run.flip(0.7):
+            token = await run.client.add(key.name, content, ttl=ttl)
         else:
-            token = await t.client.cas(key.name, ABSENT if expected is MISSING else expected, content, ttl=ttl)
-    t.found(step, token, lambda old: fits(old) == (token is not None))
+            token = await run.client.cas(key.name, ABSENT if expected is MISSING else expected, content, ttl=ttl)
+    run.found(step, token, lambda old: fits(old) == (token is not None))
     if token is not None:
-        t.expect(all(x < token for span, x in key.tokens if span.end_us < t.span.start_us), "the token does not rise")
+        run.expect(
+            all(x < token for span, x in key.tokens if span.end_us < run.span.start_us), "the token does not rise"
+        )
         step.overwrites = True
         key.tokens.append((step.span, token))
         key.known.append(content)
 
 
 @ACTIONS.on("exact", weight=4)
-async def _incr(t: ActionRun) -> None:
-    by, (ttl, life) = t.draw.choice(_AMOUNTS), t.ttl()
-    t.key = t.draw.choice((t.key, t.family.keys[-1]))  # Few calls put text into that key.
+async def _incr(run: ActionRun) -> None:
+    by, (ttl, life) = run.draw.choice(_AMOUNTS), run.ttl()
+    run.key = run.draw.choice((run.key, run.family.keys[-1]))  # Few calls put text into that key.
     try:
-        with t.writing(step := t.may(t.key, f"+ {by} for {life.ttl_s}", _adding(by, life))):
-            total = await t.client.incr(t.key.name, by, ttl=ttl)
+        with run.writing(step := run.may(run.key, f"+ {by} for {life.ttl_s}", _adding(by, life))):
+            total = await run.client.incr(run.key.name, by, ttl=ttl)
     except InvalidValue:
-        t.saw(t.key, "no integer", lambda value: _number(value) is None)
+        run.saw(run.key, "no integer", lambda value: _number(value) is None)
     else:
-        t.found(step, total, lambda old: _number(old) == total - by)
-        t.key.known.append(b"%d" % total)
+        run.found(step, total, lambda old: _number(old) == total - by)
+        run.key.known.append(b"%d" % total)
 
 
 @ACTIONS.on("exact", weight=1.5)
-async def _append(t: ActionRun) -> None:
-    data = t.content() + b"." if t.flip(0.9) else b""
+async def _append(run: ActionRun) -> None:
+    data = run.content() + b"." if run.flip(0.9) else b""
 
     def effect(old: Value | None) -> Value:
-        return Value(_data(old) + data, old.life if old else t.default_life)
+        return Value(_data(old) + data, old.life if old else run.default_life)
 
-    with t.writing(step := t.may(t.key, f"+ {data!r:.40}", effect)):
-        length = await t.client.append(t.key.name, data)
-    t.found(step, length, lambda old: len(_data(old) + data) == length)
+    with run.writing(step := run.may(run.key, f"+ {data!r:.40}", effect)):
+        length = await run.client.append(run.key.name, data)
+    run.found(step, length, lambda old: len(_data(old) + data) == length)
 
 
 @ACTIONS.on("exact", weight=2)
-async def _update(t: ActionRun) -> None:
-    content, (ttl, life), fails = t.content(), t.ttl(), t.flip(0.1)
-    keeps_life = ttl is None and t.program.ttl_s is None
+async def _update(run: ActionRun) -> None:
+    content, (ttl, life), fails = run.content(), run.ttl(), run.flip(0.1)
+    keeps_life = ttl is None and run.program.ttl_s is None
 
     def function(old: bytes | None) -> bytes:
         if fails:
@@ -90,39 +92,39 @@ async def _update(t: ActionRun) -> None:
         return content + b"/" + (b"none" if old is None else old[:8])
 
     async def slowly(old: bytes | None) -> bytes:
-        await asyncio.sleep(t.draw.uniform(0, 0.02))
+        await asyncio.sleep(run.draw.uniform(0, 0.02))
         return function(old)
 
     def effect(old: Value | None) -> Value | None:
         return old if fails else Value(function(old and old.content), old.life if old and keeps_life else life)
 
     with suppress(_ChangedMind):
-        with t.writing(step := t.may(t.key, f"with {content!r:.40} for {ttl}", effect)):
-            new: object = await t.client.update(t.key.name, slowly if t.flip() else function, ttl=ttl)
-        t.found(step, new, lambda old: not fails and function(old and old.content) == new)
+        with run.writing(step := run.may(run.key, f"with {content!r:.40} for {ttl}", effect)):
+            new: object = await run.client.update(run.key.name, slowly if run.flip() else function, ttl=ttl)
+        run.found(step, new, lambda old: not fails and function(old and old.content) == new)
 
 
 class _Attempt:
     """One run of a transaction's function. It adds each call to the one `step` of the transaction."""
 
-    def __init__(self, t: ActionRun, step: Step, transaction: Transaction) -> None:
-        self._t = t
+    def __init__(self, run: ActionRun, step: Step, transaction: Transaction) -> None:
+        self._run = run
         self._step = step
         self._transaction = transaction
         self._effects: dict[str, Effect] = {}
         step.conditions, step.effects = {}, {}
 
     async def run(self) -> None:
-        t = self._t
+        run = self._run
         calls = (self._get, self._get_many, self._set, self._set, self._set, self._delete, self._incr, self._ttl)
-        for call in t.draw.choices(calls, k=t.draw.randint(1, 5)):
-            await call(t.draw.choice(t.family.keys))
-        if t.flip(0.3):
-            await asyncio.sleep(t.draw.uniform(0, 0.1))
-        if t.flip(0.05):
+        for call in run.draw.choices(calls, k=run.draw.randint(1, 5)):
+            await call(run.draw.choice(run.family.keys))
+        if run.flip(0.3):
+            await asyncio.sleep(run.draw.uniform(0, 0.1))
+        if run.flip(0.05):
             raise _ChangedMind
         self._step.effects = self._effects
-        for key in t.family.keys:
+        for key in run.family.keys:
             if key.name in self._effects:
                 key.writes.append(Write(self._step))
 
@@ -131,18 +133,18 @@ class _Attempt:
         self._saw(key, found, has(found))
 
     async def _get_many(self, _key: Key) -> None:
-        found = await self._transaction.get_many(key.name for key in self._t.keys)
-        for key in self._t.keys:
+        found = await self._transaction.get_many(key.name for key in self._run.keys)
+        for key in self._run.keys:
             self._saw(key, content := found.get(key.name, MISSING), has(content))
 
     async def _set(self, key: Key) -> None:
-        content, (ttl, life) = self._t.content(), self._t.ttl()
-        self._transaction.set(key.name, content, ttl, keep_ttl=(keeps := self._t.flip(0.3)))
+        content, (ttl, life) = self._run.content(), self._run.ttl()
+        self._transaction.set(key.name, content, ttl, keep_ttl=(keeps := self._run.flip(0.3)))
         text = f"= {content!r:.40} for {life.ttl_s}, or as before: {keeps}"
         self._wrote(key, text, lambda old: Value(content, old.life if old and keeps else life))
 
     async def _incr(self, key: Key) -> None:
-        by, (ttl, life) = self._t.draw.choice(_AMOUNTS), self._t.ttl()
+        by, (ttl, life) = self._run.draw.choice(_AMOUNTS), self._run.ttl()
         try:
             total = await self._transaction.incr(key.name, by, ttl=ttl)
         except InvalidValue:
@@ -153,37 +155,37 @@ class _Attempt:
 
     async def _ttl(self, key: Key) -> None:
         left_s = await self._transaction.ttl(key.name)
-        self._saw(key, left_s, self._t.has_left(left_s))
+        self._saw(key, left_s, self._run.has_left(left_s))
 
     async def _delete(self, key: Key) -> None:
         self._transaction.delete(key.name)
         self._wrote(key, "is deleted", lambda old: None)
 
     def _saw(self, key: Key, result: object, condition: Condition) -> None:
-        self._t.tell(f"{key.name} gives {result!r:.40}")
+        self._run.tell(f"{key.name} gives {result!r:.40}")
         earlier: Condition = self._step.conditions.get(key.name, lambda old: True)
         own: Effect = self._effects.get(key.name, lambda old: old)
         self._step.conditions[key.name] = lambda old: earlier(old) and condition(own(old))
 
     def _wrote(self, key: Key, text: str, effect: Effect) -> None:
-        self._t.tell(f"{key.name} {text}")
+        self._run.tell(f"{key.name} {text}")
         own: Effect = self._effects.get(key.name, lambda old: old)
         self._effects[key.name] = lambda old: effect(own(old))
 
 
 @ACTIONS.on("exact", weight=7)
-async def _transact(t: ActionRun) -> None:
+async def _transact(run: ActionRun) -> None:
     attempts: list[Transaction] = []
 
     async def attempt(transaction: Transaction) -> Transaction:
         attempts.append(transaction)
-        await _Attempt(t, step, transaction).run()
+        await _Attempt(run, step, transaction).run()
         return transaction
 
-    with suppress(_ChangedMind), t.writing(step := t.may(t.key, "and others", lambda old: old)):
-        if t.flip():
-            last: Transaction = await t.client.transact(attempt, wait=t.draw.choice((0, 1)))
-            t.expect(last is attempts[-1], "the result is not that of the last attempt")
+    with suppress(_ChangedMind), run.writing(step := run.may(run.key, "and others", lambda old: old)):
+        if run.flip():
+            last: Transaction = await run.client.transact(attempt, wait=run.draw.choice((0, 1)))
+            run.expect(last is attempts[-1], "the result is not that of the last attempt")
         else:
-            async with t.client.transaction() as transaction:
+            async with run.client.transaction() as transaction:
                 await attempt(transaction)

@@ -13,57 +13,59 @@ from sim.product.whole.records import COLLECTIONS, VALUES, Key
 ACTIONS: Final = Actions()
 
 
-def _pattern(t: ActionRun) -> str:
-    return t.family.prefix + t.draw.choice(("*", "a", "a?", "*b", "[a-c]*"))
+def _pattern(run: ActionRun) -> str:
+    return run.family.prefix + run.draw.choice(("*", "a", "a?", "*b", "[a-c]*"))
 
 
-def _matching(t: ActionRun, pattern: str) -> list[Key]:
-    return [key for key in t.records.keys_of(t.family.space) if fnmatchcase(key.name, pattern)]
+def _matching(run: ActionRun, pattern: str) -> list[Key]:
+    return [key for key in run.records.keys_of(run.family.space) if fnmatchcase(key.name, pattern)]
 
 
 @ACTIONS.on(*VALUES, *COLLECTIONS)
-async def _list(t: ActionRun) -> None:
-    pattern = _pattern(t) if t.flip(0.3) else None
-    prefix = "" if pattern else t.draw.choice(("", t.family.prefix, t.key.name))
-    if t.flip():
-        found = [name async for name in t.client.keys(prefix, pattern=pattern)]
+async def _list(run: ActionRun) -> None:
+    pattern = _pattern(run) if run.flip(0.3) else None
+    prefix = "" if pattern else run.draw.choice(("", run.family.prefix, run.key.name))
+    if run.flip():
+        found = [name async for name in run.client.keys(prefix, pattern=pattern)]
     else:
-        found, cursor, limit, epoch = [], None, t.draw.choice((1, 2, 10_000)), t.client.configuration.epoch
+        found, cursor, limit, epoch = [], None, run.draw.choice((1, 2, 10_000)), run.client.configuration.epoch
         while True:
             try:
-                page = await t.client.scan(prefix, limit, cursor, pattern=pattern)
+                page = await run.client.scan(prefix, limit, cursor, pattern=pattern)
             except Misuse:
-                if t.client.configuration.epoch == epoch:
+                if run.client.configuration.epoch == epoch:
                     raise
                 return
-            t.expect(len(page.keys) <= limit, f"a page has more than {limit} keys")
+            run.expect(len(page.keys) <= limit, f"a page has more than {limit} keys")
             found += page.keys
             if (cursor := page.cursor) is None:
                 break
-    keys = _matching(t, pattern or prefix + "*")
-    t.expect(len(found) == sum(key.name in found for key in keys), f"{pattern or prefix!r} gives {found}")
+    keys = _matching(run, pattern or prefix + "*")
+    run.expect(len(found) == sum(key.name in found for key in keys), f"{pattern or prefix!r} gives {found}")
     for key in keys:
-        t.saw_existence(key, key.name in found).sees_stale = True
+        run.saw_existence(key, key.name in found).sees_stale = True
 
 
-async def deleting(t: ActionRun, keys: Sequence[Key], call: Callable[[], Awaitable[int]]) -> None:
+async def deleting(run: ActionRun, keys: Sequence[Key], call: Callable[[], Awaitable[int]]) -> None:
     """Make a call that deletes `keys` and counts them. After any error, some may be deleted."""
-    steps = {key: t.may(key, "is deleted if listed", lambda old: None) for key in keys}
+    steps = {key: run.may(key, "is deleted if listed", lambda old: None) for key in keys}
     for step in steps.values():
         step.sees_stale = True
     deleted = await call()
-    with t.writing(steps):
-        t.expect(deleted <= len(keys), f"it has deleted {deleted} of {len(keys)} keys")
-    if not deleted or (deleted == len(keys) and t.is_calm):
+    with run.writing(steps):
+        run.expect(deleted <= len(keys), f"it has deleted {deleted} of {len(keys)} keys")
+    if not deleted or (deleted == len(keys) and run.is_calm):
         for key in keys:
-            t.saw_existence(key, bool(deleted)).sees_stale = True
+            run.saw_existence(key, bool(deleted)).sees_stale = True
 
 
 @ACTIONS.on(*VALUES, *COLLECTIONS, weight=0.3)
-async def _delete_listed(t: ActionRun) -> None:
-    if t.is_calm and t.flip(0.3):
-        await deleting(t, _matching(t, "*"), t.client.clear)
-    elif t.flip():
-        await deleting(t, _matching(t, t.key.name + "*"), lambda: t.client.delete_prefix(t.either(t.key.name)))
+async def _delete_listed(run: ActionRun) -> None:
+    if run.is_calm and run.flip(0.3):
+        await deleting(run, _matching(run, "*"), run.client.clear)
+    elif run.flip():
+        await deleting(
+            run, _matching(run, run.key.name + "*"), lambda: run.client.delete_prefix(run.either(run.key.name))
+        )
     else:
-        await deleting(t, _matching(t, pattern := _pattern(t)), lambda: t.client.delete_pattern(pattern))
+        await deleting(run, _matching(run, pattern := _pattern(run)), lambda: run.client.delete_pattern(pattern))

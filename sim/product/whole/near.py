@@ -24,54 +24,54 @@ class _Near:
     forgotten_us: dict[Key, int] = field(default_factory=dict)
 
 
-def _near(t: ActionRun) -> _Near:
+def _near(run: ActionRun) -> _Near:
     def make() -> _Near:
-        staleness_s, most = t.draw.choice((0, 0, 0.3, 2)), t.draw.choice((2, 100))
-        cache = t.client.near(staleness=staleness_s, entries_max=most, bytes_max=t.draw.choice((1000, 1 << 20)))
+        staleness_s, most = run.draw.choice((0, 0, 0.3, 2)), run.draw.choice((2, 100))
+        cache = run.client.near(staleness=staleness_s, entries_max=most, bytes_max=run.draw.choice((1000, 1 << 20)))
         return _Near(cache, staleness_s, most)
 
-    return t.program.kept(("near", t.family.space), make)
+    return run.program.kept(("near", run.family.space), make)
 
 
 @ACTIONS.on(*VALUES, weight=7)
-async def _near_get(t: ActionRun) -> None:
-    near, name, keys = _near(t), t.key.name, [t.key]
-    forgotten_us, oldest_us = dict(near.forgotten_us), t.now_us - round(near.staleness_s * 1e6)
-    if t.flip():
-        found = await near.cache.get_many(key.name for key in t.keys)
-        keys = t.keys
-    elif t.flip() and (entry := near.cache.peek(name)):
+async def _near_get(run: ActionRun) -> None:
+    near, name, keys = _near(run), run.key.name, [run.key]
+    forgotten_us, oldest_us = dict(near.forgotten_us), run.now_us - round(near.staleness_s * 1e6)
+    if run.flip():
+        found = await near.cache.get_many(key.name for key in run.keys)
+        keys = run.keys
+    elif run.flip() and (entry := near.cache.peek(name)):
         found = {name: near.cache.value_of(entry, MISSING)}
     else:
         found = {name: await near.cache.get(name, MISSING)}
     for key in keys:
-        t.saw(key, found.get(key.name, MISSING)).span = Span(max(oldest_us, forgotten_us.get(key, 0)), t.now_us)
-    t.expect(near.cache.counts["entries"] <= near.entries_max, f"it has outgrown its bound: {near.cache.counts}")
+        run.saw(key, found.get(key.name, MISSING)).span = Span(max(oldest_us, forgotten_us.get(key, 0)), run.now_us)
+    run.expect(near.cache.counts["entries"] <= near.entries_max, f"it has outgrown its bound: {near.cache.counts}")
 
 
 @ACTIONS.on(*VALUES, weight=3)
-async def _near_write(t: ActionRun) -> None:
-    near, (given, life), is_bulk, deletes = _near(t), t.ttl(), t.flip(0.3), t.flip(0.3)
-    keys, cache, name = t.keys if is_bulk else [t.key], near.cache, t.key.name
-    items: dict[str | bytes, bytes] = {key.name: MISSING if deletes else t.content() for key in keys}
-    with t.writing({key.name: put(t, key, items[key.name], life) for key in keys}):
+async def _near_write(run: ActionRun) -> None:
+    near, (given, life), is_bulk, deletes = _near(run), run.ttl(), run.flip(0.3), run.flip(0.3)
+    keys, cache, name = run.keys if is_bulk else [run.key], near.cache, run.key.name
+    items: dict[str | bytes, bytes] = {key.name: MISSING if deletes else run.content() for key in keys}
+    with run.writing({key.name: put(run, key, items[key.name], life) for key in keys}):
         if deletes:
             await (cache.delete_many(items) if is_bulk else cache.delete(name))
         else:
             await (cache.set_many(items, ttl=given) if is_bulk else cache.set(name, items[name], ttl=given))
-    near.forgotten_us |= dict.fromkeys(keys, t.now_us + 1)
-    if t.flip():
-        await asyncio.sleep(t.draw.uniform(0.001, 0.02))
-        await _near_get(t)
+    near.forgotten_us |= dict.fromkeys(keys, run.now_us + 1)
+    if run.flip():
+        await asyncio.sleep(run.draw.uniform(0.001, 0.02))
+        await _near_get(run)
 
 
 @ACTIONS.on(*VALUES, weight=0.5)
-async def _near_forget(t: ActionRun) -> None:
-    near = _near(t)
-    if t.flip():
-        near.cache.forget(t.key.name)
-    elif t.is_calm:
+async def _near_forget(run: ActionRun) -> None:
+    near = _near(run)
+    if run.flip():
+        near.cache.forget(run.key.name)
+    elif run.is_calm:
         await near.cache.close()
     else:
         near.cache.clear()
-    near.forgotten_us[t.key] = t.now_us
+    near.forgotten_us[run.key] = run.now_us

@@ -123,7 +123,7 @@ class Records:
         return [key for family in self.families if family.space == space for key in family.keys]
 
     def expect(self, is_right: object, text: str, checker: str = "results") -> None:
-        """Give a verdict. `text` describes the fault."""
+        """Give a verdict. `text` describes the violation."""
         self.stage.report.verdict(checker, "" if is_right else text)
 
     def check(self) -> None:

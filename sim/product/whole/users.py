@@ -106,17 +106,17 @@ class Users:
         """Repeat an action until it succeeds. Raises TimeoutError."""
         async with asyncio.timeout(HEALING_S_MAX):
             while True:
-                t = self._turn(act, program or self._pick(), family)
-                t.key, t.copied, t.is_calm = key or t.key, copied, self._stage.is_healed
-                if await self._run(act, t):
+                run = self._new_run(act, program or self._pick(), family)
+                run.key, run.copied, run.is_calm = key or run.key, copied, self._stage.is_healed
+                if await self._perform(act, run):
                     return
                 await asyncio.sleep(0.25)
 
     async def attempt(self, act: Act, family: Family, key: Key, program: Program) -> None:
         """Run an action once. It may fail."""
-        t = self._turn(act, program, family)
-        t.key = key
-        await self._run(act, t)
+        run = self._new_run(act, program, family)
+        run.key = key
+        await self._perform(act, run)
 
     async def _use(self, space: str, acts: Sequence[Act], shared: Program | None) -> None:
         draw = self._draw
@@ -138,27 +138,27 @@ class Users:
     async def _call(self, act: Act, program: Program, family: Family) -> None:
         """Run an action. After a failure, look at what it has left, and let its program go on with the same key."""
         limit_s = log_uniform(self._draw, 0.0001, 0.05) if self._draw.random() < self._danger / 4 else None
-        if await self._run(act, first := self._turn(act, program, family), limit_s):
+        if await self._perform(act, first := self._new_run(act, program, family), limit_s):
             return
         if first.is_unknown:
             await self._inspect(family, is_thorough=True)
         if first.is_unknown and program.is_ready:
-            second = self._turn(act, program, family)
+            second = self._new_run(act, program, family)
             second.key = first.key
-            await self._run(act, second)
+            await self._perform(act, second)
 
     async def _inspect(self, family: Family, *, is_thorough: bool) -> None:
-        """Read keys before the next write hides a fault. The reader has no key, so it ends no transaction."""
+        """Read keys before the next write hides a bug. The reader has no key, so it ends no transaction."""
         read, ttl = _reads_of(family.space)
         for act in (read, read) if is_thorough else (read, ttl):
             calls = []
             for key in family.keys:
                 if key.writes:
-                    t = ActionRun(
+                    run = ActionRun(
                         self.records, self._pick() if _may_commit_late(key) else self._reader, family, "inspection"
                     )
-                    t.key = key
-                    calls.append(self._stage.spawn(self._run(act, t)))
+                    run.key = key
+                    calls.append(self._stage.spawn(self._perform(act, run)))
             if calls:
                 self._calls += calls
                 await asyncio.wait(calls, timeout=self._patience_s)
@@ -166,33 +166,33 @@ class Users:
     def _some(self, acts: Sequence[Act], count: int) -> list[Act]:
         return self._draw.choices(acts, [self._weights[each] for each in acts], k=count)
 
-    def _turn(self, act: Act, program: Program, family: Family) -> ActionRun:
+    def _new_run(self, act: Act, program: Program, family: Family) -> ActionRun:
         family.calls_count += 1
         return ActionRun(self.records, program, family, act.__name__.strip("_"))
 
-    async def _run(self, act: Act, t: ActionRun, limit_s: float | None = None) -> bool:
-        """Run a turn, and cancel it after `limit_s`. Return whether it succeeded."""
+    async def _perform(self, act: Act, run: ActionRun, limit_s: float | None = None) -> bool:
+        """Run an action, and cancel it after `limit_s`. Return whether it succeeded."""
 
         async def work() -> None:
-            t.span.start_us = t.now_us
+            run.span.start_us = run.now_us
             async with asyncio.timeout(limit_s):
-                await act(t)
+                await act(run)
 
         report = self._stage.report
         report.result.counts["calls"] += 1
         overhang_us = 0
         try:
-            await self._stage.run_in(t.program.process, work)
+            await self._stage.run_in(run.program.process, work)
         except Exception as error:  # noqa: BLE001 - any other error is a violation
-            text = t.tell(f"the call of {t.span} on {t.key.name} fails: {error!r}")
-            if not (self._may_raise(t.program, error) or (limit_s and isinstance(error, TimeoutError))):
+            text = run.tell(f"the call of {run.span} on {run.key.name} fails: {error!r}")
+            if not (self._may_raise(run.program, error) or (limit_s and isinstance(error, TimeoutError))):
                 report.bug(text, error)
             if isinstance(error, OutcomeUnknown | TimeoutError):
                 # The write goes on, perhaps behind another one. Its time to live counts from its last attempt.
-                overhang_us = 2 * t.records.cluster.signed.configuration.op_time_us
+                overhang_us = 2 * run.records.cluster.signed.configuration.op_time_us
             return False
         finally:
-            t.span.end_us = t.now_us + overhang_us
+            run.span.end_us = run.now_us + overhang_us
         report.result.counts["replies"] += 1
         return True
 

@@ -22,114 +22,114 @@ def may_have_pages(content: object) -> bool:
     return isinstance(content, bytes) and len(content) > SMALL_BYTES_MAX - _WRAPPING_BYTES
 
 
-def put(t: ActionRun, key: Key, content: bytes | None, life: Life = FOR_EVER) -> Step:
+def put(run: ActionRun, key: Key, content: bytes | None, life: Life = FOR_EVER) -> Step:
     """Note a write of `content`, or a deletion for MISSING."""
     value = None if content is MISSING else Value(content, life)
-    step = t.may(key, f"= {content!r:.40} for {life.ttl_s}", lambda old: value, is_news=not life.is_short)
+    step = run.may(key, f"= {content!r:.40} for {life.ttl_s}", lambda old: value, is_news=not life.is_short)
     step.overwrites = True
     key.known.append(content)
-    t.overwrites(key).append(step)
+    run.overwrites(key).append(step)
     return step
 
 
-def _strictness(t: ActionRun) -> tuple[bool | None, bool]:
+def _strictness(run: ActionRun) -> tuple[bool | None, bool]:
     """Return an argument `strict`, and whether a miss is certain with it."""
-    strict = t.draw.choice((None, None, True, False))
-    return strict, strict is not False or t.is_calm
+    strict = run.draw.choice((None, None, True, False))
+    return strict, strict is not False or run.is_calm
 
 
 @ACTIONS.on(*VALUES, weight=5)
-async def get(t: ActionRun) -> None:
+async def get(run: ActionRun) -> None:
     """Read one value."""
-    strict, is_sure = _strictness(t)
-    if (found := await t.client.get(t.either(t.key.name), MISSING, strict=strict)) is not MISSING or is_sure:
-        t.saw(t.key, found)
+    strict, is_sure = _strictness(run)
+    if (found := await run.client.get(run.either(run.key.name), MISSING, strict=strict)) is not MISSING or is_sure:
+        run.saw(run.key, found)
 
 
 @ACTIONS.on(*VALUES, weight=2)
-async def ttl(t: ActionRun) -> None:
+async def ttl(run: ActionRun) -> None:
     """Read a time to live."""
-    t.saw_ttl(t.key, await t.client.ttl(t.key.name))
+    run.saw_ttl(run.key, await run.client.ttl(run.key.name))
 
 
 @ACTIONS.on(*VALUES, weight=2)
-async def _get_many(t: ActionRun) -> None:
-    strict, is_sure = _strictness(t)
-    keys = {t.either(key.name): key for key in t.keys}
-    found = await t.client.get_many(iter([*keys, *keys]), strict=strict)
-    t.expect(found.keys() <= keys.keys(), f"it gives other keys: {found}")
+async def _get_many(run: ActionRun) -> None:
+    strict, is_sure = _strictness(run)
+    keys = {run.either(key.name): key for key in run.keys}
+    found = await run.client.get_many(iter([*keys, *keys]), strict=strict)
+    run.expect(found.keys() <= keys.keys(), f"it gives other keys: {found}")
     for name, key in keys.items():
         if name in found or is_sure:
-            t.saw(key, found.get(name, MISSING))
+            run.saw(key, found.get(name, MISSING))
 
 
 @ACTIONS.on(*VALUES)
-async def _exists(t: ActionRun) -> None:
-    strict, is_sure = _strictness(t)
-    if (exists := await t.client.exists(t.key.name, strict=strict)) or is_sure:
-        t.saw_existence(t.key, exists)
+async def _exists(run: ActionRun) -> None:
+    strict, is_sure = _strictness(run)
+    if (exists := await run.client.exists(run.key.name, strict=strict)) or is_sure:
+        run.saw_existence(run.key, exists)
 
 
 @ACTIONS.on(*VALUES, weight=0.3)
-async def _prove(t: ActionRun) -> None:
+async def _prove(run: ActionRun) -> None:
     try:
-        found = await t.client.get(t.key.name, with_proof=True)
+        found = await run.client.get(run.key.name, with_proof=True)
     except ConfigurationError:
-        t.expect(t.client.configuration.epoch > 1, "it lacks the only configuration")
+        run.expect(run.client.configuration.epoch > 1, "it lacks the only configuration")
     except InvalidValue:
-        t.saw(t.key, "no proof", lambda value: value is not None and may_have_pages(value.content))
+        run.saw(run.key, "no proof", lambda value: value is not None and may_have_pages(value.content))
     else:
-        t.saw(t.key, found[0] if found else MISSING)
+        run.saw(run.key, found[0] if found else MISSING)
         if found:
             check_proof(found[1])
 
 
 @ACTIONS.on(*VALUES, weight=0.5)
-async def _audit(t: ActionRun) -> None:
-    if isinstance(found := await t.client.read(t.key.name), Found):
-        data = t.client.data_of(t.key.name, found)
-        t.saw(t.key, data, lambda value: value is not None and (value.content or b"") == data).sees_stale = True
+async def _audit(run: ActionRun) -> None:
+    if isinstance(found := await run.client.read(run.key.name), Found):
+        data = run.client.data_of(run.key.name, found)
+        run.saw(run.key, data, lambda value: value is not None and (value.content or b"") == data).sees_stale = True
 
 
 @ACTIONS.on(*VALUES, weight=5)
-async def set_value(t: ActionRun) -> None:
+async def set_value(run: ActionRun) -> None:
     """Write one value."""
-    content, (given, life) = t.content(), t.ttl()
-    with t.writing(put(t, t.key, content, life)):
-        if t.flip(0.8):
-            await t.client.set(t.either(t.key.name), content, ttl=given)
+    content, (given, life) = run.content(), run.ttl()
+    with run.writing(put(run, run.key, content, life)):
+        if run.flip(0.8):
+            await run.client.set(run.either(run.key.name), content, ttl=given)
         else:
-            check_written(await t.client.write(t.key.name, content, ttl=given))
+            check_written(await run.client.write(run.key.name, content, ttl=given))
 
 
 @ACTIONS.on(*VALUES, weight=1.5)
-async def _delete(t: ActionRun) -> None:
-    with t.writing(put(t, t.key, MISSING)):
-        await t.client.delete(t.either(t.key.name))
+async def _delete(run: ActionRun) -> None:
+    with run.writing(put(run, run.key, MISSING)):
+        await run.client.delete(run.either(run.key.name))
 
 
 @ACTIONS.on(*VALUES, weight=1.5)
-async def _set_many(t: ActionRun) -> None:
-    items, (given, life) = {key.name: t.content() for key in t.keys}, t.ttl()
-    with t.writing({key.name: put(t, key, items[key.name], life) for key in t.keys}):
-        await t.client.set_many(items, ttl=given)
+async def _set_many(run: ActionRun) -> None:
+    items, (given, life) = {key.name: run.content() for key in run.keys}, run.ttl()
+    with run.writing({key.name: put(run, key, items[key.name], life) for key in run.keys}):
+        await run.client.set_many(items, ttl=given)
 
 
 @ACTIONS.on(*VALUES, weight=0.5)
-async def _delete_many(t: ActionRun) -> None:
-    with t.writing({key.name: put(t, key, MISSING) for key in t.keys}):
-        await t.client.delete_many(key.name for key in t.keys * 2)
+async def _delete_many(run: ActionRun) -> None:
+    with run.writing({key.name: put(run, key, MISSING) for key in run.keys}):
+        await run.client.delete_many(key.name for key in run.keys * 2)
 
 
 @ACTIONS.on(*VALUES, weight=1.5)
-async def _touch(t: ActionRun) -> None:
-    given, life = t.ttl()
-    with t.writing(step := t.may(t.key, f"lives for {life.ttl_s}", lambda old: old and old._replace(life=life))):
-        existed = await t.client.touch(t.key.name, given)
-    t.found(step, existed, lambda old: existed == (old is not None))
+async def _touch(run: ActionRun) -> None:
+    given, life = run.ttl()
+    with run.writing(step := run.may(run.key, f"lives for {life.ttl_s}", lambda old: old and old._replace(life=life))):
+        existed = await run.client.touch(run.key.name, given)
+    run.found(step, existed, lambda old: existed == (old is not None))
 
 
 @ACTIONS.on(*VALUES)
-async def _sweep(t: ActionRun) -> None:
-    if t.records.large_chance:
-        await t.client.sweep()
+async def _sweep(run: ActionRun) -> None:
+    if run.records.large_chance:
+        await run.client.sweep()

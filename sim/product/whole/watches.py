@@ -25,19 +25,19 @@ class Watcher:
 
     def __init__(self, records: Records, space: str) -> None:
         self._records = records
-        self._t = t = ActionRun(
+        self._run = run = ActionRun(
             records, Program(records, records.draw.choice(("app", None))), records.family(space), "watch"
         )
-        self._only = t.key.name if t.flip(0.2) else None
-        self._prefix = "" if self._only or t.flip(0.7) else t.key.name
-        self._has_values = t.flip()
-        self._has_expiries = t.flip(0.3)
+        self._only = run.key.name if run.flip(0.2) else None
+        self._prefix = "" if self._only or run.flip(0.7) else run.key.name
+        self._has_values = run.flip()
+        self._has_expiries = run.flip(0.3)
         self._began_us = NEVER
         self._gap_us = 0
         #: A key and a field -> when their last change was first reported.
         self._told_us: dict[tuple[object, object], int] = {}
         self._seen: set[object] = set()
-        self._task = t.program.process.create_task(self._follow())
+        self._task = run.program.process.create_task(self._follow())
 
     async def finish(self) -> None:
         """Check that each acknowledged write is followed by a change or a gap, and end the program."""
@@ -48,10 +48,10 @@ class Watcher:
         if self._task.done():
             self._task.result()
         self._records.expect(not missed, f"no report of {[(x.text, x.span) for x in missed[:3]]}", "watches")
-        self._t.program.process.kill()
+        self._run.program.process.kill()
 
     def _keys(self) -> list[Key]:
-        keys = self._records.keys_of(self._t.family.space)
+        keys = self._records.keys_of(self._run.family.space)
         return [key for key in keys if key.name.startswith(self._prefix) and self._only in (None, key.name)]
 
     def _is_missed(self, key: Key, write: Write) -> bool:
@@ -63,10 +63,10 @@ class Watcher:
         return since_us > max(self._began_us, self._gap_us, told_us)
 
     async def _follow(self) -> None:
-        t, token = self._t, None
+        run, token = self._run, None
         while True:
-            interval, times_us = t.draw.choice((0.03, "100ms")), dict[object, int]()
-            watch = t.client.watch(
+            interval, times_us = run.draw.choice((0.03, "100ms")), dict[object, int]()
+            watch = run.client.watch(
                 self._prefix,
                 key=self._only,
                 resume=token,
@@ -76,46 +76,46 @@ class Watcher:
             )
             try:
                 async with watch:
-                    self._began_us, token = min(self._began_us, t.now_us), watch.token
-                    while t.flip(0.9) or not self._records.stage.is_faulty:
-                        if change := await watch.next(t.draw.choice((0.02, 1, None))):
+                    self._began_us, token = min(self._began_us, run.now_us), watch.token
+                    while run.flip(0.9) or not self._records.stage.is_faulty:
+                        if change := await watch.next(run.draw.choice((0.02, 1, None))):
                             self._take(change, times_us)
                         token = watch.token
                     watch.close()
             except Unavailable as error:
-                t.tell(f"it fails: {error!r}")
-            t.tell("it pauses")
-            await asyncio.sleep(t.draw.uniform(0, 0.3))
+                run.tell(f"it fails: {error!r}")
+            run.tell("it pauses")
+            await asyncio.sleep(run.draw.uniform(0, 0.3))
 
     def _take(self, change: Change | Gap, times_us: dict[object, int]) -> None:
-        t, expect = self._t, self._records.expect
+        run, expect = self._run, self._records.expect
         if isinstance(change, Gap):
-            t.tell("a gap")
-            self._gap_us = t.now_us
+            run.tell("a gap")
+            self._gap_us = run.now_us
             return
-        text = t.tell(f"{change.key!s} [{change.field!r}] of {change.time_us}, deleted {change.deleted}")
+        text = run.tell(f"{change.key!s} [{change.field!r}] of {change.time_us}, deleted {change.deleted}")
         key = next((key for key in self._keys() if key.name == change.key), None)
         # A change of any exact key may have ended a map or set that a gateway had moved there.
-        may_be_root = change.deleted and t.family.space in NAMED and self._records.keys_of("exact")
+        may_be_root = change.deleted and run.family.space in NAMED and self._records.keys_of("exact")
         expect((key and key.steps) or may_be_root, f"{text}, but the key is not watched, or was never used", "watches")
         place = change.key, change.field
         if change.time_us is None or (place, change.time_us, change.writer) not in self._seen:
             self._seen.add((place, change.time_us, change.writer))
-            self._told_us[place] = t.now_us
+            self._told_us[place] = run.now_us
         if key and change.expired:
-            step = t.saw(key, MISSING)
-            step.span = step.clock = Span(change.expires_at_us - MARGIN_US, t.now_us)
-            expect(step.span.start_us <= t.now_us, f"{text}, before it has expired", "watches")
+            step = run.saw(key, MISSING)
+            step.span = step.clock = Span(change.expires_at_us - MARGIN_US, run.now_us)
+            expect(step.span.start_us <= run.now_us, f"{text}, before it has expired", "watches")
         if key is None or change.time_us is None:
             return
         if key.space in VALUES:
             expect(change.time_us >= times_us.get(place, 0), f"{text}, after a later change", "watches")
             times_us[place] = change.time_us
         if change.value and key.space in VALUES:
-            step = t.saw(key, change.value)
+            step = run.saw(key, change.value)
         elif change.value and change.field is not None:
-            step = saw_field(t, key, change.field, change.value)
+            step = saw_field(run, key, change.field, change.value)
         else:
             return
         # The value was read after the write, whose stamp may lie ahead of the clocks.
-        step.span = step.clock = Span(change.time_us - OP_TIME_US, t.now_us)
+        step.span = step.clock = Span(change.time_us - OP_TIME_US, run.now_us)

@@ -104,7 +104,7 @@ ONLY_BY_NAME: Final = (
 )
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks", "faulty-day", *WITHOUT_FAULTS)
-#: One seed in so many runs another workload than `whole`. They take turns, and the costly ones get fewer turns.
+#: One seed in so many runs another workload than `whole`. They rotate, and the costly ones come less often.
 _OTHER_EVERY: Final = 5
 _COSTLY: Final = ("full", "peaks")
 #: These reach rules of the core that `whole` rarely does.
@@ -112,10 +112,10 @@ _OF_CORE: Final = ("wear", "former", "skew", "wear", "disks", "wear")
 _REST: Final = [
     name for name, run in WORKLOADS.items() if run is not whole.run and name not in _COSTLY + _OF_CORE + ONLY_BY_NAME
 ]
-_TURNS: Final = [*(*_OF_CORE, *_REST) * 4, *_COSTLY]
+_ROTATION: Final = [*(*_OF_CORE, *_REST) * 4, *_COSTLY]
 
 
 def workload_of(seed: int) -> str:
     """Return the name of the workload that a seed runs by default."""
-    turn, rest = divmod(seed, _OTHER_EVERY)
-    return _TURNS[turn % len(_TURNS)] if rest == _OTHER_EVERY - 1 else "whole"
+    index, rest = divmod(seed, _OTHER_EVERY)
+    return _ROTATION[index % len(_ROTATION)] if rest == _OTHER_EVERY - 1 else "whole"

@@ -99,6 +99,8 @@ async def run(stage: Stage) -> None:
     await stage.healed()
     await asyncio.sleep(10)  # Checkpoints follow.
     await check()
-    held = [entry.header for node in cluster.nodes for entry in node.node.slots.current.values()]
-    left = [raw for raw in held if header_writer(raw) == FastKey(_CHEAT).public and not is_base_slot(header_slot(raw))]
+    stored = [entry.header for node in cluster.nodes for entry in node.node.slots.current.values()]
+    left = [
+        raw for raw in stored if header_writer(raw) == FastKey(_CHEAT).public and not is_base_slot(header_slot(raw))
+    ]
     stage.report.verdict("shared-keys", f"nodes keep {len(left)} revoked fields" if left and waste_min == 1 else "")

@@ -1,4 +1,9 @@
-"""Many separate clients that all make one kind of call."""
+"""Generates the load for simulated tests of overload: many separate clients that all make one kind of call.
+
+A crowd either waits for each reply before the next call, or begins calls at a given rate without waiting. The first way
+measures the cluster's capacity, and the second can exceed it. The time and outcome of each call are recorded for
+checkers/overload.py.
+"""
 
 from __future__ import annotations
 

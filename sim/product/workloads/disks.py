@@ -12,7 +12,7 @@ from sim.product.world.programs import Programs
 from sim.product.world.stage import Stage
 
 _WRITTEN_SPACES: Final = ("default", "exact")
-_TURNS: Final = 3
+_ROLLED_BACK_NODES: Final = 3
 
 
 async def _write(key: str, value: bytes | None, client: Client) -> None:
@@ -30,7 +30,7 @@ async def run(stage: Stage) -> None:
     """Check that no write or deletion is undone, if the operator goes on whenever all nodes say that they are whole."""
     cluster, draw = Cluster(stage), stage.world.random("workload")
     programs = Programs(cluster, lambda client: client)
-    numbers = draw.sample(range(len(cluster.nodes)), _TURNS)
+    numbers = draw.sample(range(len(cluster.nodes)), _ROLLED_BACK_NODES)
     stage.start_faults()
     for key in ("changed", "deleted"):
         await programs.insist(partial(_write, key, b"old"))

@@ -90,24 +90,24 @@ class _Forger:
     def _forge(self, space: str, name: str) -> Entry:
         draw, slot, now_us = self._draw, slot_of(space.encode(), name.encode()), self._cluster.stage.world.now_us
         time_us = draw.choice((self._back_then_us, now_us, now_us, now_us, now_us + _HOUR_US))
-        held = self._cluster.nodes[self.liar - 1].node.slots.current.get(slot)
+        stored = self._cluster.nodes[self.liar - 1].node.slots.current.get(slot)
         if space == "exact":
-            is_first = held is None or held.time_us >= time_us
+            is_first = stored is None or stored.time_us >= time_us
             return self._keys.entry(
-                slot, b"forged", time_us, successor_of(held.header) if held and not is_first else FIRST
+                slot, b"forged", time_us, successor_of(stored.header) if stored and not is_first else FIRST
             )
-        if space == "maps" and held is not None and draw.random() < 0.8:
+        if space == "maps" and stored is not None and draw.random() < 0.8:
             field = field_slot(slot, name_field(draw.choice((b"field", b"other"))))
-            return self._keys.entry(field, b"forged", time_us, generation_of(held.header))
+            return self._keys.entry(field, b"forged", time_us, generation_of(stored.header))
         return self._keys.entry(slot, b"" if space == "maps" else b"forged", time_us)
 
     def check_nodes(self) -> None:
         """Check that no node has a forged entry or lock, and that each has the old keys. The liar has to be gone."""
         for program in self._cluster.nodes:
             slots = program.node.slots
-            held = {each.header for each in slots.current.values()}
-            held |= {each.locked.header for _, each in slots.instances.items() if each.locked}
-            wrong = sorted(map(header_slot, held & self._keys.forged))
+            stored = {each.header for each in slots.current.values()}
+            stored |= {each.locked.header for _, each in slots.instances.items() if each.locked}
+            wrong = sorted(map(header_slot, stored & self._keys.forged))
             wrong += [
                 slot for space in _FORGED_SPACES if (slot := slot_of(space.encode(), b"old")) not in slots.current
             ]

@@ -165,8 +165,8 @@ async def _check_ready(cluster: Cluster, site: _Site) -> None:
         stage.report.verdict("ready", f"the nodes are not ready after {HEALING_S_MAX:g} s")
     stage.report.event("all nodes are ready")
     for node, (space, key) in itertools.product(correct, site.lasting):
-        is_held = slot_of(space.encode(), key.encode()) in node.node.slots.current
-        stage.report.verdict("ready", "" if is_held else f"{node.process.name} is ready without {key} of {space}")
+        is_stored = slot_of(space.encode(), key.encode()) in node.node.slots.current
+        stage.report.verdict("ready", "" if is_stored else f"{node.process.name} is ready without {key} of {space}")
 
 
 async def _fail(cluster: Cluster, number: int, fault: str, duration_us: int) -> None:

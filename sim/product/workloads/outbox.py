@@ -172,9 +172,9 @@ class _Site:
         self.stage.report.event(f"{days} days have passed", "sleeps")
         if days > _MAX_AGE_DAYS:
             self._excuses |= {"undecided", "too old"}
-            await self._wear()
+            await self._cause_checkpoint()
 
-    async def _wear(self) -> None:
+    async def _cause_checkpoint(self) -> None:
         """Leave so many ended fields behind that a checkpoint takes those of the outbox too."""
         operations = self.reader.namespace("counters")._operations
         await asyncio.sleep(5)
@@ -183,8 +183,8 @@ class _Site:
         slots = [field_slot(operations.base_slot(key), field) for key in ("up", "down") for field in fields]
         await operations.run_many([WriteSlot(slot, PUT, details=encode_totals(0, 0)) for slot in slots], is_write=True)
         await asyncio.sleep(6)
-        held = self.cluster.nodes[0].node.slots.current.values()
-        self.stage.report.result.counts["checkpoints"] += sum(is_checkpoint(each.header) for each in held)
+        stored = self.cluster.nodes[0].node.slots.current.values()
+        self.stage.report.result.counts["checkpoints"] += sum(is_checkpoint(each.header) for each in stored)
 
     async def problems(self) -> list[str]:
         """Return each difference between the cluster and the changes that the outbox has accepted."""

@@ -26,7 +26,10 @@ def digit(total: int, place: int) -> int:
 
 
 class Clones:
-    """Each add counts once, or at most once if it is in a dead letter. Only a life on two disks excuses a letter."""
+    """Each add counts once, or at most once if it is in a dead letter.
+
+    A dead letter is allowed only if one incarnation of the outbox runs on two disks.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._stage = cluster, cluster.stage

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from sim.product.day.actions import COMMIT, FIELD
-from sim.product.day.promises import LINE_TRIPS, SKEW_S
+from sim.product.day.promises import QUEUE_TRIPS, SKEW_S
 from sim.product.day.site import Server, Site
 from sim.product.world.stage import Stage
 
@@ -109,7 +109,7 @@ async def _metering(site: Site, tasks: list[Server]) -> AsyncIterator[str]:
 
     began_s, both = site.now_s(), (site.plan.impatience != "none", False)
     await asyncio.gather(*(deliver(event, is_cancelled=each) for event in events for each in both))
-    allowed_s = site.plan.arrival_s + (2 * len(events) + 1) * (COMMIT + LINE_TRIPS) * site.trip_s
+    allowed_s = site.plan.arrival_s + (2 * len(events) + 1) * (COMMIT + QUEUE_TRIPS) * site.trip_s
     if (took_s := site.now_s() - began_s) > allowed_s:
         yield f"{len(events)} events take {took_s:.3f} s, and may take {allowed_s:.3f} s"
     used = await site.run(tasks[0], tasks[0].cache.namespace("exact").get, "used:ada")

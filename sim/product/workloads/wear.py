@@ -16,7 +16,7 @@ from quorumcache.core.client.fields import last_reads
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import header_slot, header_time, slot_of
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.fields import large_checkpoints as large_keys
+from quorumcache.core.node.store.fields import large_checkpoints
 from quorumcache.core.node.upkeep import anti_entropy
 from quorumcache.core.types import FieldType, siblings
 from quorumcache.core.types.base import base_slot_of, is_base_slot
@@ -176,8 +176,8 @@ async def _shrinks(stage: Stage, cluster: Cluster, programs: Programs[Client], k
     slot = slot_of(key.space.encode(), key.name.encode())
     for _ in range(int(HEALING_S_MAX) // 4):
         needed = await programs.insist(key.read)
-        held = [each for node in cluster.nodes if (each := node.node.slots.keys.get(slot))]
-        counts = sorted(len(each.fields) for each in held if not each.is_unsure)
+        stored = [each for node in cluster.nodes if (each := node.node.slots.keys.get(slot))]
+        counts = sorted(len(each.fields) for each in stored if not each.is_unsure)
         if len(counts) >= 3 and counts[2] <= needed * 3 // 2 + _LITTLE_WASTE:
             return stage.report.verdict("worn-keys", "")
         await asyncio.sleep(1)
@@ -194,7 +194,7 @@ async def run(stage: Stage) -> None:
         stage.patches.set(m, "OUTLINE_BYTES_MAX", 3000)  # Keys count as large.
         stage.patches.set(m, "REPORT_ENTRIES_MAX", 40)
     if stage.world.random("pieces").random() < 0.6:
-        stage.patches.set(large_keys, "PIECE_FIELDS", 2)
+        stage.patches.set(large_checkpoints, "PIECE_FIELDS", 2)
         stage.patches.set(anti_entropy, "STEP_FIELDS", 1)
     if stage.world.random("hints").random() < 0.5:  # Even small keys are read by their difference.
         stage.patches.set(last_reads, "KEPT_BYTES_MIN", 0)

@@ -38,12 +38,12 @@ _SPACES: Final = {
 _LOAD_S: Final = 3.0
 
 
-async def _sweep(t: ActionRun) -> None:
+async def _sweep(run: ActionRun) -> None:
     """Sweep. Raises Unavailable while pages remain that no root names."""
-    await t.client.sweep()
-    space = t.client._operations
+    await run.client.sweep()
+    space = run.client._operations
     pages = {space.slot(key) async for keys in stored_keys(space, PAGE_PREFIX) for key in keys}
-    slots = [space.slot(key.name) for key in t.records.keys_of(t.family.space)]
+    slots = [space.slot(key.name) for key in run.records.keys_of(run.family.space)]
     for slot, root in zip(slots, await space.read_many(slots), strict=True):
         if isinstance(root, Found) and is_root(root.salted):
             layout = layout_of(slot, root.salted[SALT_BYTES:])
@@ -51,7 +51,7 @@ async def _sweep(t: ActionRun) -> None:
     if pages:
         await asyncio.sleep(1)
         raise Unavailable(f"{len(pages)} pages have no root")
-    t.records.stage.report.verdict("pages-freed")
+    run.records.stage.report.verdict("pages-freed")
 
 
 async def run(stage: Stage, *, has_agents: bool = False) -> None:

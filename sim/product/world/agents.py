@@ -1,4 +1,8 @@
-"""Real agents in simulated processes, with pipes in place of their sockets."""
+"""Lets a simulation test agents, the local processes through which many workers share one client.
+
+A simulated process has no Unix sockets. So the real agent and its workers talk through pipes in memory. An agent that
+is killed starts again after a short time, as under a service manager.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Four simulated nodes, their configuration, and their faults."""
+"""Gives a simulated run a cluster of four nodes to work against, and makes these nodes fail.
+
+A test calls `Cluster` to get clients, to change the configuration, or to replace nodes. Once faults are started, nodes
+pause, restart, lose their power or are cut off, as the run's seed chooses. Only one node ever lies or loses its disk,
+because four nodes tolerate only one such node.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +23,7 @@ from quorumcache.node.joining import wait_to_join
 from quorumcache.testing.byzantine import LIES, Behaviour
 from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
 from sim.product.world.environment import FastKey
-from sim.product.world.finite_nodes import FiniteNode, simulate_turns
+from sim.product.world.finite_nodes import FiniteNode, simulate_scheduler
 from sim.product.world.nodes import Machine, NodeProgram
 from sim.product.world.process import Process, current
 from sim.product.world.processor import FiniteProcess
@@ -62,7 +67,7 @@ class Cluster:
         self._limits = limits if isinstance(limits, list) else [limits or NodeLimits()] * _NODES
         self._has_real_times = has_real_times
         if slowness:
-            simulate_turns(stage.patches, slowness)
+            simulate_scheduler(stage.patches, slowness)
         op_time_us = Configuration.op_time_us if slowness or has_real_times else OP_TIME_US
         self._draw = stage.world.random(f"cluster {name}")
         node_keys = [FastKey(f"{name} {number}") for number in range(_NODES)]
@@ -241,5 +246,5 @@ class Cluster:
     def _note_missed(self) -> None:
         """Update `missed_during_loss`. Call this at the end of each fault of a node."""
         for lost in (node for node in self.nodes if node.machine.was_wiped and not node.is_recovered):
-            held = [set(node.exact_entries.values()) for node in self.nodes if node is not lost]
-            self.missed_during_loss |= held[0].union(*held) - held[0].intersection(*held)
+            stored = [set(node.exact_entries.values()) for node in self.nodes if node is not lost]
+            self.missed_during_loss |= stored[0].union(*stored) - stored[0].intersection(*stored)

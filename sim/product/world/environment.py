@@ -1,6 +1,8 @@
-"""Gives the product's modules simulated clocks, random numbers, sockets and signatures, and small limits.
+"""Makes a simulated run repeatable, although the product reads clocks, takes random numbers and opens sockets.
 
-Only the modules of `quorumcache` see the replacements. The standard library and the test runner keep the real ones.
+It patches simulated versions of these, and fast fake signatures, into the modules of `quorumcache`. The standard
+library and the test runner keep the real ones. It also lowers limits such as the size of a page, so that a short run
+reaches code that otherwise needs much data or time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""A simulated node whose work takes time. After the handshake, the real `NodeServer` serves its sessions in turns."""
+"""A simulated node that can be overloaded, because each request costs it virtual time.
+
+An ordinary simulated node answers in no time, so requests never queue up there. This node spends the CPU times in
+processor.py. After the handshake, the real `NodeServer` serves its connections. So the real scheduler decides which
+client gets the next time slice.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +30,8 @@ from sim.product.world.process import current
 from sim.product.world.processor import FiniteProcess
 
 
-def simulate_turns(patches: Patches, slowness: int) -> None:
-    """Put the nodes' turns on virtual time. A turn of a slow processor holds as much work as a real one."""
+def simulate_scheduler(patches: Patches, slowness: int) -> None:
+    """Put the nodes' scheduler on virtual time. A time slice of a slow CPU holds as much work as a real one."""
 
     def clock_ns() -> int:
         return round(current().time() * 1e9)

@@ -1,4 +1,9 @@
-"""Real Redis gateways in simulated processes, and the connections of their users."""
+"""Lets a simulation send Redis commands to real gateways, which may be killed or paused at any moment.
+
+A gateway is the server that translates the Redis protocol into calls to the cluster. Here each one runs in a simulated
+process, and gets the bytes of its commands without a socket. `Gateways` keeps several running, and replaces those that
+have stopped.
+"""
 
 from __future__ import annotations
 

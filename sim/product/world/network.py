@@ -1,7 +1,8 @@
-"""Connections between simulated processes. They stand in for aiohttp's WebSockets, so the real `Link` runs on them.
+"""Connects simulated processes without real sockets, so that the seed decides when each message arrives.
 
-A connection keeps the order of its messages, as TCP does. It may stall for any time, or break. A *partition*
-holds back all messages between some processes until it ends.
+The connections stand in for aiohttp's WebSockets, so the product's real connection code (`Link`) runs on them. A
+connection keeps the order of its messages, as TCP does. It may stall for any time, or break. A network partition holds
+back all messages between some processes until it ends.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
-"""A simulated node: the core's `Lifecycle` and its real background tasks, with a simulated disk and socket.
+"""Runs a cache node inside a simulation, which has no real disk or socket for it.
 
-It does the work of node/running.py and net/server.py. A lying node uses the behaviours of `quorumcache.testing`.
+The node's logic (`Lifecycle`) and its background tasks are the real ones. This module does the work of node/running.py
+and net/server.py around them: it accepts connections, passes requests on, and stores changes. `Machine` is the state
+that survives a crash, and `NodeProgram` is one process on it. A lying node uses the behaviours of
+`quorumcache.testing`.
 """
 
 from __future__ import annotations
@@ -140,7 +143,7 @@ class NodeProgram:
     def exact_entries(self) -> dict[bytes, bytes]:
         """The headers of all exact entries, by slot."""
         slots = self.node.slots
-        return {slot: held.header for slot, held in slots.current.items() if slots.instances.of(slot)}
+        return {slot: entry.header for slot, entry in slots.current.items() if slots.instances.of(slot)}
 
     @property
     def doubtful(self) -> set[bytes]:

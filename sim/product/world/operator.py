@@ -1,9 +1,9 @@
-"""The administrator of a run, who follows docs/operate/lost-memory.md if exact keys stay blocked.
+"""Plays the human operator, who must step in if a compare-and-set ("exact") key stays blocked after all faults.
 
-That is allowed for one cause only, which is outside the promise: a node has been short of room, and a node missed the
-key's write or deletion while another had lost its disk.
-
-The checker `blocked-keys` fails for any other cause, and if the manual's steps do not work.
+The operator follows docs/operate/lost-memory.md: find the key with `status --deep`, then run `accept-loss`. That is
+allowed for one cause only, which the product's guarantees exclude. A node has been short of memory, and a node missed
+the key's write or deletion while another had lost its disk. The checker `blocked-keys` fails for any other cause, and
+if the manual's steps do not work.
 """
 
 from __future__ import annotations
@@ -55,8 +55,8 @@ class Operator:
         report, named = self._stage.report, await _blocked_in_status(cluster)
         if not ((slots := slots & _blocked(cluster)) and self._stage.is_healed):
             return ""
-        held = {slot: _headers_in(cluster, slot) for slot in sorted(slots)}
-        for slot, headers in held.items():
+        stored = {slot: _headers_in(cluster, slot) for slot in sorted(slots)}
+        for slot, headers in stored.items():
             if not any(node.machine.was_full for node in cluster.nodes):
                 return f"{slot!r} is blocked, although all nodes had room"
             if not cluster.missed_during_loss.intersection(headers):
@@ -64,7 +64,7 @@ class Operator:
             if slot not in named:
                 return f"{slot!r} is blocked, and `status --deep` does not name it"
         report.leave_out(
-            "progress", "keys of full nodes that needed accept-loss", f"the operator accepts the loss of {list(held)}"
+            "progress", "keys of full nodes that needed accept-loss", f"the operator accepts the loss of {list(stored)}"
         )
         report.result.counts["accepted losses"] += 1
         self.unblocked |= slots
@@ -107,7 +107,7 @@ def _doubtful(cluster: Cluster) -> set[bytes]:
 
 
 def _headers_in(cluster: Cluster, slot: bytes) -> list[bytes]:
-    return [held.header for node in cluster.nodes if (held := node.node.slots.current.get(slot))]
+    return [entry.header for node in cluster.nodes if (entry := node.node.slots.current.get(slot))]
 
 
 async def _blocked_in_status(cluster: Cluster) -> set[bytes]:

@@ -1,4 +1,8 @@
-"""Lets outboxes use real files in a simulation."""
+"""Lets a simulation test outboxes, the SQLite files in which clients queue writes while the cluster is unreachable.
+
+The files are real, but SQLite runs without its thread, which would make a run unrepeatable, and without syncs. A
+simulated process that is killed releases its files. `clone_outbox` imitates a snapshot of a disk.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ def clone_outbox(source: Path, target: Path, *, with_memory: bool = False) -> No
     shutil.copytree(source, target, ignore=shutil.ignore_patterns("*-shm"), dirs_exist_ok=True)
     with closing(sqlite3.connect(target / OUTBOX_FILE)) as database, database:
         database.execute("UPDATE about SET inode = ?", (str((target / OUTBOX_FILE).stat().st_ino),))
-        if with_memory:  # In a simulation, a file's home is its path.
+        if with_memory:  # In a simulation, the column `home` has only the file's path.
             database.execute("UPDATE about SET home = ?", (str(target / OUTBOX_FILE),))
 
 

@@ -1,7 +1,8 @@
-"""A simulated process: an asyncio event loop on virtual time, which can be paused or killed between any two callbacks.
+"""Lets one thread simulate many processes, each of which can be paused or killed between any two callbacks.
 
-`looptime` and `async-solipsism` give one loop its own clock. A run needs many loops on one clock, of which any may stop
-while the others go on. So these loops leave all scheduling to the event queue of `World`.
+A simulated process is an asyncio event loop on virtual time. `looptime` and `async-solipsism` give one loop its own
+clock. A run needs many loops on one clock, of which any may stop while the others go on. So these loops leave all
+scheduling to one shared event queue, that of `World`.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from sim.world.clock import START_US, World
 
 T = TypeVar("T")
 
-#: The time between two turns of a loop. It is not 0, so that a program that polls sees time pass.
-_TURN_US: Final = 10
+#: The time between two loop iterations. It is not 0, so that a program that polls sees time pass.
+_ITERATION_US: Final = 10
 #: A task may catch its cancellation and wait again. After a run, it is cancelled this often at most.
 _CANCELLATIONS_MAX: Final = 100
 #: Steps of a process: any callback of its loop, or a step of a task above `net/`.
@@ -70,7 +71,7 @@ class Process(asyncio.AbstractEventLoop):
         self.on_end: list[Callable[[], None]] = []
         self._on_error = on_error
         self._ready: deque[asyncio.Handle] = deque()
-        self._has_turn = False
+        self._is_scheduled = False
         #: All tasks, each with whether its code is above `net/`.
         self._tasks: dict[asyncio.Task[Any], bool] = {}
         self._task_numbers = itertools.count()
@@ -118,7 +119,7 @@ class Process(asyncio.AbstractEventLoop):
     def end(self) -> None:
         """Report the errors that no task has awaited, and unwind all tasks. Call this after the run."""
         failed, report = [task for task in self._tasks if task.done() and task._log_traceback], self._on_error
-        self._on_error, self._has_turn = lambda text, error: None, True
+        self._on_error, self._is_scheduled = lambda text, error: None, True
         outer = asyncio._get_running_loop()
         asyncio._set_running_loop(self)
         try:
@@ -164,7 +165,7 @@ class Process(asyncio.AbstractEventLoop):
         return handle
 
     def _schedule(self, handle: asyncio.TimerHandle) -> None:
-        at_us = max(self.world.now_us + _TURN_US, START_US + round(handle.when() * 1e6))
+        at_us = max(self.world.now_us + _ITERATION_US, START_US + round(handle.when() * 1e6))
         self.world.at(at_us, self.wake, self._enqueue, handle)
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -200,29 +201,29 @@ class Process(asyncio.AbstractEventLoop):
 
     def wake(self, event: Callable[[T], None], argument: T) -> None:
         """Call `event` from the world's queue. An idle loop then runs the resulting callbacks at once."""
-        if self._has_turn or self.is_paused or self.is_dead:
+        if self._is_scheduled or self.is_paused or self.is_dead:
             event(argument)
         else:
-            self._has_turn = True
+            self._is_scheduled = True
             event(argument)
-            self._turn(None, None)
+            self._iterate(None, None)
 
     def _enqueue(self, handle: asyncio.Handle) -> None:
         if not handle.cancelled():
             self._ready.append(handle)
-            self._ask_for_turn()
+            self._schedule_iteration()
 
-    def _ask_for_turn(self) -> None:
-        if not (self._has_turn or self.is_paused or self.is_dead):
-            self._has_turn = True
-            self.world.at(self.world.now_us + _TURN_US, self._turn)
+    def _schedule_iteration(self) -> None:
+        if not (self._is_scheduled or self.is_paused or self.is_dead):
+            self._is_scheduled = True
+            self.world.at(self.world.now_us + _ITERATION_US, self._iterate)
 
     def _resume(self, _first: None, _second: None) -> None:
         self.is_paused = False
-        self._ask_for_turn()
+        self._schedule_iteration()
 
-    def _turn(self, _first: None, _second: None) -> None:
-        self._has_turn, ready = False, self._ready
+    def _iterate(self, _first: None, _second: None) -> None:
+        self._is_scheduled, ready = False, self._ready
         asyncio._set_running_loop(self)
         try:
             for _ in range(len(ready)):

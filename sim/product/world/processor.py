@@ -1,4 +1,9 @@
-"""A process whose work takes virtual time, and the costs of a node's work."""
+"""Gives a simulated process a limited CPU, so that it can be overloaded.
+
+In an ordinary simulated process, a callback takes no virtual time. In a `FiniteProcess`, each callback reports the cost
+of its work, and the next callback waits for that long. The constants are a node's costs. Only those of signatures are
+measured, so they predict no real throughput.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +65,7 @@ class FiniteProcess(Process):
     def time(self) -> float:
         return super().time() + self.spent_us / 1e6
 
-    def _turn(self, _first: None, _second: None) -> None:
+    def _iterate(self, _first: None, _second: None) -> None:
         asyncio._set_running_loop(self)
         try:
             for _ in range(len(self._ready)):
@@ -72,8 +77,8 @@ class FiniteProcess(Process):
             asyncio._set_running_loop(None)
         spent_us, self.spent_us = self.spent_us, 0
         if spent_us:
-            self.world.at(self.world.now_us + spent_us, self._turn)
+            self.world.at(self.world.now_us + spent_us, self._iterate)
             return
-        self._has_turn = False
+        self._is_scheduled = False
         if self._ready:
-            self._ask_for_turn()
+            self._schedule_iteration()

@@ -1,4 +1,8 @@
-"""Python programs that use the real `Client`, each in a simulated process."""
+"""Lets a simulated test make calls as a Python application would, in processes that may crash during a call.
+
+`Programs` keeps three simulated processes, each with a real `Client`. It runs each call in one of them, and replaces
+those that were killed. `until_done` retries an administrator's command in the same way.
+"""
 
 from __future__ import annotations
 

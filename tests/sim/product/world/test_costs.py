@@ -17,8 +17,8 @@ async def writes(cluster, clients=1, tasks=1):
     caches = [await cluster.client() for _ in range(clients)]
     await asyncio.sleep(0.3)  # Nodes greet each other first.
     began_s = time.monotonic()
-    for turn in range(10):
-        await asyncio.gather(*(x.set(f"{turn} {n} {k}", b"v") for n, x in enumerate(caches) for k in range(tasks)))
+    for step in range(10):
+        await asyncio.gather(*(x.set(f"{step} {n} {k}", b"v") for n, x in enumerate(caches) for k in range(tasks)))
     return (time.monotonic() - began_s) * 100
 
 
