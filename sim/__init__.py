@@ -64,7 +64,7 @@ else:
 
     def __getattr__(name: str) -> object:
         """Load the real client only for those who need it."""
-        homes = {
+        modules = {
             "check": "user.check",
             "measure_costs": "user.calibration",
             "calm": "user.injector",
@@ -72,9 +72,9 @@ else:
             "SimulatedCluster": "user.simulation",
             "Lab": "lab.panel",
         }
-        if name not in homes:
+        if name not in modules:
             raise AttributeError(f"module 'sim' has no attribute {name!r}")
-        return getattr(import_module(f"sim.product.{homes[name]}"), name)
+        return getattr(import_module(f"sim.product.{modules[name]}"), name)
 
 
 #: By the name of each mutant: the rule of the protocol that it switches off.

@@ -224,7 +224,7 @@ class Engine(Cluster):
                 process.number,
                 *((process.configuration.epoch,) if self.epochs is not None else ()),
                 process.down,
-                sorted((slot, held.digest) for slot, held in process.node.slots),
+                sorted((slot, stored.digest) for slot, stored in process.node.slots),
                 [shard.floor_us for shard in process.node.slots.shards],
                 len(process.node.evidence),
             )

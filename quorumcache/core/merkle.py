@@ -1,7 +1,10 @@
-"""Merkle roots and paths of a batch: the tree of RFC 6962, with BLAKE2b-256.
+"""Lets one signature cover a whole batch of writes, while each write can still be verified alone.
 
-A leaf is the digest of a header, whose bytes begin with 0x00. An inner node hashes 0x01 and its two children. The root
-hashes 0x03, the number of leaves (u32) and the top node. A level's odd last node moves up unhashed.
+Writers and nodes sign the root of a hash tree over the batch. A short *path* of hashes proves that a write belongs to
+that root. The tree is the Merkle tree of RFC 6962, with BLAKE2b-256.
+
+A leaf is the hash of a write's header, whose bytes begin with 0x00. An inner node hashes 0x01 and its two children. The
+root hashes 0x03, the number of leaves (u32) and the top node. A level's odd last node moves up unhashed.
 """
 
 from __future__ import annotations

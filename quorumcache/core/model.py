@@ -1,6 +1,10 @@
-"""The basic data of the protocol, and its canonical bytes: slots, stamps, headers and entries.
+"""Defines the basic data of the protocol, with one encoding for each, so that all parties hash and sign the same bytes.
 
-§12 defines the layouts. All integers are big-endian. All times are microseconds since 1970.
+A *slot* is the address of a value: namespace, key and field. A *stamp* is a version: time, writer and nonce. A *header*
+describes one write by its slot, its stamp and the hash of its value. An *entry* is a header with its value and a
+*certificate*: the signatures of the writer and of a quorum of nodes.
+
+All integers are big-endian. All times are microseconds since 1970. §12 defines the layouts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Gives places in a line to clients before protocol 6 (§17, "Turns").
+"""Gives places in a queue to clients before protocol 6 (§17, "Turns").
 
 Such a client cannot be called. The nonce of its ballots is its ticket, and it votes again after the time that a node
 names. The nonce has 24 bits of the time in ms when its operation began, 16 bits of its round trip, and 24 random bits.

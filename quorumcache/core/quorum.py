@@ -1,4 +1,9 @@
-"""Quorum arithmetic: sizes, bitmaps of grants, and choosing one of the nodes' numbers despite f liars."""
+"""Has the arithmetic with which a client or node gets a reliable answer although up to f nodes lie.
+
+Each key lives on n = 3f+1 nodes, and q = 2f+1 of them are a *quorum*. Any two quorums share a correct node. The
+functions here give these sizes, and choose among the nodes' numbers in a way that f liars cannot distort. They also
+build the bitmaps with which a node says which writes of a batch it approves.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A node's lines of the clients that wait for an exact slot (§17, "Turns").
+"""A node's queues of the clients that wait for an exact slot (§17, "Turns").
 
-The node calls the first place of a line, and the next one when that turn has ended. This is only advice: no safety
+The node calls the first place of a queue, and the next one when that turn has ended. This is only advice: no safety
 rule depends on it, and nothing here is stored.
 """
 
@@ -54,7 +54,7 @@ class _Place(msgspec.Struct, gc=False):
     is_watched: bool = False
 
 
-class _Line(msgspec.Struct):
+class _Queue(msgspec.Struct):
     """The ranks of one slot's places, in order. Those in `for_vacancy` count only from `vacant_us` on."""
 
     vacant_us: int
@@ -62,7 +62,7 @@ class _Line(msgspec.Struct):
     for_vacancy: list[tuple[int, bytes]] = []
     #: A called ticket -> the end of its turn. There are several if an earlier ticket has arrived late.
     called: dict[bytes, int] = {}
-    #: When time alone changes the line.
+    #: When time alone changes the queue.
     due_us: int = TIME_US_MAX
 
     def ranks_for(self, wish: int) -> list[tuple[int, bytes]]:
@@ -75,12 +75,12 @@ class _Line(msgspec.Struct):
 
 
 class Turns:
-    """The lines of one node. `vacant_us` always says from when on a slot has no value."""
+    """The queues of one node. `vacant_us` always says from when on a slot has no value."""
 
     def __init__(self, op_time_us: int, max_skew_us: int) -> None:
         self._op_time_us = op_time_us
         self._max_skew_us = max_skew_us
-        self._lines: dict[bytes, _Line] = {}
+        self._queues: dict[bytes, _Queue] = {}
         #: All places, in the order of their last requests.
         self._places: OrderedDict[PlaceName, _Place] = OrderedDict()
         self._counts: Counter[bytes] = Counter()
@@ -88,11 +88,11 @@ class Turns:
         self.news: list[PlaceName] = []
 
     def __contains__(self, slot: bytes) -> bool:
-        """Return whether `slot` has a line."""
-        return slot in self._lines
+        """Return whether `slot` has a queue."""
+        return slot in self._queues
 
     def ask(self, request: AskTurn, vacant_us: int, now_us: int) -> tuple[int, bool]:
-        """Do what `request` asks for. Return the state of its ticket, and whether it has met others in the line."""
+        """Do what `request` asks for. Return the state of its ticket, and whether it has met others in the queue."""
         name = slot, ticket = request.slot, request.ticket
         if request.wish == LEAVE:
             self._remove(name)
@@ -106,30 +106,30 @@ class Turns:
         self._advance(slot, now_us, vacant_us)
         if (place := self._places.get(name)) is None:
             return NO_PLACE, False
-        line = self._lines[slot]
-        if ticket in line.called:
-            return CALLED, place.has_waited or len(line.ready) + len(line.for_vacancy) > 1
+        queue = self._queues[slot]
+        if ticket in queue.called:
+            return CALLED, place.has_waited or len(queue.ready) + len(queue.for_vacancy) > 1
         place.has_waited = True
         return WAITING, True
 
     def admits(self, slot: bytes, stamp: bytes, now_us: int) -> bool:
-        """Return whether a header with `stamp` passes nobody: it has a ticket of the line, or it is nobody's turn."""
-        if slot not in self._lines:
+        """Return whether a header with `stamp` passes nobody: it has a ticket of the queue, or it is nobody's turn."""
+        if slot not in self._queues:
             return True
         self._advance(slot, now_us)
-        line = self._lines.get(slot)
-        return line is None or line.first(now_us) is None or (slot, ticket_in(stamp)) in self._places
+        queue = self._queues.get(slot)
+        return queue is None or queue.first(now_us) is None or (slot, ticket_in(stamp)) in self._places
 
     def has_slow_work(self, slot: bytes, now_us: int) -> bool:
-        """Return whether a turn for work has lasted for long in `slot`, which has a line."""
-        called = [self._places[slot, ticket] for ticket in self._lines[slot].called]
+        """Return whether a turn for work has lasted for long in `slot`, which has a queue."""
+        called = [self._places[slot, ticket] for ticket in self._queues[slot].called]
         return any(
             each.wish == FOR_WORK and now_us - each.called_us > self._op_time_us // _SLOW_PART for each in called
         )
 
     def ahead_count(self, slot: bytes, ticket: bytes) -> int:
         """Return how many places that are always ready come before that of `ticket`."""
-        return bisect_left(self._lines[slot].ready, self._places[slot, ticket].rank)
+        return bisect_left(self._queues[slot].ready, self._places[slot, ticket].rank)
 
     def stored(self, slot: bytes, stamps: tuple[bytes, ...], vacant_us: int, now_us: int) -> None:
         """Note the slot's next entry, which ends the turns of the tickets in `stamps`: its own, and its ballot."""
@@ -141,7 +141,7 @@ class Turns:
     def watch(self, name: PlaceName) -> bool:
         """Add the place to `news` once it is called or ends. Return False if it does not wait."""
         place = self._places.get(name)
-        if place is None or name[1] in self._lines[name[0]].called:
+        if place is None or name[1] in self._queues[name[0]].called:
             return False
         place.is_watched = True
         return True
@@ -157,7 +157,7 @@ class Turns:
         while places and places[name := next(iter(places))].asked_us + self._op_time_us <= now_us:
             self._remove(name)
             changed.append(name[0])
-        for slot in changed + [slot for slot, line in self._lines.items() if line.due_us <= now_us]:
+        for slot in changed + [slot for slot, queue in self._queues.items() if queue.due_us <= now_us]:
             self._advance(slot, now_us)
 
     def _add(self, request: AskTurn, now_us: int) -> None:
@@ -165,12 +165,12 @@ class Turns:
         writer = writer_of(ticket)
         if len(self._places) >= PLACES_MAX or self._counts[writer] >= PLACES_BY_WRITER_MAX:
             return
-        line = self._lines.setdefault(slot, _Line(0))
-        rank = self._believed_us(slot, line, request.since_us, now_us), ticket
+        queue = self._queues.setdefault(slot, _Queue(0))
+        rank = self._believed_us(slot, queue, request.since_us, now_us), ticket
         turn_us = min(request.turn_us, turn_us_max(request.wish, self._op_time_us))
         self._places[slot, ticket] = _Place(rank, request.wish, turn_us, now_us, now_us)
         self._counts[writer] += 1
-        insort(line.ranks_for(request.wish), rank)
+        insort(queue.ranks_for(request.wish), rank)
 
     def _renew(self, name: PlaceName, now_us: int) -> None:
         """Let a running turn for work begin again."""
@@ -181,10 +181,10 @@ class Turns:
             return
         place.asked_us = now_us
         self._places.move_to_end(name)
-        if ticket in (called := self._lines[slot].called):
+        if ticket in (called := self._queues[slot].called):
             called[ticket] = min(now_us + place.turn_us, place.called_us + WORK_OP_TIMES_MAX * self._op_time_us)
 
-    def _believed_us(self, slot: bytes, line: _Line, since_us: int, now_us: int) -> int:
+    def _believed_us(self, slot: bytes, queue: _Queue, since_us: int, now_us: int) -> int:
         """Return the time that ranks a new place.
 
         All nodes agree on the order if they believe the clients. But no claim passes a place that has been here for
@@ -192,7 +192,7 @@ class Turns:
         """
         long_ago_us = now_us - self._op_time_us
         if since_us <= long_ago_us:
-            for ranks in (line.ready, line.for_vacancy):
+            for ranks in (queue.ready, queue.for_vacancy):
                 elders = (
                     at_us for at_us, each in reversed(ranks) if self._places[slot, each].arrived_us <= long_ago_us
                 )
@@ -203,42 +203,42 @@ class Turns:
         if (place := self._places.pop(name, None)) is None:
             return
         slot, ticket = name
-        line, writer = self._lines[slot], writer_of(ticket)
-        ranks = line.ranks_for(place.wish)
+        queue, writer = self._queues[slot], writer_of(ticket)
+        ranks = queue.ranks_for(place.wish)
         del ranks[bisect_left(ranks, place.rank)]
-        line.called.pop(ticket, None)
+        queue.called.pop(ticket, None)
         self._counts[writer] -= 1
         if not self._counts[writer]:
             del self._counts[writer]
         self._tell(name, place)
 
     def _advance(self, slot: bytes, now_us: int, vacant_us: int | None = None) -> None:
-        """Call the first place of a line, after the end of turns that are over. Delete the line if it is empty."""
-        if (line := self._lines.get(slot)) is None:
+        """Call the first place of a queue, after the end of turns that are over. Delete the queue if it is empty."""
+        if (queue := self._queues.get(slot)) is None:
             return
         if vacant_us is not None:
-            line.vacant_us = vacant_us
-        line.due_us = TIME_US_MAX
-        if line.for_vacancy and line.vacant_us > now_us:
-            line.due_us = line.vacant_us
-            self._call_off(slot, line, FOR_VACANCY)  # Another client was quicker.
-        while (ticket := line.first(now_us)) is not None:
-            if ticket not in line.called:
-                self._call_off(slot, line, FOR_WORK)  # An earlier ticket has arrived late.
+            queue.vacant_us = vacant_us
+        queue.due_us = TIME_US_MAX
+        if queue.for_vacancy and queue.vacant_us > now_us:
+            queue.due_us = queue.vacant_us
+            self._call_off(slot, queue, FOR_VACANCY)  # Another client was quicker.
+        while (ticket := queue.first(now_us)) is not None:
+            if ticket not in queue.called:
+                self._call_off(slot, queue, FOR_WORK)  # An earlier ticket has arrived late.
                 place = self._places[slot, ticket]
-                line.called[ticket], place.called_us = now_us + place.turn_us, now_us
+                queue.called[ticket], place.called_us = now_us + place.turn_us, now_us
                 self._tell((slot, ticket), place)
-            if now_us < line.called[ticket]:
-                line.due_us = min(line.due_us, line.called[ticket])
+            if now_us < queue.called[ticket]:
+                queue.due_us = min(queue.due_us, queue.called[ticket])
                 return
             self._remove((slot, ticket))
-        if not line.for_vacancy:
-            del self._lines[slot]
+        if not queue.for_vacancy:
+            del self._queues[slot]
 
-    def _call_off(self, slot: bytes, line: _Line, wish: int) -> None:
+    def _call_off(self, slot: bytes, queue: _Queue, wish: int) -> None:
         """Let the called tickets with `wish` wait again, in their places."""
-        for each in [each for each in line.called if self._places[slot, each].wish == wish]:
-            del line.called[each]
+        for each in [each for each in queue.called if self._places[slot, each].wish == wish]:
+            del queue.called[each]
 
     def _tell(self, name: PlaceName, place: _Place) -> None:
         if place.is_watched:

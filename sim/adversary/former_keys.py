@@ -9,7 +9,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.node.handlers import commit
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
+from quorumcache.core.node.upkeep.received_entries import as_stored, check_entry
 from quorumcache.core.proofs.certificate import exact_grant_string, grant_string, intent_string, vote_string
 from sim.world.crypto import Key
 
@@ -51,4 +51,4 @@ class FormerKeys:
 def plant(node: Node, entry: model.Entry, now_us: int) -> None:
     """Let `node` store `entry` without asking its peers. It then shows the entry in all its answers."""
     header = check_entry(node, entry)
-    commit.store(node, header, held_of(node, header, entry), max(now_us, header.time_us))
+    commit.store(node, header, as_stored(node, header, entry), max(now_us, header.time_us))

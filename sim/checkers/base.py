@@ -96,7 +96,7 @@ class View(Protocol):
         """Return the configuration that the client uses."""
 
     def in_line_us(self, client: int, slot: bytes) -> int:
-        """Return when a node last told the client about its place in the line of an exact slot, or 0."""
+        """Return when a node last told the client about its place in the queue of an exact slot, or 0."""
 
     def moves_since(self, client: int, time_us: int) -> int:
         """Return how many times the client moved to another epoch after `time_us`."""

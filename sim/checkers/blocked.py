@@ -33,9 +33,9 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
     """Return why the nodes need not agree on `slot`, or an empty string."""
     members = _members(view, slot)
     liars_count = sum(node.is_byzantine for node in members)
-    entries = [held for node in members if is_honest(node) and (held := node.node.slots.current.get(slot))]
+    entries = [stored for node in members if is_honest(node) and (stored := node.node.slots.current.get(slot))]
     # Events before the oldest of these entries was written cannot have damaged them.
-    since_us = min((held.time_us for held in entries), default=view.now_us) - 2 * view.max_skew_us
+    since_us = min((stored.time_us for stored in entries), default=view.now_us) - 2 * view.max_skew_us
     has_lost = view.exact_losses.was_lacked(slot, view.configuration.shard_of(slot), since_us)
     if has_lost and view.configuration.shard_of(slot) in view.hampered:
         # The nodes that join still depend on an earlier group, so its liars count.
@@ -52,7 +52,7 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
     if liars_count and not has_value and not view.room.is_ample:
         return "deleted exact entries of half-full nodes whose repair a liar prevents"
     revoked_us = max((view.revoked[writer] for writer in history.dropped.get(slot, ())), default=0)
-    if entries and all(held.time_us < revoked_us for held in entries) and _doubts_in_place_of_liar(view, slot):
+    if entries and all(stored.time_us < revoked_us for stored in entries) and _doubts_in_place_of_liar(view, slot):
         return "exact keys of a revoked writer that a replaced liar has blocked"
     return ""
 

@@ -23,9 +23,9 @@ def stands_for(process: NodeProcess, slot: bytes, stamp: bytes) -> bool:
     if not process.serves(slot):
         return True  # If the node joins the slot's group later, it raises its floor first.
     slots = process.node.slots
-    held = slots.current.get(slot)
-    if held is not None:
-        return held.stamp >= stamp
+    stored = slots.current.get(slot)
+    if stored is not None:
+        return stored.stamp >= stamp
     if slots.floor_of(slot) < stamp_time(stamp):
         return False
     return all(promise.header.stamp > stamp for promise in slots.open.get(slot, ()))

@@ -70,14 +70,14 @@ class LiveEntriesStay(Checker):
                 self._look(process, slot)
 
     def _look(self, process: NodeProcess, slot: bytes) -> None:
-        held = process.node.slots.current.get(slot)
-        if held is not None:
-            self._seen[process.number, slot] = process.lost_count, held
+        stored = process.node.slots.current.get(slot)
+        if stored is not None:
+            self._seen[process.number, slot] = process.lost_count, stored
             place = process.number, slot, process.lost_count
-            highest = self._highest[place] = max(self._highest.get(place, b""), held.stamp)
-            if held.stamp < highest and self.view.exact_losses.is_accepted(slot):
+            highest = self._highest[place] = max(self._highest.get(place, b""), stored.stamp)
+            if stored.stamp < highest and self.view.exact_losses.is_accepted(slot):
                 self.leave_out("old entries that an accepted loss brought back")
-            elif held.stamp < highest:
+            elif stored.stamp < highest:
                 self.fail(f"node {process.number} took an entry of {slot[-8:]!r} that is older than one that it had")
             return
         lost_count, before = self._seen.pop((process.number, slot), (0, None))
@@ -97,18 +97,18 @@ def leftovers(view: View) -> Iterator[tuple[str, str]]:
     slots = {slot for process in view.nodes for slot in process.node.slots.current if configuration.is_exact(slot)}
     for slot in sorted(slots):
         stores = [view.node_at(index).node.slots for index in configuration.group_of(slot).members]
-        held = [each for store in stores if (each := store.current.get(slot)) is not None]
-        live = [each for each in held if _is_live(each.header, view)]
-        if not live or len(held) == len(stores):
+        stored = [each for store in stores if (each := store.current.get(slot)) is not None]
+        live = [each for each in stored if _is_live(each.header, view)]
+        if not live or len(stored) == len(stores):
             continue
         instances = [store.instances for store in stores if store.instances.prefixes]
-        is_split = len(held) > configuration.f < len(stores) - len(held)
+        is_split = len(stored) > configuration.f < len(stores) - len(stored)
         if is_split or any(each.is_silent(slot) for each in instances):
             yield (
-                f"{len(held)} nodes have an entry of {slot[-8:]!r}, and no others take it",
+                f"{len(stored)} nodes have an entry of {slot[-8:]!r}, and no others take it",
                 excuse_for_damage(view, slot),
             )
-        elif len(held) == len(live) <= configuration.f:
+        elif len(stored) == len(live) <= configuration.f:
             yield f"{len(live)} nodes keep an entry of {slot[-8:]!r} that all others have forgotten", ""
         elif len(live) >= configuration.q:
             is_refused = view.room.was_refused(slot, max(each.time_us for each in live) - 2 * view.max_skew_us)

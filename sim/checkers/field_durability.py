@@ -60,8 +60,8 @@ def stands_for_field(process: NodeProcess, raw: bytes) -> bool:
         return _has_let_go(process, base, generation)
     if key.generation != generation or key.is_deleted:
         return key.generation >= generation
-    held = key.fields.get(slot)
-    if held is not None and held.stamp >= raw[STAMP_AT]:
+    stored = key.fields.get(slot)
+    if stored is not None and stored.stamp >= raw[STAMP_AT]:
         return True
     kind = slots.type_of(slot)
     others = [field.header for field in key.fields.values()]

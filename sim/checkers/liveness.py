@@ -2,7 +2,7 @@
 
 A read must end within op_time. A write may take twice as long, because it may wait for another write of its client.
 Large keys are read in several ranges, and each range has its own op_time. The time in which nodes keep an exact
-write in line does not count, up to its limit. Its op_time also begins again when its client's earlier write
+write in the queue does not count, up to its limit. Its op_time also begins again when its client's earlier write
 of the slot succeeds (§17, turns, client rule 5).
 """
 
@@ -24,7 +24,7 @@ _SLACK_US = 2_000
 HALVINGS = 8
 #: An operation on a key that is deleted meanwhile may need more round trips than these (§6).
 _ROUND_TRIPS_FEW = 10
-#: A change waits in the line of its slot for so many op_time at most (§17, turns).
+#: A change waits in the queue of its slot for so many op_time at most (§17, turns).
 _WAIT_OP_TIMES = 12
 _TABLE_FULL = "table of promises is full"
 
@@ -207,9 +207,9 @@ class Liveness(Checker):
         key = slots.keys.get(base_slot_of(slot))
         if node.is_byzantine or key is None:
             return False
-        held = [key.base, *key.fields.values()]
-        shared = sum(batch_cost(batch) for batch in dict.fromkeys(each.batch for each in held))
-        return 2 * (shared + sum(map(slots.cost_of, held))) > slots.memory.bytes_max
+        stored = [key.base, *key.fields.values()]
+        shared = sum(batch_cost(batch) for batch in dict.fromkeys(each.batch for each in stored))
+        return 2 * (shared + sum(map(slots.cost_of, stored))) > slots.memory.bytes_max
 
     def finished(self) -> None:
         """Check that no operation of a running client is still open."""

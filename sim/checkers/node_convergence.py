@@ -55,20 +55,20 @@ class NodeConvergence(Checker):
                 return
 
     def _register(self, slot: bytes, nodes: list[Node]) -> str:
-        held = {node.index: node.slots.current.get(slot) for node in nodes}
-        highest = max((entry for entry in held.values() if entry is not None), key=lambda entry: entry.stamp)
+        stored = {node.index: node.slots.current.get(slot) for node in nodes}
+        highest = max((entry for entry in stored.values() if entry is not None), key=lambda entry: entry.stamp)
         if highest.header in self.view.evil_headers:
             self.leave_out(_OF_ADVERSARY)
             return ""
-        if self._is_lone_orphan(highest, held.values()):
+        if self._is_lone_orphan(highest, stored.values()):
             return ""
         for node in nodes:
-            entry = held[node.index]
+            entry = stored[node.index]
             if entry is None and node.slots.floor_of(slot) < stamp_time(highest.stamp):
                 return f"node {node.index} has nothing in"
             if (
                 entry is None
-                and self._is_at_quorum(highest, held.values())
+                and self._is_at_quorum(highest, stored.values())
                 and self._has_room(node, slot, highest.stamp)
             ):
                 return f"node {node.index} has missed, below its floor, the entry of"
@@ -76,12 +76,12 @@ class NodeConvergence(Checker):
                 return f"node {node.index} has something older in"
         return ""
 
-    def _is_lone_orphan(self, entry: StoredEntry, held: Iterable[StoredEntry | None]) -> bool:
+    def _is_lone_orphan(self, entry: StoredEntry, stored: Iterable[StoredEntry | None]) -> bool:
         """Return whether at most f present nodes have signed `entry`, and at most f correct ones hold it."""
         present, certificate = self.view.configuration, entry.batch.certificate
         then = next(each for each in self.view.chain if each.digest == certificate.configuration)
         signers = [then.nodes[grant.node].key for grant in certificate.grants]
-        holders_count = sum(each is not None and each.digest == entry.digest for each in held)
+        holders_count = sum(each is not None and each.digest == entry.digest for each in stored)
         if is_lone := max(holders_count, sum(present.node_by_key(key) is not None for key in signers)) <= present.f:
             self.leave_out("orphans that at most f nodes hold")
         return is_lone
@@ -92,9 +92,9 @@ class NodeConvergence(Checker):
             self.leave_out(_WITHOUT_ROOM)
         return not is_full
 
-    def _is_at_quorum(self, highest: StoredEntry, held: Iterable[StoredEntry | None]) -> bool:
+    def _is_at_quorum(self, highest: StoredEntry, stored: Iterable[StoredEntry | None]) -> bool:
         """Return whether q correct nodes hold an entry that never ends (§8, rule 10)."""
-        count = sum(each is not None and each.digest == highest.digest for each in held)
+        count = sum(each is not None and each.digest == highest.digest for each in stored)
         never_ends = not header_is_delete(highest.header) and not header_expires_at(highest.header)
         return never_ends and count >= self.view.configuration.q
 
@@ -102,7 +102,7 @@ class NodeConvergence(Checker):
         keys = {node.index: node.slots.keys.get(slot) for node in nodes}
         known = [key for key in keys.values() if key is not None]
         evil = self.view.evil_headers
-        if any(held.header in evil for key in known for held in (key.base, *key.fields.values())):
+        if any(stored.header in evil for key in known for stored in (key.base, *key.fields.values())):
             self.leave_out(_OF_ADVERSARY)
             return ""
         highest = max(known, key=lambda key: key.generation)

@@ -47,12 +47,12 @@ class PrimaryConvergence(Checker):
         for node in (*present, *(each for each in self.view.nodes if each not in present)):
             if node.is_byzantine or node.down:  # A node that was replaced may never start again.
                 continue
-            for slot, held in node.node.slots.current.items():
-                is_higher = slot not in self._highest or _order(held) > _order(self._highest[slot])
+            for slot, stored in node.node.slots.current.items():
+                is_higher = slot not in self._highest or _order(stored) > _order(self._highest[slot])
                 if not (is_higher and self.view.configuration.is_primary(slot) and node.serves(slot)):
                     continue
                 if node in present or not self._may_hand_over_fail():
-                    self._highest[slot] = held
+                    self._highest[slot] = stored
                 else:
                     self.leave_out("writes of a replaced node whose hand-over may have met a fault")
 
@@ -80,12 +80,12 @@ class PrimaryConvergence(Checker):
                 continue
             for index in self.view.configuration.group_of(slot).members:
                 node = self.view.node_at(index)
-                held = node.node.slots.current.get(slot)
-                if not node.is_byzantine and (held is None or _order(held) < _order(highest)):
-                    what = "nothing" if held is None else "something lower"
+                stored = node.node.slots.current.get(slot)
+                if not node.is_byzantine and (stored is None or _order(stored) < _order(highest)):
+                    what = "nothing" if stored is None else "something lower"
                     self.fail(f"node {index} has {what} in {slot[-8:]!r}, although a peer had a higher entry")
                     return
 
 
-def _order(held: StoredEntry) -> tuple[bytes, bytes]:
-    return held.stamp, held.digest
+def _order(stored: StoredEntry) -> tuple[bytes, bytes]:
+    return stored.stamp, stored.digest

@@ -83,5 +83,5 @@ class PrimaryDurability(Checker):
 
 def holds(node: NodeProcess, op: Op) -> bool:
     """Return whether the node stores what `op` wrote, or a higher write."""
-    held = None if node.wiped else node.node.slots.current.get(op.slot)
-    return held is not None and held.stamp >= op.stamp
+    stored = None if node.wiped else node.node.slots.current.get(op.slot)
+    return stored is not None and stored.stamp >= op.stamp

@@ -83,8 +83,8 @@ class Forwarded(Checker):
                 continue
             for node in map(self.view.node_at, self.view.configuration.group_of(slot).members):
                 if not node.is_byzantine and node.lost_count == self._lost[slot, stamp][node.number]:
-                    held = node.node.slots.current.get(slot)
-                    if (held is None or held.stamp < stamp) and not self._is_left_on_disk(slot, node, alive):
+                    stored = node.node.slots.current.get(slot)
+                    if (stored is None or stored.stamp < stamp) and not self._is_left_on_disk(slot, node, alive):
                         sender = alive[0].number
                         self.fail(f"node {sender} had to forward {slot[-8:]!r}, and node {node.number} lacks it")
                         return

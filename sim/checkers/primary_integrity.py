@@ -40,24 +40,24 @@ class PrimaryIntegrity(Checker):
 
     def quieted(self) -> None:
         """Check that correct nodes hold no forged entry."""
-        for node, slot, held in self._held():
-            if self._is_forged(node, slot, held):
+        for node, slot, stored in self._stored():
+            if self._is_forged(node, slot, stored):
                 break  # One violation is enough.
 
-    def _held(self) -> Iterator[tuple[NodeProcess, bytes, StoredEntry]]:
+    def _stored(self) -> Iterator[tuple[NodeProcess, bytes, StoredEntry]]:
         for node in self.view.nodes:
             if not node.is_byzantine:
-                for slot, held in node.node.slots.current.items():
-                    if held.salted and held.header[KIND_AT] != DELETE and self.view.configuration.is_primary(slot):
-                        yield node, slot, held
+                for slot, stored in node.node.slots.current.items():
+                    if stored.salted and stored.header[KIND_AT] != DELETE and self.view.configuration.is_primary(slot):
+                        yield node, slot, stored
 
-    def _is_forged(self, node: NodeProcess, slot: bytes, held: StoredEntry) -> bool:
-        write = self.written.get(held.salted[16:])
-        if write is not None and (write.slot, write.writer) == (slot, header_writer(held.header)):
+    def _is_forged(self, node: NodeProcess, slot: bytes, stored: StoredEntry) -> bool:
+        write = self.written.get(stored.salted[16:])
+        if write is not None and (write.slot, write.writer) == (slot, header_writer(stored.header)):
             return False
-        if held.header in self.view.evil_headers:
+        if stored.header in self.view.evil_headers:
             return False
-        self.fail(f"node {node.number} holds in {slot[-8:]!r} what its writer never signed: {held.salted[16:]!r}")
+        self.fail(f"node {node.number} holds in {slot[-8:]!r} what its writer never signed: {stored.salted[16:]!r}")
         return True
 
     def ended(self, op: Op) -> None:

@@ -23,11 +23,11 @@ class ProvableEntries(Checker):
         verifier = node.node.verifier
         for bundle in request.bundles:
             slot = header_slot(bundle.items[0].header)
-            held = node.node.slots.current.get(slot) if bundle.certificate.ballot else None
-            if held is None:
+            stored = node.node.slots.current.get(slot) if bundle.certificate.ballot else None
+            if stored is None:
                 continue
             try:
                 # Use a verifier that remembers no signatures. The value is missing if only the disk has it.
-                verifier.under([*verifier.chain.values()]).check_entry(held.entry(), with_value=bool(held.salted))
+                verifier.under([*verifier.chain.values()]).check_entry(stored.entry(), with_value=bool(stored.salted))
             except Malformed as error:
                 self.fail(f"node {node.number} stored an entry of {slot[-8:]!r} that readers refuse: {error}")

@@ -58,10 +58,10 @@ class Revocation(Checker):
         if not self.view.revoked:
             return
         for process in self.view.nodes:
-            held = process.node.slots.current.get(slot)
-            if held is None or process.is_byzantine:
+            stored = process.node.slots.current.get(slot)
+            if stored is None or process.is_byzantine:
                 continue
-            configuration, writer = process.node.configuration, header_writer(held.header)
+            configuration, writer = process.node.configuration, header_writer(stored.header)
             is_tombstone = configuration.is_exact(slot) and writer in configuration.revoked_with_tombstones
             if configuration.is_revoked(writer) and not is_tombstone:
                 self.fail(

@@ -12,7 +12,7 @@ def checkpoints_of(view: View, raw: bytes) -> set[bytes]:
     """Return the headers of the certified checkpoints in the key and generation of `raw`."""
     base = base_slot_of(header_slot(raw))
     keys = (node.node.slots.keys.get(base) for node in view.nodes if node.serves(base))
-    view.checkpoints.update(key.checkpoint_held.header for key in keys if key and key.checkpoint_held)
+    view.checkpoints.update(key.checkpoint_entry.header for key in keys if key and key.checkpoint_entry)
     return {each for each in view.checkpoints if _is_beside(each, raw)}
 
 

@@ -49,8 +49,8 @@ def _storing(patches: Patches, rule: Any) -> None:
             header = node.verifier.check_entry(entry)
             if node.slots.type_of(header.slot) is None and rule(node, header):
                 batch = node.verifier.batch_of(entry)
-                held = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
-                if node.slots.store(header.slot, held, now_us):
+                stored = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
+                if node.slots.store(header.slot, stored, now_us):
                     node.slots.settle_promises(header.slot, header.stamp)
             else:
                 store(self, entry, slot, now_us)
@@ -103,9 +103,9 @@ def _repair_drops_what_a_peer_lacks(patches: Patches) -> None:
             named = {item.slot for item in reply.items}
             for slot in list(slots.shards[request.shard].slots):
                 if slot > request.after and slot not in named and slot not in slots.keys:
-                    held = slots.current[slot]
+                    stored = slots.current[slot]
                     if slots.journal is not None:
-                        slots.journal.entries.setdefault(slot, held)
+                        slots.journal.entries.setdefault(slot, stored)
                     slots._remove(slot)
 
         return mutant
@@ -151,10 +151,10 @@ def _restart_without_floor(patches: Patches) -> None:
 @add("storage: a value leaves memory only after it is stored", fast=True, features_add=("cold",))
 def _value_leaves_before_it_is_stored(patches: Patches) -> None:
     def make(clear: Any) -> Any:
-        def mutant(self: Slots, slot: bytes, held: StoredEntry) -> None:
-            clear(self, slot, held)
-            if self.values is not None and held.salted and held in self.values._hot[0]:
-                self.values._cool(held, self.values._hot[0])
+        def mutant(self: Slots, slot: bytes, stored: StoredEntry) -> None:
+            clear(self, slot, stored)
+            if self.values is not None and stored.salted and stored in self.values._hot[0]:
+                self.values._cool(stored, self.values._hot[0])
 
         return mutant
 
@@ -166,8 +166,8 @@ def _values_of_another(patches: Patches) -> None:
     def make(warm: Any) -> Any:
         last: list[bytes] = []
 
-        def mutant(self: ValueStore, held: StoredEntry, salted: bytes) -> None:
-            warm(self, held, last[0] if last else salted)
+        def mutant(self: ValueStore, stored: StoredEntry, salted: bytes) -> None:
+            warm(self, stored, last[0] if last else salted)
             last[:] = [salted]
 
         return mutant

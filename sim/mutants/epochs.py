@@ -140,8 +140,8 @@ def _promises_left_behind(patches: Patches) -> None:
 )
 def _hoard_stays(patches: Patches) -> None:
     def mutant(old: Slots, after: Any, counting: Any) -> dict[bytes, None]:
-        held = old.current.items()
-        gone = [slot for slot, each in held if each.batch.certificate.configuration not in counting]
+        stored = old.current.items()
+        gone = [slot for slot, each in stored if each.batch.certificate.configuration not in counting]
         return dict.fromkeys(map(old.place_of, gone))
 
     patches.set(epoch_state, "_uncounted", mutant)

@@ -90,7 +90,7 @@ def _forgets_before_all_agree(patches: Patches) -> None:
 
 @add("17, obsolete entries, rule 7: a peer that has missed a deletion does not agree", scenario="half_written")
 def _lagging_peers_agree(patches: Patches) -> None:
-    patches.set(ExactRepair, "_compare", lambda self, shard, held, listed_us: None)
+    patches.set(ExactRepair, "_compare", lambda self, shard, stored, listed_us: None)
 
 
 @add("17, obsolete entries, rule 8: a lapsed lock lets its entry pass the floor", scenario="half_written")

@@ -30,17 +30,17 @@ TYPED = ("types",)
 
 def _storing(patches: Patches, make: Any) -> None:
     def wrapped(store: Any) -> Any:
-        def mutant(node: Node, kind: FieldType, header: Header, held: StoredEntry, now_us: int) -> int:
-            code = make(node, header, held, now_us)
-            return int(store(node, kind, header, held, now_us)) if code is None else int(code)
+        def mutant(node: Node, kind: FieldType, header: Header, stored: StoredEntry, now_us: int) -> int:
+            code = make(node, header, stored, now_us)
+            return int(store(node, kind, header, stored, now_us)) if code is None else int(code)
 
         return mutant
 
     patches.wrap(fields, "store", wrapped)
 
 
-def _store(node: Node, header: Header, held: StoredEntry, now_us: int) -> int:
-    if not node.slots.store(header.slot, held, now_us):
+def _store(node: Node, header: Header, stored: StoredEntry, now_us: int) -> int:
+    if not node.slots.store(header.slot, stored, now_us):
         return m.COMMIT_FULL
     node.slots.settle_promises(header.slot, header.stamp)
     return m.OK
@@ -50,13 +50,13 @@ def _store(node: Node, header: Header, held: StoredEntry, now_us: int) -> int:
     "6, commit: a node stores a field only if the field's generation is the current one", fast=True, features_add=TYPED
 )
 def _no_generation_check(patches: Patches) -> None:
-    def make(node: Node, header: Header, held: StoredEntry, now_us: int) -> int | None:
+    def make(node: Node, header: Header, stored: StoredEntry, now_us: int) -> int | None:
         base = base_slot_of(header.slot)
         key = node.slots.keys.get(base)
         if key is None or header.slot == base or key.generation == generation_of(header.raw):
             return None
         before = key.fields.get(header.slot)
-        return m.OK if before is not None and header.stamp <= before.stamp else _store(node, header, held, now_us)
+        return m.OK if before is not None and header.stamp <= before.stamp else _store(node, header, stored, now_us)
 
     _storing(patches, make)
 
@@ -66,22 +66,22 @@ def _no_generation_check(patches: Patches) -> None:
     features_add=(*TYPED, "evict", "wipe"),
 )
 def _generation_continued_after_drop(patches: Patches) -> None:
-    def make(node: Node, header: Header, held: StoredEntry, now_us: int) -> int | None:
+    def make(node: Node, header: Header, stored: StoredEntry, now_us: int) -> int | None:
         base = base_slot_of(header.slot)
         if header.slot != base or base in node.slots.keys or node.configuration.is_revoked(header.writer):
             return None
-        return _store(node, header, held, now_us)
+        return _store(node, header, stored, now_us)
 
     _storing(patches, make)
 
 
 @add("6, rank: bases are ordered by generation first, then by stamp", scenario="deletion_undone")
 def _base_ordered_by_stamp_only(patches: Patches) -> None:
-    def make(node: Node, header: Header, held: StoredEntry, now_us: int) -> int | None:
+    def make(node: Node, header: Header, stored: StoredEntry, now_us: int) -> int | None:
         key = node.slots.keys.get(header.slot)
         if key is None or node.configuration.is_revoked(header.writer):
             return None
-        return m.OK if header.stamp <= key.base.stamp else _store(node, header, held, now_us)
+        return m.OK if header.stamp <= key.base.stamp else _store(node, header, stored, now_us)
 
     _storing(patches, make)
 
@@ -198,8 +198,8 @@ def _recovery_mixes_generations(patches: Patches) -> None:
             here = [report.entries[slot] for report in reports if slot in report.entries]
             header, entry = max(here, key=lambda pair: pair[0].stamp)
             batch = self.node.verifier.batch_of(entry)
-            held = StoredEntry(digest_of(entry.header), header.raw, entry.salted, batch, entry.position, entry.path)
-            if not slots.store(slot, held, now_us):
+            stored = StoredEntry(digest_of(entry.header), header.raw, entry.salted, batch, entry.position, entry.path)
+            if not slots.store(slot, stored, now_us):
                 return
 
     patches.set(Recovery, "_recover_key", mutant)

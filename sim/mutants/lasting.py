@@ -185,7 +185,7 @@ def _reaps_before_peers_fetch(patches: Patches) -> None:
 
 @add("7, floor 6: a comparison before the arrival of a key's end does not count", scenario="deletion_at_one_node")
 def _late_deletion_reaped_at_once(patches: Patches) -> None:
-    patches.wrap(Slots, "_place", lambda place: lambda self, slot, held, end_min_us=0: place(self, slot, held))
+    patches.wrap(Slots, "_place", lambda place: lambda self, slot, stored, end_min_us=0: place(self, slot, stored))
 
 
 @add("7, floor 8: a revocation raises the plain floor only after catching up", scenario="revoked_while_behind")

@@ -135,13 +135,13 @@ def _fullest_node_decides_the_room(patches: Patches) -> None:
     patches.set(room, "credible", lambda amounts, f: min(amounts))
 
 
-@add('17, "How a node keeps entries", rule 3: a grave gives back the same proofs', fast=True, features=_EVICTIONS)
+@add('17, "How a node keeps entries", rule 3: a batch gives back the same proofs', fast=True, features=_EVICTIONS)
 def _grave_loses_a_hash(patches: Patches) -> None:
     patches.wrap(merkle, "siblings_of", lambda siblings_of: lambda paths, count: bytes(len(siblings_of(paths, count))))
-    patches.set(tombstone_batch, "_gives_back", lambda grave, members: True)
+    patches.set(tombstone_batch, "_gives_back", lambda batch, members: True)
 
 
-@add('17, "How a node keeps entries", rule 4: a buried tombstone lives as long as any', fast=True, features=_EVICTIONS)
+@add('17, "How a node keeps entries", rule 4: a batched tombstone lives as long as any', fast=True, features=_EVICTIONS)
 def _grave_forgotten_at_once(patches: Patches) -> None:
     def make(may_forget: Any) -> Any:
         def mutant(self: Instances, slot: bytes, now_us: int) -> bool:

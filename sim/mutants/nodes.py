@@ -34,7 +34,7 @@ def _quorum_2f(patches: Patches) -> None:
     byzantine_writers=1,
 )
 def _grant_current_again(patches: Patches) -> None:
-    patches.set(misbehaviour, "has_granted", lambda node, held: True)
+    patches.set(misbehaviour, "has_granted", lambda node, stored: True)
 
 
 # --- floors ---
@@ -56,17 +56,17 @@ def _drop_without_floor(patches: Patches, when: Callable[[StoredEntry, bool], bo
 
 @add("7: evicting raises the floor", fast=True)
 def _no_floor_on_evict(patches: Patches) -> None:
-    _drop_without_floor(patches, lambda held, evicted: True)
+    _drop_without_floor(patches, lambda stored, evicted: True)
 
 
 @add("7: reaping a tombstone raises the floor", features_add=("delete", "lull"), keys=4, shards=1)
 def _no_floor_on_reap(patches: Patches) -> None:
-    _drop_without_floor(patches, lambda held, evicted: not evicted and header_is_delete(held.header))
+    _drop_without_floor(patches, lambda stored, evicted: not evicted and header_is_delete(stored.header))
 
 
 @add("7: reaping an expired entry raises the floor", features_add=("expire", "lull"), keys=4, shards=1)
 def _no_floor_on_expiry(patches: Patches) -> None:
-    _drop_without_floor(patches, lambda held, evicted: not evicted and header_expires_at(held.header) > 0)
+    _drop_without_floor(patches, lambda stored, evicted: not evicted and header_expires_at(stored.header) > 0)
 
 
 @add("7: nodes evict only old entries", fast=True)
@@ -212,15 +212,15 @@ def commit_rules(
     """Replace the commit rules for registers (§3) with rules that are wrong in some way."""
     store = commit.store
 
-    def mutant(node: Node, header: Header, held: StoredEntry, now_us: int) -> int:
+    def mutant(node: Node, header: Header, stored: StoredEntry, now_us: int) -> int:
         slots = node.slots
-        certificate = held.batch.certificate
+        certificate = stored.batch.certificate
         if certificate.ballot or not certificate.grants or slots.type_of(header.slot) is not None:
-            return store(node, header, held, now_us)
+            return store(node, header, stored, now_us)
         slot, stamp = header.slot, header.stamp
         node.missed.pop(slot, None)
         before = slots.current.get(slot)
-        if before is not None and before.digest == held.digest:
+        if before is not None and before.digest == stored.digest:
             return m.OK
         revoked = node.configuration.is_revoked(header.writer)
         if rights == "first" and revoked:
@@ -231,14 +231,14 @@ def commit_rules(
         elif floor_counts:
             shard = slots.shard(slot)
             if header.time_us <= slots.floor_of(slot) and not any(
-                p.header.digest == held.digest for p in slots.open.get(slot, ())
+                p.header.digest == stored.digest for p in slots.open.get(slot, ())
             ):
                 if settle_on_evict:
                     slots.settle_promises(slot, stamp)
                 return recovering if shard.recovering else evicted
         if rights == "last" and revoked:
             return m.REVOKED
-        if not slots.store(slot, held, now_us):
+        if not slots.store(slot, stored, now_us):
             return m.COMMIT_FULL
         slots.settle_promises(slot, stamp)
         return m.OK

@@ -19,8 +19,8 @@ AIM: Final[dict[str, Any]] = {"features_add": ("primary",), "keys": 1}
 @add("10, put: a node stores the entry before it answers OK", fast=True, **AIM)
 def _put_answers_and_does_not_store(patches: Patches) -> None:
     def make(accept: Any) -> Any:
-        def mutant(node: Any, header: Any, held: Any, now_us: int) -> Any:
-            return (m.OK, 0, "") if header.stamp[-1] & 3 == 0 else accept(node, header, held, now_us)
+        def mutant(node: Any, header: Any, stored: Any, now_us: int) -> Any:
+            return (m.OK, 0, "") if header.stamp[-1] & 3 == 0 else accept(node, header, stored, now_us)
 
         return mutant
 
@@ -52,8 +52,8 @@ def _first_of_two_under_a_stamp_stays(patches: Patches) -> None:
 )
 def _ahead_is_ok(patches: Patches) -> None:
     def make(accept: Any) -> Any:
-        def mutant(node: Any, header: Any, held: Any, now_us: int) -> Any:
-            code, time_us, why = accept(node, header, held, now_us)
+        def mutant(node: Any, header: Any, stored: Any, now_us: int) -> Any:
+            code, time_us, why = accept(node, header, stored, now_us)
             return (m.OK if code == m.AHEAD else code), time_us, why
 
         return mutant
@@ -150,17 +150,17 @@ def _older_forward_overwrites(patches: Patches) -> None:
     faults=20,
 )
 def _no_catching_up(patches: Patches) -> None:
-    patches.set(primary, "restore", lambda node, header, held, now_us: m.OK)
+    patches.set(primary, "restore", lambda node, header, stored, now_us: m.OK)
 
 
 @add("10, recovery: an older entry does not replace a newer one", features=("primary",), byzantine_nodes=1, shards=1)
 def _restores_older(patches: Patches) -> None:
     def make(restore: Any) -> Any:
-        def mutant(node: Any, header: Any, held: Any, now_us: int) -> int:
+        def mutant(node: Any, header: Any, stored: Any, now_us: int) -> int:
             blind = Patches()
             blind.set(primary, "is_higher", lambda node, header: True)
             try:
-                return restore(node, header, held, now_us)  # type: ignore[no-any-return]
+                return restore(node, header, stored, now_us)  # type: ignore[no-any-return]
             finally:
                 blind.undo()
 

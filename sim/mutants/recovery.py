@@ -60,8 +60,8 @@ def _recovery_from_f_plus_1(patches: Patches) -> None:
 def _store(self: Recovery, header: Any, entry: Any, now_us: int) -> None:
     node = self.node
     batch = node.verifier.batch_of(entry)
-    held = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
-    if node.slots.store(header.slot, held, now_us):
+    stored = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
+    if node.slots.store(header.slot, stored, now_us):
         node.slots.settle_promises(header.slot, header.stamp)
 
 

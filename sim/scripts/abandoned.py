@@ -126,13 +126,13 @@ def _half_deleted(director: Director) -> Iterator[int]:
 def _missed_beside_lock(director: Director, *, always_locks: bool = False) -> Iterator[int]:
     """Some nodes miss the write, and their floors pass it. The keepers may lock a successor, which nobody finishes."""
     yield from _miss_write(director)
-    if (held := director.keepers[0].node.slots.current.get(director.exact_slot)) is None:
+    if (stored := director.keepers[0].node.slots.current.get(director.exact_slot)) is None:
         return
     pass_over_key(director)
     for liar in director.liars:
         liar.lies_to_peers = False  # The repair needs q peers.
     if always_locks or director.cluster.seed % 4 > 1:
-        proposal, ballot = proposed(director, held.header)
+        proposal, ballot = proposed(director, stored.header)
         yield director.between(4_000, 10_000)
         proposal.lock(ballot, [node.index for node in director.keepers])
     else:

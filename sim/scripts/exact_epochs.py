@@ -220,15 +220,15 @@ def revoked_amid_transaction(director: Director) -> Iterator[int]:
     yield director.between(4_000, 10_000)
     proposal.commit(list(proposal.group.members))
     yield 2 * director.skew_us
-    if (held := here.node.slots.current.get(slot)) is None:
+    if (stored := here.node.slots.current.get(slot)) is None:
         return
     outcomes: list[Outcome] = []
-    versions = {slot: version_of(held.header), second: b""}
+    versions = {slot: version_of(stored.header), second: b""}
     changes = dict.fromkeys(versions, Replacement(PUT, proposal.salted[SALT_BYTES:]))
     # The liars spoil the fast read of the second key, and its full read is held back.
     for liar in director.liars:
         liar.role = Role(second)
-        liar.role.shown = held.entry()
+        liar.role.shown = stored.entry()
     director.cut(director.behind, [client])
     director.hold(m.ReadFull, [client], [there, *director.keepers])
     client.core.transactions.commit(versions, changes, client.token(outcomes.append))

@@ -104,11 +104,11 @@ def deleted_then_lost(director: Director) -> Iterator[int]:
     """
     yield from _accept_loss(director)
     yield from write_first_entry(director)
-    held = director.behind[0].node.slots.current.get(director.exact_slot)
-    if held is None or not held.salted:
+    stored = director.behind[0].node.slots.current.get(director.exact_slot)
+    if stored is None or not stored.salted:
         return
     role = Role(director.exact_slot)
-    role.shown = held.entry()
+    role.shown = stored.entry()
     yield from director.ended(director.start_exact(director.reader, "read"))  # The client learns the epoch.
     director.cut([director.writer], director.behind)
     yield from director.ended(director.start_exact(director.writer, "drop"))

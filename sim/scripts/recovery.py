@@ -74,9 +74,9 @@ def taken_and_lost(director: Director) -> Iterator[int]:
     director.hold(m.Commit, [director.writer], [node, *director.behind])
     # Nodes copy an entry only when its write is over.
     yield from director.ended(director.start(director.writer, "write"))
-    while (held := node.node.slots.current.get(slot)) is before or held is None:
+    while (stored := node.node.slots.current.get(slot)) is before or stored is None:
         yield director.between(1_000, 3_000)
-    director.role.shown = director.entry(held.stamp)
+    director.role.shown = director.entry(stored.stamp)
     director.hold(m.Commit, [director.reader], director.behind)
     director.cut(director.behind, director.liars)
     yield from director.ended(director.start(director.reader, "read"))

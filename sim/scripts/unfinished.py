@@ -98,8 +98,8 @@ def late_base_with_liars(director: Director) -> Iterator[int]:
         for liar in director.liars:
             liar.lies_to_peers = False
         yield from _outlive_a_creation(director, director.behind)
-        held = director.behind[0].node.slots.current.get(director.key[1])
-        _deny_the_key(director, None if held is None else held.entry())
+        stored = director.behind[0].node.slots.current.get(director.key[1])
+        _deny_the_key(director, None if stored is None else stored.entry())
         yield director.op_time_us
         yield from _read_after_reboots(director)
 

@@ -67,9 +67,9 @@ class ClientProcess:
         #: If epochs change: the earlier configurations, and the true times at which the client moved to another epoch.
         self.known: list[Configuration] = []
         self.moved_us: list[int] = []
-        #: By slot: when a node last told this client about its place in the line. And the slot of each such request.
+        #: By slot: when a node last told this client about its place in the queue. And the slot of each such request.
         self.in_line_us: dict[bytes, int] = {}
-        self._line_slots: dict[int, bytes] = {}
+        self._queue_slots: dict[int, bytes] = {}
         self.key = key
         self.verify = verify
         self.observer = observer
@@ -296,8 +296,8 @@ class ClientProcess:
 
     def receive(self, source: int, message: m.Reply) -> None:
         """Handle a reply."""
-        if type(message) is m.TurnReply and message.id in self._line_slots:
-            self.in_line_us[self._line_slots[message.id]] = self.world.now_us
+        if type(message) is m.TurnReply and message.id in self._queue_slots:
+            self.in_line_us[self._queue_slots[message.id]] = self.world.now_us
         self.core.receive(source, message, self.stopwatch.read_us())
         self._after()
 
@@ -322,7 +322,7 @@ class ClientProcess:
                     if type(request) is m.Prepare:
                         self.observer.asked(request)
                     elif type(request) is m.AskTurn and request.id >= m.HELD_IDS:
-                        self._line_slots[request.id] = request.slot
+                        self._queue_slots[request.id] = request.slot
                     elif type(request) is m.Put:
                         self.observer.put(self.configuration, nodes, request)
                     if self.keyed is not None and type(request) is m.Prepare:

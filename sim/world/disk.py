@@ -56,15 +56,15 @@ class Disk:
         before_shards = {n: shards[n] for n in journal.shards}
         self._before.append((journal.entries.copy(), journal.promises.copy(), before_shards, journal.instances.copy()))
         for slot in journal.entries:
-            held = self.entries[slot] = current.get(slot)
-            if held is not None and not held.row and slots.values is not None:
+            stored = self.entries[slot] = current.get(slot)
+            if stored is not None and not stored.row and slots.values is not None:
                 self._rows += 1
-                held.row = self._rows
-                self.values[held] = held.salted
+                stored.row = self._rows
+                self.values[stored] = stored.salted
         if len(self.values) > 2 * len(self.entries) + _VALUES_SLACK:
-            before = {held for entries, *_ in self._before for held in entries.values() if held is not None}
-            kept = before.union(held for held in self.entries.values() if held is not None)
-            self.values = {held: salted for held, salted in self.values.items() if held in kept}
+            before = {stored for entries, *_ in self._before for stored in entries.values() if stored is not None}
+            kept = before.union(stored for stored in self.entries.values() if stored is not None)
+            self.values = {stored: salted for stored, salted in self.values.items() if stored in kept}
         self._horizon_us = slots.horizon_for(journal)
         slots.floors.horizon_stored(self._horizon_us)
         for slot in journal.promises:
@@ -94,8 +94,8 @@ class Disk:
     def load(self, slots: Slots) -> None:
         """Put the stored state into new slots."""
         slots.floors.horizon_stored(self._horizon_us)
-        for held in filter(None, self.entries.values()):
-            held.batch.held_count = 0  # A real start makes new batches.
+        for stored_entry in filter(None, self.entries.values()):
+            stored_entry.batch.held_count = 0  # A real start makes new batches.
         for slot in sorted(self.entries):
             slots.put_back(slot, self.entries[slot])
         open_ = [
@@ -172,5 +172,5 @@ class StateOnDisk:
     def fetch(self, values: ValueStore) -> None:
         """Load the values that the latest answer lacked."""
         assert self.disk is not None
-        for held in list(values.missing):
-            values.warm(held, self.disk.values[held])
+        for stored in list(values.missing):
+            values.warm(stored, self.disk.values[stored])

@@ -60,20 +60,20 @@ class ExactHistory:
         """Return whether a write was acknowledged, and no deletion, expiry or revocation can have ended it."""
         return slot not in self.dropped and self._acknowledged.get(slot, b"") > self._ending.get(slot, b"")
 
-    def is_latest(self, slot: bytes, held: StoredEntry) -> bool:
+    def is_latest(self, slot: bytes, stored: StoredEntry) -> bool:
         """Return whether no correct node has granted a later header."""
-        return self._granted.get(slot, b"") <= held.stamp
+        return self._granted.get(slot, b"") <= stored.stamp
 
-    def is_settled(self, slot: bytes, held: StoredEntry) -> bool:
+    def is_settled(self, slot: bytes, stored: StoredEntry) -> bool:
         """Return whether the entry is the latest one, and a client has written or read it."""
-        return self._reported.get(slot) == held.stamp and self.is_latest(slot, held)
+        return self._reported.get(slot) == stored.stamp and self.is_latest(slot, stored)
 
     def note_revoked(self, nodes: list[NodeProcess], successor: Configuration) -> None:
         """Call this before a node moves to `successor`."""
         for slots in (node.node.slots for node in nodes if not node.is_byzantine):
             if slots.instances.prefixes:
                 locked = [each.locked.header for _, each in slots.instances.items() if each.locked is not None]
-                for header in (*locked, *(held.header for held in slots.current.values() if held.ballot)):
+                for header in (*locked, *(stored.header for stored in slots.current.values() if stored.ballot)):
                     slot, writer = header_slot(header), header_writer(header)
                     if successor.is_revoked(writer):
                         self.revoked.setdefault(slot, set()).add(writer)
@@ -88,5 +88,5 @@ class ExactHistory:
         for slot, (obsolete_us, _) in instances.ruled_out.items():
             floor_us = max((store.floor_of(slot) for store in stores if slot not in store.current), default=0)
             entries = [store.current[slot] for store in stores if slot in store.current]
-            if any(held.time_us <= min(obsolete_us, floor_us) and self.is_latest(slot, held) for held in entries):
+            if any(stored.time_us <= min(obsolete_us, floor_us) and self.is_latest(slot, stored) for stored in entries):
                 self.forfeited.add(slot)

@@ -35,7 +35,7 @@ def noting_wrong_evictions(wrong: list[bytes], slots: Slots, slot: bytes, cost: 
 
 def _is_candidate(slots: Slots, key: bytes, now_us: int) -> bool:
     """Return whether the node may evict `key`, and has no other reason to drop it."""
-    held = slots.current.get(key)
-    if held is None or slots.instances.of(key) or key in slots.memory.pool_of(key).overdue:
+    stored = slots.current.get(key)
+    if stored is None or slots.instances.of(key) or key in slots.memory.pool_of(key).overdue:
         return False
-    return not needs_reaping(held.header) and slots.newest_us(key) < now_us - slots.age_us
+    return not needs_reaping(stored.header) and slots.newest_us(key) < now_us - slots.age_us

@@ -349,7 +349,7 @@ class NodeProcess:
             client = self.network.key_of(source) or b""  # Nodes give reports only to other nodes.
         elif client is None and isinstance(request, m.ReadFull) and self.node.rights.reading_is_open:
             client = self.network.key_of(source) or b""  # Only nodes see hidden entries.
-        elif client is None and isinstance(request, m.Outline | m.Fields | m.ReadFull) and self.node.slots.worn:
+        elif client is None and isinstance(request, m.Outline | m.Fields | m.ReadFull) and self.node.slots.tracked_keys:
             client = self.network.key_of(source)  # An unsure node answers only its peers.
         reply = lifecycle.handle(request, now_us, client)
         if lifecycle.events:

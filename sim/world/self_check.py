@@ -53,8 +53,8 @@ class SelfCheck:
 
 
 def _check_disk(disk: Disk, slots: Slots) -> None:
-    stored = {slot: held.digest for slot, held in disk.entries.items() if held is not None}
-    assert stored == {slot: held.digest for slot, held in slots}, "the disk has the current entries"
+    stored = {slot: stored_entry.digest for slot, stored_entry in disk.entries.items() if stored_entry is not None}
+    assert stored == {slot: stored_entry.digest for slot, stored_entry in slots}, "the disk has the current entries"
     votes = {slot: instance for slot, instance in disk.instances.items() if instance is not None}
     assert votes == dict(slots.instances.items() if slots.instances else ()), "the disk has the votes and locks"
     assert all(disk.shards[shard.number][0] == shard.floor_us for shard in slots.shards), "the disk has the floors"

@@ -26,7 +26,7 @@ from quorumcache.core.node.handlers.fields import rules as fields
 from quorumcache.core.node.lifecycle import lifecycle
 from quorumcache.core.node.store import bulk, eviction, feed, reap_queue, slots
 from quorumcache.core.node.store.exact import instances, tombstone_batch
-from quorumcache.core.node.store.fields import large_checkpoints as large_keys
+from quorumcache.core.node.store.fields import large_checkpoints
 from quorumcache.core.node.upkeep import anti_entropy, compaction, recovery, shard_reports
 from quorumcache.core.node.upkeep.exact import recovery as exact_recovery
 from quorumcache.core.types import digests
@@ -42,7 +42,7 @@ _LARGE_KEYS: Final[tuple[_Limit, ...]] = (
     (messages, "OUTLINE_BYTES_MAX", 1),
     (fields, "WHOLE_BYTES_MAX", 1),
     (range_read, "PARTS", SMALL_PARTS),
-    (large_keys, "PIECE_FIELDS", 1),
+    (large_checkpoints, "PIECE_FIELDS", 1),
 )
 _SMALL_REPLIES: Final = (messages, "REPLY_VALUES_BYTES_MAX", 1500)
 #: A run with the feature "tight" has a random half of these.
@@ -84,7 +84,7 @@ _TIGHT: Final[tuple[_Limit, ...]] = (
     (reap_queue, "CLEANED_EACH", 3),
     (bulk, "_EVICTED_PART", 2),
     (slots, "_ROOM_KEYS", 1),
-    (tombstone_batch, "_BURIED_MIN", 2),
+    (tombstone_batch, "_BATCHED_MIN", 2),
     (compaction, "_WAKE_WORK_MAX", 1),
     (recovery, "ENTRIES_AT_ONCE", 2),
     (shard_reports, "STEP_ENTRIES", 1),

@@ -82,7 +82,7 @@ def told_together(
 def entry_in(node: Node, request: m.CommitAll) -> Entry | None:
     """Return the entry that `request` commits, or None if `node` does not know it. The request must have one slot."""
     (slot,) = request.slots
-    locked, held = node.slots.instances.get(slot).locked, node.slots.current.get(slot)
+    locked, stored = node.slots.instances.get(slot).locked, node.slots.current.get(slot)
     grants, head = request.grants, (request.configuration, request.group)
     if locked is not None:
         header = parse_header(locked.header)
@@ -90,7 +90,7 @@ def entry_in(node: Node, request: m.CommitAll) -> Entry | None:
         if leaf_of(exact_grant_string(*head, root, locked.ballot)) == request.leaves:
             certificate = Certificate(*head, root, 1, header.writer, locked.signature, grants, locked.ballot)
             return Entry(locked.header, locked.salted, certificate, 0, b"")
-    entry = None if held is None else held.entry()
+    entry = None if stored is None else stored.entry()
     return entry if entry is not None and entry.certificate.grants == grants else None
 
 
@@ -98,10 +98,10 @@ def stored_by(node: Node, request: m.CommitAll, reply: m.CommitReply) -> list[tu
     """Return a `Commit` and its reply for each entry that `node` stored because of `request`."""
     found = []
     for slot, code in zip(request.slots, reply.codes, strict=True):
-        held = node.slots.current.get(slot)
-        if code != m.OK or held is None:
+        stored = node.slots.current.get(slot)
+        if code != m.OK or stored is None:
             continue
-        entry = held.entry()
+        entry = stored.entry()
         if (grants := entry.certificate.grants) and grants[0].signature[:64] == request.grants[0].signature:
             commit = commit_of(request.id, request.configuration, entry)
             found.append((commit, m.CommitReply(reply.id, reply.clock_us, bytes([code]), [])))

@@ -52,20 +52,22 @@ def test_a_node_answers_any_message_and_what_it_answers_can_be_read(
     for request, passed_us in steps:
         now_us += passed_us
         floors = [shard.floor_us for shard in node.slots.shards]
-        stamps = {name: held.stamp for name, held in node.slots.current.items()}
+        stamps = {name: stored.stamp for name, stored in node.slots.current.items()}
         reply = travel_reply(node.handle(travel_request(request), now_us))
         assert reply.id == request.id
         assert type(reply) in (m.TABLE[type(request)], m.Reject)
         node.tick(now_us)
         assert all(a >= b for a, b in zip((s.floor_us for s in node.slots.shards), floors, strict=True))
         for name, stamp in stamps.items():
-            held = node.slots.current.get(name)
-            assert held.stamp >= stamp if held else node.slots.shard(name).floor_us >= int.from_bytes(stamp[:8], "big")
+            stored = node.slots.current.get(name)
+            assert (
+                stored.stamp >= stamp if stored else node.slots.shard(name).floor_us >= int.from_bytes(stamp[:8], "big")
+            )
         assert node.slots.memory.bytes_used <= limits.bytes_max
         assert len(node.slots.promises) <= limits.promises_max
         for name, promises in node.slots.open.items():
-            held = node.slots.current.get(name)
-            assert all(held is None or p.header.stamp > held.stamp for p in promises)
+            stored = node.slots.current.get(name)
+            assert all(stored is None or p.header.stamp > stored.stamp for p in promises)
 
 
 def finish_all(cluster: Cluster, clients: list[Client], tokens: list[tuple[Client, object]]) -> None:
@@ -240,9 +242,9 @@ def test_random_schedules_with_f_liars_show_no_stale_read(f: int, seed: int) -> 
                 c.core.wake(cluster.now_us)
         elif what < 0.19:
             node = cluster.nodes[chance.randrange(f, len(cluster.nodes))]
-            held = [n for n, h in node.slots.current.items() if h.time_us < cluster.now_us - 2 * S]
-            if held:
-                node.slots.drop(chance.choice(held))
+            stored = [n for n, h in node.slots.current.items() if h.time_us < cluster.now_us - 2 * S]
+            if stored:
+                node.slots.drop(chance.choice(stored))
         elif what < 0.195:
             index = chance.randrange(f, len(cluster.nodes))
             if cluster.now_us > max(restarted_us.values()) + 10 * S:

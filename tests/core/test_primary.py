@@ -59,8 +59,8 @@ def forward(cluster: Cluster, rounds: int = 20) -> None:
 
 
 def value_at(node: Node, key: str) -> bytes | None:
-    held = node.slots.current.get(slot(key))
-    return None if held is None else held.salted[16:]
+    stored = node.slots.current.get(slot(key))
+    return None if stored is None else stored.salted[16:]
 
 
 def found(outcome: object) -> bytes:
@@ -559,8 +559,8 @@ def test_in_the_end_all_nodes_hold_the_highest_entry_of_each_key(seed: int) -> N
     assert all(node.forwarding.is_idle for node in cluster.nodes.values())
     for key in "abc":
         states = {
-            None if held is None else (held.stamp, held.digest)
-            for held in (node.slots.current.get(slot(key)) for node in cluster.nodes.values())
+            None if stored is None else (stored.stamp, stored.digest)
+            for stored in (node.slots.current.get(slot(key)) for node in cluster.nodes.values())
         }
         assert len(states) == 1, key
 

@@ -197,9 +197,9 @@ def salt(t: Transcript) -> None:
     assert isinstance(writer.outcomes[token], Written)
     t.say("Z has three grants for the first attempt (A's, B's, its own) and knows the value, but not the salt")
     first = seen[0]
-    held = t.world.nodes[0].slots.current[slot("k")]
+    stored = t.world.nodes[0].slots.current[slot("k")]
     draft = Draft(t.world.configuration, "w1")
-    draft.headers, draft.salted = list(first.headers), [held.salted]
+    draft.headers, draft.salted = list(first.headers), [stored.salted]
     for node in ("B", "C"):
         entry = draft.entry(nodes=[0, 1, 3])
         reply = t.tell(node, passed_on(entry, t.world.configuration), "Z")

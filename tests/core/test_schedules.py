@@ -155,10 +155,10 @@ class Schedule:
         now_us = self.cluster.now_us
         if self.rng.random() < 0.8:
             key = slot(self.rng.choice(KEYS))
-            held = slots.current.get(key)
+            stored = slots.current.get(key)
             # Real nodes evict only entries older than 2 `max_skew`, so that the floor does not block writes. Reads must
             # be correct without that rule, so evict at any age.
-            if held is not None and not slots.shards[0].recovering:
+            if stored is not None and not slots.shards[0].recovering:
                 slots.drop(key)
         elif now_us > self.restarted_us + 2 * SECOND_US:
             # This test runs no recovery, so the restarted node never fetches the entries that it lost.

@@ -1,4 +1,4 @@
-"""Clients that change the same key wait in line (§17, "Turns")."""
+"""Clients that change the same key wait in the queue (§17, "Turns")."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ FAR_US = 27_000
 NEAR_US = 500
 
 
-class Line:
-    """One node's line, with tickets by number."""
+class Queue:
+    """One node's queue, with tickets by number."""
 
     def __init__(self) -> None:
         self.turns = Turns(OP_TIME_US, 1_000_000)
@@ -80,86 +80,86 @@ def assert_each_counts_once(run: Contention) -> None:
 
 
 def test_places_are_called_in_order_of_arrival() -> None:
-    line = Line()
-    assert [line.ask(number) for number in (3, 2, 1)] == [CALLED, WAITING, WAITING]
-    assert (line.admits(3), line.admits(9)) == (True, False)
-    line.store(9)
-    assert line.states(3, 2, 1) == [CALLED, WAITING, WAITING]
-    line.store(3)
-    assert line.states(3, 2, 1) == [NO_PLACE, CALLED, WAITING]
-    line.ask(2, LEAVE)
-    line.store(1)
-    assert SLOT not in line.turns
+    queue = Queue()
+    assert [queue.ask(number) for number in (3, 2, 1)] == [CALLED, WAITING, WAITING]
+    assert (queue.admits(3), queue.admits(9)) == (True, False)
+    queue.store(9)
+    assert queue.states(3, 2, 1) == [CALLED, WAITING, WAITING]
+    queue.store(3)
+    assert queue.states(3, 2, 1) == [NO_PLACE, CALLED, WAITING]
+    queue.ask(2, LEAVE)
+    queue.store(1)
+    assert SLOT not in queue.turns
 
 
 def test_nodes_agree_on_the_first_place_however_late_its_request_arrives() -> None:
-    line = Line()
-    assert [line.ask(2), line.ask(3), line.ask(1, age_us=50_000)] == [CALLED, WAITING, CALLED]
+    queue = Queue()
+    assert [queue.ask(2), queue.ask(3), queue.ask(1, age_us=50_000)] == [CALLED, WAITING, CALLED]
 
 
 def test_a_turn_for_work_outlasts_its_changes() -> None:
-    line = Line()
-    line.ask(1, FOR_WORK)
-    line.ask(2)
-    line.store(1)
-    assert line.states(1, 2) == [CALLED, WAITING]
+    queue = Queue()
+    queue.ask(1, FOR_WORK)
+    queue.ask(2)
+    queue.store(1)
+    assert queue.states(1, 2) == [CALLED, WAITING]
 
 
 def test_the_waiters_of_a_lock_keep_their_order_and_do_not_block_its_holder() -> None:
-    line = Line()
-    line.vacant_us = line.now_us + 1000
-    assert [line.ask(number, FOR_VACANCY) for number in (1, 2)] == [WAITING, WAITING]
-    assert line.admits(9)
-    line.advance(1000)
-    assert (line.states(1, 2), line.admits(9)) == ([CALLED, WAITING], False)
-    line.store(9)  # A client of an earlier version does not wait.
-    line.advance(2 * TURN_US)
-    line.store(9, vacant_us=line.now_us)
-    assert line.states(1, 2) == [CALLED, WAITING]
+    queue = Queue()
+    queue.vacant_us = queue.now_us + 1000
+    assert [queue.ask(number, FOR_VACANCY) for number in (1, 2)] == [WAITING, WAITING]
+    assert queue.admits(9)
+    queue.advance(1000)
+    assert (queue.states(1, 2), queue.admits(9)) == ([CALLED, WAITING], False)
+    queue.store(9)  # A client of an earlier version does not wait.
+    queue.advance(2 * TURN_US)
+    queue.store(9, vacant_us=queue.now_us)
+    assert queue.states(1, 2) == [CALLED, WAITING]
 
 
 @pytest.mark.parametrize(("turn_us", "lasts_us"), [(TURN_US, TURN_US), (1 << 60, OP_TIME_US // 2)])
 def test_a_turn_ends_although_its_client_keeps_asking(turn_us: int, lasts_us: int) -> None:
-    line = Line()
-    line.ask(1, turn_us=turn_us)
-    line.ask(2)
-    line.advance(lasts_us - 10)
-    assert [line.ask(1), line.ask(2)] == [CALLED, WAITING]
-    line.advance(10)
-    assert line.states(1, 2) == [NO_PLACE, CALLED]
+    queue = Queue()
+    queue.ask(1, turn_us=turn_us)
+    queue.ask(2)
+    queue.advance(lasts_us - 10)
+    assert [queue.ask(1), queue.ask(2)] == [CALLED, WAITING]
+    queue.advance(10)
+    assert queue.states(1, 2) == [NO_PLACE, CALLED]
 
 
 def test_any_number_of_dead_waiters_is_gone_after_op_time() -> None:
-    line = Line()
+    queue = Queue()
     for number in range(1000):
-        line.ask(number)
+        queue.ask(number)
     for _ in range(3):
-        assert line.ask(1000) == WAITING
-        line.advance(OP_TIME_US // 3 + 1)
-    assert line.ask(1000) == CALLED
+        assert queue.ask(1000) == WAITING
+        queue.advance(OP_TIME_US // 3 + 1)
+    assert queue.ask(1000) == CALLED
 
 
 def test_a_liar_cannot_pass_a_place_that_has_waited_for_op_time() -> None:
-    line = Line()
-    line.ask(1, FOR_VACANCY)
-    line.store(9)
+    queue = Queue()
+    queue.ask(1, FOR_VACANCY)
+    queue.store(9)
     for _ in range(2):
-        line.advance(OP_TIME_US // 2)
-        line.ask(1, FOR_VACANCY)
-    line.ask(2, FOR_VACANCY, age_us=1 << 40)
-    line.store(9, vacant_us=0)
-    assert line.states(1, 2) == [CALLED, WAITING]
+        queue.advance(OP_TIME_US // 2)
+        queue.ask(1, FOR_VACANCY)
+    queue.ask(2, FOR_VACANCY, age_us=1 << 40)
+    queue.store(9, vacant_us=0)
+    assert queue.states(1, 2) == [CALLED, WAITING]
 
 
 def test_places_are_bounded_and_leave_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(turns_module, "PLACES_MAX", 5)
     monkeypatch.setattr(turns_module, "PLACES_BY_WRITER_MAX", 3)
-    line = Line()
-    assert [line.ask(number) for number in range(4)] == [CALLED, WAITING, WAITING, NO_PLACE]
+    queue = Queue()
+    assert [queue.ask(number) for number in range(4)] == [CALLED, WAITING, WAITING, NO_PLACE]
     others = [m.AskTurn(1, b"", bytes([i]), bytes([i]) * 36, FOR_VACANCY) for i in range(1, 4)]
-    assert [line.turns.ask(each, TIME_US_MAX, line.now_us)[0] for each in others] == [WAITING, WAITING, NO_PLACE]
-    line.advance(OP_TIME_US)
-    assert not any((line.turns._lines, line.turns._places, line.turns._counts))
+    assert [queue.turns.ask(each, TIME_US_MAX, queue.now_us)[0] for each in others] == [WAITING, WAITING, NO_PLACE]
+    queue.advance(OP_TIME_US)
+    assert not any((queue.turns._queues, queue.turns._places, queue.turns._counts))
 
 
 class Waiters:
@@ -245,7 +245,7 @@ def test_clients_that_die_in_their_turn_cost_a_bounded_wait() -> None:
 
 
 @pytest.mark.parametrize("state", [NO_PLACE, WAITING, CALLED])
-def test_a_node_that_lies_about_the_line_changes_little(state: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_lies_about_the_queue_changes_little(state: int, monkeypatch: pytest.MonkeyPatch) -> None:
     run = Contention(*exact_cluster(), [FAR_US] * 8)
     liar, handle = run._nodes[0], Node.handle
 
@@ -261,7 +261,7 @@ def test_a_node_that_lies_about_the_line_changes_little(state: int, monkeypatch:
     assert_each_counts_once(run)
 
 
-def test_a_writer_that_fills_the_line_delays_a_call_by_twelve_times_op_time() -> None:
+def test_a_writer_that_fills_the_queue_delays_a_call_by_twelve_times_op_time() -> None:
     configuration, writer = exact_cluster()
     run = Contention(configuration, writer, [FAR_US])
     for _ in range(16):

@@ -35,8 +35,8 @@ def test_no_script_is_drawn_against_a_setting() -> None:
 
 def test_the_source_code_shows_the_ways() -> None:
     found = set(ways.all_ways().values())
-    assert found > {"commit.commit", "checkpoints.stored", *ways.OUT_OF_REACH}
-    for module in ("adoption", "disputes", "entries_beside_locks", "leftovers", "missed_keys", "recovery"):
+    assert found > {"handlers.commit.commit", "handlers.fields.checkpoints.stored", *ways.OUT_OF_REACH}
+    for module in ("adoption", "exact.disputes", "exact.entries_beside_locks", "leftovers", "missed_keys", "recovery"):
         assert any(way.startswith(f"upkeep.{module}.") for way in found), module
 
 

@@ -42,7 +42,7 @@ def test_values_leave_memory_and_are_fetched() -> None:
     engine = engine_of(3, features=["cold"], byzantine_nodes=0)
     engine.run()
     assert not engine.record.violations
-    assert any(not held.salted for node in engine.nodes for _, held in node.node.slots)
+    assert any(not stored.salted for node in engine.nodes for _, stored in node.node.slots)
 
 
 def test_a_node_that_is_behind_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,7 +29,7 @@ LISTED: Final = Path(__file__).with_name("way_seeds.toml")
 #: The ways that need stored data which a simulated disk never has.
 OUT_OF_REACH: Final = {
     "store.slots.Slots.resume": "void fields that an earlier release has stored",
-    "stored_state._drop_unserved": "entries that SQLite keeps for the nodes which take over a shard",
+    "lifecycle.stored_state._drop_unserved": "entries that SQLite keeps for the nodes which take over a shard",
 }
 _SEEDS_MAX: Final = 400
 _PACKAGE: Final = f"{quorumcache.core.node.__name__}."

@@ -130,7 +130,7 @@ class Confirmation(Operation):
         context, (request, asked, asked_us) = self._context, self._asked.pop(node)
         if self._quorum_us != NEVER_US:
             trip_us = self._quorum_us - self.began_us
-            context.patience.note_answer(m.Confirm, trip_us, node, max(0, now_us - asked_us - trip_us))
+            context.straggler_wait.note_answer(m.Confirm, trip_us, node, max(0, now_us - asked_us - trip_us))
         is_answer = isinstance(reply, m.ConfirmReply | m.ReadReply) and type(reply) is m.TABLE[type(request)]
         if is_answer and len(reply.digests) == 32 * len(asked):  # type: ignore[attr-defined]
             context.trips.heard(node, now_us - asked_us, len(asked))
@@ -198,7 +198,7 @@ class Confirmation(Operation):
         """Return until when the remaining nodes are worth waiting for. There are q answers."""
         trip_us = self._quorum_us - self.began_us
         asked_us = max(asked_us for _, _, asked_us in self._asked.values())
-        return asked_us + trip_us + self._context.patience.worth_us(self._asked, m.Confirm, trip_us, now_us)
+        return asked_us + trip_us + self._context.straggler_wait.worth_us(self._asked, m.Confirm, trip_us, now_us)
 
     def _expired(self, now_us: int) -> set[Copy]:
         cluster_us = self._context.clock.time_us(now_us)
@@ -253,7 +253,7 @@ class Confirmation(Operation):
         until_us = min(until_us, self.began_us + context.configuration.op_time_us // 3)  # The rest is for the read.
         if now_us >= min(until_us, self.end_us):
             if self._quorum_us != NEVER_US:
-                context.patience.note_silence(self._asked)
+                context.straggler_wait.note_silence(self._asked)
             self._give_up(now_us)
             return
         if now_us >= asked_us + self.late_us and len(self._asked) <= len(self._reserve):

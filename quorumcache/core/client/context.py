@@ -29,7 +29,7 @@ from quorumcache.core.round_trips import HedgeBudget, RoundTrips
 from quorumcache.core.testimony import FORGED_ENTRY, INVALID_REPLY, WITHHELD_VALUE
 
 _EVIDENCE_MAX: Final = 1000
-#: Rivals without a line may need so many round trips until each knows its outcome.
+#: Rivals without a queue may need so many round trips until each knows its outcome.
 _FIGHT_ROUNDS: Final = 40
 
 
@@ -70,7 +70,7 @@ class ClientContext(WriteQueue):
         #: Whether all slots were absent in the last batch of `Creating` changes. The next one then votes early.
         self.expects_absent = True
         self.last_reads = LastReads()
-        self.unseen_uses = HitReports(configuration)
+        self.hit_reports = HitReports(configuration)
         self.tickets = Tickets(configuration.op_time_us)
         self._next_id = first_id
         self._routes: dict[int, Operation] = {}
@@ -85,7 +85,7 @@ class ClientContext(WriteQueue):
         self.outvoted: dict[int, bytes] = {}
         self.trips = RoundTrips(len(configuration.nodes), configuration.f, configuration.op_time_us)
         self.ranking = Ranking(len(configuration.nodes), self.trips)
-        self.patience = StragglerWait(self.trips, configuration.grace_us, configuration.op_time_us)
+        self.straggler_wait = StragglerWait(self.trips, configuration.grace_us, configuration.op_time_us)
         self._hedges = HedgeBudget(first_id)
         self.counts = {
             "reads_fast": 0,
@@ -101,7 +101,7 @@ class ClientContext(WriteQueue):
 
     @property
     def is_distant(self) -> bool:
-        """Whether op_time may be too short for a compare-and-set that meets rivals outside a line."""
+        """Whether op_time may be too short for a compare-and-set that meets rivals outside a queue."""
         return _FIGHT_ROUNDS * self.round_us > self.configuration.op_time_us
 
     def speaks(self, node: int, protocol: int) -> bool:

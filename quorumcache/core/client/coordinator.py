@@ -388,7 +388,7 @@ class Coordinator(ClientContext):
 
         `since_us` is when a session ended, or an attempt to connect failed. Without it, operations wait for the node.
         """
-        self.patience.note_session(node, reachable, since_us)
+        self.straggler_wait.note_session(node, reachable, since_us)
         self.ranking.note_reachable(node, reachable)
         self.maybe_silent.add(node)
 

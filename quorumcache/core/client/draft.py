@@ -1,4 +1,9 @@
-"""Turns a batch of writes into signed headers (§2 and §4)."""
+"""Turns a client's pending writes into a signed batch that it can propose to the nodes.
+
+Each write gets a version (*stamp*) above all that the client knows for its key, and a *header* with the key, the stamp
+and the value's hash. One signature covers the Merkle root of all headers. The client must never sign two headers with
+the same key and stamp, because that would prove it faulty (§2 and §4).
+"""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ def wait_before_miss_us(context: ClientContext, grace_us: int, vouchers: int, si
     """
     if vouchers > context.configuration.f:
         return grace_us
-    return max(grace_us, context.patience.before_uncertain_miss_us(silent))
+    return max(grace_us, context.straggler_wait.before_uncertain_miss_us(silent))
 
 
 def confirms(context: ClientContext, code: int, header: bytes, now_us: int) -> bool:
@@ -226,7 +226,7 @@ class FullRead(Operation):
             if write_back.holders.result() == WON:
                 self._found(position, entry, now_us)
                 return
-        if not good and self._context.patience.are_away(set(tally.members) - answers.keys(), now_us):
+        if not good and self._context.straggler_wait.are_away(set(tally.members) - answers.keys(), now_us):
             self._finish(position, None, now_us)
 
     def _vouchers(self, position: int) -> int:

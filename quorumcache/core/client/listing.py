@@ -77,7 +77,7 @@ class ScanPart(Operation):
         if type(reply) is not m.ScanReply:
             return
         if tally.answer(node, reply, now_us):
-            self._context.patience.plan_needed(tally, self._context.configuration.grace_us)
+            self._context.straggler_wait.plan_needed(tally, self._context.configuration.grace_us)
             self.deadline_us = min(tally.grace_end_us, self.end_us)
         if tally.result() != WON:
             return

@@ -77,7 +77,7 @@ class Overtaken(Operation):
         if isinstance(reply, m.ReadFullReply) and self._commit is None and len(reply.answers) == 1:
             if not self._take(node, reply.answers[0]):
                 if tally.answer(node, None, now_us):
-                    self._context.patience.plan_needed(tally, self._context.configuration.grace_us)
+                    self._context.straggler_wait.plan_needed(tally, self._context.configuration.grace_us)
                 self.deadline_us = min(self.deadline_us, tally.grace_end_us)
                 if not tally.silent_count():
                     self._end(False, now_us)

@@ -1,9 +1,11 @@
-"""Fast reads: 2f+1 equal digests end a read in one round trip (§4, read 1).
+"""Reads keys in one round trip and without checking signatures, although up to f nodes may lie.
 
-Each node gets one request for a whole batch of slots. The client compares whole answers first, and single slots only if
-the answers differ. Slots without q equal digests get a full read (full_read.py).
+If q = 2f+1 nodes report the same hash (*digest*) for a key, the client accepts the value that matches it. Each node
+gets one request for a whole batch of keys. The client compares whole answers first, and single keys only if the answers
+differ. Keys without q equal digests get a slower read with proofs (full_read.py).
 
-While all goes well, only q nodes are asked. The others are the *reserve*, which is asked at the first sign of trouble.
+While all goes well, only q nodes are asked. The others are the *reserve*, which is asked at the first sign of trouble
+(§4, read 1).
 """
 
 from __future__ import annotations
@@ -155,8 +157,8 @@ class ReadBatch(Operation):
         self._has_asked_all = not self._reserve
         if others:
             context.send(others, m.Read(self._id, digest, slots))
-        if now_us >= context.unseen_uses.due_us:
-            for reserve, used in context.unseen_uses.take(now_us):
+        if now_us >= context.hit_reports.due_us:
+            for reserve, used in context.hit_reports.take(now_us):
                 context.send(reserve, m.Read(context.unrouted_id(), digest, used))
 
     def open_reads(self) -> list[tuple[bytes, list[Any], bool]]:
@@ -208,7 +210,7 @@ class ReadBatch(Operation):
                 self._states = bytearray((_AGREED,)) * len(self._slots)
                 self._context.ranking.note_agreement(self._first_us - self.began_us, now_us - self.began_us)
                 if not self._has_asked_all:
-                    self._note_unseen()
+                    self._note_hits()
             else:
                 self._compare(now_us)
                 self._meet_trouble([], now_us)
@@ -221,12 +223,12 @@ class ReadBatch(Operation):
 
     def _await_digests(self, now_us: int) -> None:
         """Read the open slots in full, once the silent nodes are not worth a longer wait."""
-        tally, patience = self._tally, self._context.patience
+        tally, straggler_wait = self._tally, self._context.straggler_wait
         is_undecided = tally.result() == WON and _OPEN in self._states
         if not is_undecided or self._reserve:  # The reserve was asked later, so it gets time until it is late.
             return
-        patience.plan_optional(tally, m.Read, self.began_us, NEVER_US)
-        if patience.runs_out(tally, now_us):
+        straggler_wait.plan_optional(tally, m.Read, self.began_us, NEVER_US)
+        if straggler_wait.runs_out(tally, now_us):
             self._read_in_full([i for i, state in enumerate(self._states) if state == _OPEN], now_us)
         else:
             self.deadline_us = min(self.deadline_us, tally.grace_end_us)
@@ -237,15 +239,15 @@ class ReadBatch(Operation):
         has_excuse = node in self._reserve or sum(map(len, reply.values)) > _PROMPT_BYTES_MAX
         if has_excuse:
             return
-        if not context.patience.note_answer(m.ReadReply, quorum_us - self.began_us, node, now_us - quorum_us):
+        if not context.straggler_wait.note_answer(m.ReadReply, quorum_us - self.began_us, node, now_us - quorum_us):
             context.ranking.note_late(node)
 
-    def _note_unseen(self) -> None:
+    def _note_hits(self) -> None:
         """Leave out misses. The reserve would count them for the values that the client stores next."""
         slots = self._slots
         if ABSENT_DIGEST in self._digests:
             slots = [slot for slot, digest in zip(slots, self._digests, strict=True) if digest != ABSENT_DIGEST]
-        self._context.unseen_uses.note(self._reserve, slots)
+        self._context.hit_reports.note(self._reserve, slots)
 
     def _meet_trouble(self, failed: list[int], now_us: int) -> None:
         """End the client's series of smooth reads, and ask the reserve if a slot still needs digests (read 1g).
@@ -538,7 +540,7 @@ class ReadBatch(Operation):
         for node in self._asked:
             if node not in self._ranges:
                 self._context.ranking.note_late(node)
-        self._context.patience.note_silence(self._tally.silent())
+        self._context.straggler_wait.note_silence(self._tally.silent())
         open_ = [i for i, state in enumerate(self._states) if state == _OPEN]
         if open_:
             self._read_in_full(open_, now_us)

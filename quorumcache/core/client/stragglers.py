@@ -1,9 +1,9 @@
-"""Decides how long the remaining nodes are worth waiting for, once q nodes have answered (§14, waits after a quorum).
+"""Decides how long a client waits for the slowest nodes, once a quorum has answered.
 
-A *needed* wait may prevent a miss, an error or a gap. It lasts its full time, unless the nodes are away.
-
-An *optional* wait only saves the work of another round trip. Each node pays for it from a *credit*, which only its
-answers during such waits can fill. So a node cannot waste much more time than it has saved.
+Their answers can help, but a slow or lying node must not delay every operation. A *needed* wait may prevent a miss, an
+error or a gap in a watch. It lasts its full time, unless the nodes are disconnected. An *optional* wait only saves the
+work of another round trip. Each node pays for it from a *credit*, which only its answers during such waits can fill. So
+a node cannot waste much more time than it has saved (§14, waits after a quorum).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ CREDIT_TRIPS_MAX: Final = 8
 #: Shorter round trips count as this long, because a client's timers are no finer.
 TRIP_US_MIN: Final = 1_000
 #: Before an uncertain miss, a read waits for late nodes this many times as long as the grace time.
-UNCERTAIN_PATIENCE: Final = 10
+UNCERTAIN_WAIT_FACTOR: Final = 10
 
 
 class StragglerWait:
@@ -35,7 +35,7 @@ class StragglerWait:
     def __init__(self, trips: RoundTrips, grace_us: int, op_time_us: int) -> None:
         self._trips = trips
         self._grace_us = grace_us
-        self._uncertain_us = min(UNCERTAIN_PATIENCE * grace_us, op_time_us // 2)
+        self._uncertain_us = min(UNCERTAIN_WAIT_FACTOR * grace_us, op_time_us // 2)
         self._credits_us: dict[tuple[int, type], int] = {}
         #: The nodes that have ever let a wait run out. They get no advance for a further kind of step.
         self._failed: set[int] = set()

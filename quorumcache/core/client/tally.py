@@ -1,7 +1,8 @@
-"""Counts the replies of a group to one request (§4, all operations).
+"""Counts the nodes' replies to one request, so that each operation knows whether to go on, wait or give up.
 
-An operation judges what an answer says. Its tally knows who has answered, whether a quorum is reached or out of reach,
-who gets the request again, and when the grace time ends. stragglers.py decides how long that time is.
+Nodes may answer twice, late or never, but each must count only once. A `Tally` knows who has answered, whether a quorum
+is reached or out of reach, and who gets the request again. It also knows when the extra wait for slow nodes (*grace
+time*) ends, whose length stragglers.py decides. The operation itself judges what an answer says (§4, all operations).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A client's tickets for the lines at the nodes, and its memory of slots that others wait for (§17, "Turns")."""
+"""A client's tickets for the queues at the nodes, and its memory of slots that others wait for (§17, "Turns")."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import Any, Final
 
 import msgspec
 
-#: A slot counts as crowded for op_time / `_CROWDED_PART` after the client has met others in its line.
+#: A slot counts as crowded for op_time / `_CROWDED_PART` after the client has met others in its queue.
 _CROWDED_PART: Final = 4
 _CROWDED_MAX: Final = 4096
 
 
 class Ticket(msgspec.Struct, eq=False):
-    """One place in the line of `slot`. `name`, `wish`, `since_us` and `turn_us` are as in `AskTurn`."""
+    """One place in the queue of `slot`. `name`, `wish`, `since_us` and `turn_us` are as in `AskTurn`."""
 
     slot: bytes
     name: bytes
@@ -26,7 +26,7 @@ class Ticket(msgspec.Struct, eq=False):
     nodes: tuple[int, ...] = ()
     #: When the turn ends on the client's clock, or 0 before the call.
     until_us: int = 0
-    #: Whether the ticket has met others in the line.
+    #: Whether the ticket has met others in the queue.
     is_crowded: bool = False
     #: The header and salted value that came with the call. The first change takes them as a guess.
     entry: tuple[bytes, bytes] | None = None

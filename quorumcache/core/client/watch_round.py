@@ -60,7 +60,7 @@ class ChangesRound(Operation):
                     return
         elif type(reply) is m.ChangesReply:
             self._replies[node] = reply
-            self._context.patience.note_watch_start(node, 0)
+            self._context.straggler_wait.note_watch_start(node, 0)
             for tally in tallies:
                 if tally.answer(node, None, now_us):
                     self._watching.trip_us = now_us - self.began_us
@@ -84,11 +84,11 @@ class ChangesRound(Operation):
         context.send((node,), request)
 
     def _plan_wait(self, tally: Tally[None]) -> None:
-        patience, grace_us = self._context.patience, self._context.configuration.grace_us
-        if patience.may_join_watch(tally.silent()) or any(self._replies[node].lost for node in tally.answers):
-            patience.plan_needed(tally, grace_us)  # If a correct node misses the start, one liar can cause a gap.
+        straggler_wait, grace_us = self._context.straggler_wait, self._context.configuration.grace_us
+        if straggler_wait.may_join_watch(tally.silent()) or any(self._replies[node].lost for node in tally.answers):
+            straggler_wait.plan_needed(tally, grace_us)  # If a correct node misses the start, one liar can cause a gap.
         else:
-            patience.plan_optional(tally, m.Changes, self.began_us, grace_us)
+            straggler_wait.plan_optional(tally, m.Changes, self.began_us, grace_us)
 
     def _plan_reminder(self, now_us: int) -> None:
         self._remind_us = now_us + max(now_us - self.began_us, TRIP_US_MIN)
@@ -112,9 +112,9 @@ class ChangesRound(Operation):
             return
         slowest = self._slowest()
         if slowest.result() == WON and now_us >= min(slowest.grace_end_us, self.end_us):
-            self._context.patience.note_silence(self._requests.keys() - self._replies.keys())
+            self._context.straggler_wait.note_silence(self._requests.keys() - self._replies.keys())
             for node in self._silent():
-                self._context.patience.note_watch_start(node, NEVER_US)
+                self._context.straggler_wait.note_watch_start(node, NEVER_US)
             self._finish(Heard(self._replies))
             return
         if now_us >= self.end_us:

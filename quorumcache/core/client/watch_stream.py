@@ -77,7 +77,7 @@ class WatchStream(Operation):
         elif type(reply) is m.ChangesReply:
             self._rejects.pop(node, None)
             if not request.feed:  # The node has missed the start. Nodes never hold such a request.
-                self._context.patience.note_watch_start(node, now_us - asked_us - self._watching.trip_us)
+                self._context.straggler_wait.note_watch_start(node, now_us - asked_us - self._watching.trip_us)
             self._watching.take({node: reply}, max(asked_us, self._answered_us(reply, now_us)), now_us)
         else:
             return

@@ -1,8 +1,11 @@
-"""Writes: prepare, certificate, commit (§4, write).
+"""Writes a batch of values in two round trips, so that later reads find them although up to f nodes lie.
 
-A `WriteBatch` sends one signed batch of headers to a group, and commits each header that q nodes grant. A refused write
-leaves the batch, and the coordinator proposes it again in another one. refusal.py judges the refusals. fields/batch.py
-extends the batch for keys with fields.
+In *prepare*, a `WriteBatch` sends the signed headers of its writes to the keys' 3f+1 nodes. The signed approvals
+(*grants*) of q = 2f+1 nodes form a *certificate*. In *commit*, the batch sends the values with that certificate, and
+waits for q confirmations (§4, write).
+
+A refused write leaves the batch, and the coordinator proposes it again in another one. refusal.py judges the refusals.
+fields/batch.py extends the batch for sets, maps and other keys with fields.
 """
 
 from __future__ import annotations
@@ -204,13 +207,17 @@ class WriteBatch(Operation):
 
     def _is_wait_over(self, asked: list[int], now_us: int) -> bool:
         """Return whether the headers at the positions `asked` have waited long enough for the remaining nodes."""
-        tally, patience, grace_us = self._tally, self._context.patience, self._context.configuration.grace_us
+        tally, straggler_wait, grace_us = (
+            self._tally,
+            self._context.straggler_wait,
+            self._context.configuration.grace_us,
+        )
         undecided = [i for i in asked if tally.result_for(self._granted(i)) == PENDING]
         if undecided and all(self._may_outbid(i, now_us) for i in undecided):
-            patience.plan_optional(tally, m.Prepare, self._asked_us, grace_us)
+            straggler_wait.plan_optional(tally, m.Prepare, self._asked_us, grace_us)
         else:
-            patience.plan_needed(tally, grace_us)
-        return patience.runs_out(tally, now_us)
+            straggler_wait.plan_needed(tally, grace_us)
+        return straggler_wait.runs_out(tally, now_us)
 
     def _may_outbid(self, i: int, now_us: int) -> bool:
         """Return whether a higher stamp is likely to succeed without the silent nodes.

@@ -1,4 +1,4 @@
-"""The messages with which clients wait in line for an exact slot (§17, "Turns")."""
+"""The messages with which clients wait in the queue for an exact slot (§17, "Turns")."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ CALLED: Final = 2
 
 
 class AskTurn(Request, tag=62):
-    """Take or keep a place in the line of `slot`, or leave it. The answer may wait if the id is `HELD_IDS` or more.
+    """Take or keep a place in the queue of `slot`, or leave it. The answer may wait if the id is `HELD_IDS` or more.
 
     `since_us` is the cluster time at which the client began to wait, and `turn_us` the time that its turn may need.
     """

@@ -125,11 +125,11 @@ class Forwarding:
         size = 0
         while queue.waiting and len(queue.in_flight) < FORWARD_COUNT_MAX and size < FORWARD_BYTES_MAX:
             slot, since_us = queue.waiting.popitem(last=False)
-            held = slots.current.get(slot)
-            if held is None or held.batch.origin.grants_count or not held.salted:
+            stored = slots.current.get(slot)
+            if stored is None or stored.batch.origin.grants_count or not stored.salted:
                 continue  # The entry is gone, or its value is only on disk. Anti-entropy covers that case.
-            size += len(held.header) + len(held.salted)
-            going.append(held)
+            size += len(stored.header) + len(stored.salted)
+            going.append(stored)
             queue.in_flight[slot] = since_us
         if not going:
             return
@@ -175,15 +175,15 @@ def bundles_of(entries: Iterable[StoredEntry]) -> list[m.Bundle]:
     A bundle carries the batch's leaves if it has at least half of the batch's entries. Otherwise each has its path.
     """
     batches: dict[int, list[StoredEntry]] = {}
-    for held in entries:
-        batches.setdefault(id(held.batch), []).append(held)
+    for stored in entries:
+        batches.setdefault(id(stored.batch), []).append(stored)
     bundles = []
     for of_batch in batches.values():
         batch = of_batch[0].batch
         if batch.leaves and 64 * len(of_batch) >= len(batch.leaves):
-            items = [m.Item(held.position, held.header, held.salted) for held in of_batch]
+            items = [m.Item(stored.position, stored.header, stored.salted) for stored in of_batch]
             bundles.append(m.Bundle(batch.certificate, batch.leaves, items))
         else:
-            items = [m.Item(e.position, e.header, e.salted, e.path) for e in (held.entry() for held in of_batch)]
+            items = [m.Item(e.position, e.header, e.salted, e.path) for e in (stored.entry() for stored in of_batch)]
             bundles.append(m.Bundle(batch.certificate, b"", items))
     return bundles

@@ -36,7 +36,7 @@ def check_state(node: NodeState) -> None:
     _check_memory(slots)
     _check_promises(slots)
     _check_instances(slots)
-    for slot in slots.instances.kept_ends.costs:
+    for slot in slots.instances.retained_tombstones.costs:
         assert slot in slots.current, "an entry that leaves frees its place among the kept ends"
 
 
@@ -79,8 +79,8 @@ def _check_replaced(slots: Slots, slot: bytes, before: StoredEntry) -> None:
 
 
 def _is_covered(slots: Slots, slot: bytes, promise: Promise) -> bool:
-    header, held, key = promise.header, slots.current.get(slot), slots.keys.get(slots.place_of(slot))
-    is_stored = held is not None and held.stamp >= header.stamp
+    header, stored, key = promise.header, slots.current.get(slot), slots.keys.get(slots.place_of(slot))
+    is_stored = stored is not None and stored.stamp >= header.stamp
     is_superseded = any(later.header.stamp >= header.stamp for later in slots.open.get(slot, ()))
     is_below_floor = header.time_us <= max(slots.shard(slot).floor_us, 0 if key is None else key.barrier_us)
     return is_stored or is_superseded or is_below_floor
@@ -121,10 +121,10 @@ def _check_indexes(slots: Slots) -> None:
 def _check_key(slots: Slots, base_slot: bytes, key: Key) -> None:
     assert slots.current[base_slot] is key.base, "a key has its current base"
     fresh = Key(key.base, slots.configuration.revoked)
-    for slot, held in key.entries().items():
-        assert slots.current[slot] is held, "a key has its current fields"
-        assert generation_of(held.header) == fresh.generation, "fields belong to the generation of their base"
-        fresh.put(slot, held)
+    for slot, stored in key.entries().items():
+        assert slots.current[slot] is stored, "a key has its current fields"
+        assert generation_of(stored.header) == fresh.generation, "fields belong to the generation of their base"
+        fresh.put(slot, stored)
     assert key.generation == fresh.generation, "a key has the generation of its base"
     assert not (key.is_deleted and key.fields), "a deleted key has no fields"
     assert (key.size, key.removed_count) == (fresh.size, fresh.removed_count), "a key's counts are those of its fields"
@@ -132,7 +132,7 @@ def _check_key(slots: Slots, base_slot: bytes, key: Key) -> None:
     assert key.expiring_count == fresh.expiring_count, "a key counts its expiring fields"
     assert key.newest_us >= fresh.newest_us, "`newest_us` covers all entries of a key"
     assert key.digest() == fresh.digest(), "a key's digest is that of its entries"
-    assert key.wear is None or base_slot in slots.worn, "compaction finds each worn key"
+    assert key.wear is None or base_slot in slots.tracked_keys, "compaction finds each worn key"
     assert key.removed_size == fresh.removed_size, "a key counts the bytes of its tombstones"
     if (kind := slots.type_of(base_slot)) is not None and key.checkpoint is not None:
         void = {header_slot(raw) for raw in key.headers() if kind.is_void(key.checkpoint, raw)}
@@ -141,10 +141,10 @@ def _check_key(slots: Slots, base_slot: bytes, key: Key) -> None:
 
 def _check_entries(slots: Slots) -> None:
     planned = slots.planned_to_reap()
-    for slot, held in slots.current.items():
-        header = held.header
+    for slot, stored in slots.current.items():
+        header = stored.header
         assert header_slot(header) == slot, "an entry stands in its own slot"
-        assert held.salted or held.row, "a value leaves the memory only after storage has it"
+        assert stored.salted or stored.row, "a value leaves the memory only after storage has it"
         assert not is_dropped(slots.configuration, header), "no entry stays that a revocation drops"
         if slots.will_reap(header) and slot in slots.shard(slot).slots:
             assert slot in planned, "each deleted or expiring key will be reaped"
@@ -153,21 +153,21 @@ def _check_entries(slots: Slots) -> None:
 def _check_memory(slots: Slots) -> None:
     memory, current = slots.memory, slots.current
     costs, used = dict.fromkeys(slots.keys, KEY_OVERHEAD_BYTES), Counter[Pool]()
-    for slot, held in current.items():
-        if held.batch.origin.ballot:
-            used[memory.pool_of(slot)] += slots.cost_of(held)
+    for slot, stored in current.items():
+        if stored.batch.origin.ballot:
+            used[memory.pool_of(slot)] += slots.cost_of(stored)
         else:
             place = slots.place_of(slot)
-            costs[place] = costs.get(place, 0) + slots.cost_of(held)
+            costs[place] = costs.get(place, 0) + slots.cost_of(stored)
     entries: list[StoredEntry | BatchedTombstone] = list(current.values())
-    for grave in {held.grave for held in entries if isinstance(held, BatchedTombstone)}:
-        used[memory.pool_of(grave.slots[0])] += grave.cost
+    for tombstone_batch in {stored.tombstone_batch for stored in entries if isinstance(stored, BatchedTombstone)}:
+        used[memory.pool_of(tombstone_batch.slots[0])] += tombstone_batch.cost
     evictable = {slot: place.cost for slot, place in memory.places.items() if place.is_here}
     assert evictable == costs, "eviction knows each plain key at its cost, and no exact one"
     assert sum(pool.policy.keys_bytes for pool in memory.pools) == sum(costs.values()), "the queues count their keys"
     for slot, cost in costs.items():
         used[memory.pool_of(slot)] += cost
-    batches = Counter([held.batch for held in entries])
+    batches = Counter([stored.batch for stored in entries])
     assert all(batch.held_count == count for batch, count in batches.items()), "a batch counts its entries"
     assert memory.indexed_batches() <= batches.keys(), "no batch stays in memory without an entry"
     assert memory.bytes_used == used.total() + sum(map(batch_cost, batches)), "the node counts the bytes that it holds"
@@ -176,8 +176,8 @@ def _check_memory(slots: Slots) -> None:
     for pool in memory.pools:
         assert 0 <= pool.exact_bytes <= pool.bytes_used == used[pool], "a pool counts the bytes that it holds"
     if (values := slots.values) is not None:
-        assert values.stored_bytes == sum([held.size for held in entries]), "storage counts the bytes that it holds"
-        merged_bytes = sum([held.size for slot, held in current.items() if slots.type_of(slot)])
+        assert values.stored_bytes == sum([stored.size for stored in entries]), "storage counts the bytes that it holds"
+        merged_bytes = sum([stored.size for slot, stored in current.items() if slots.type_of(slot)])
         assert values.merged_bytes == merged_bytes, "storage counts its merged data"
         assert values.hot_count == sum(map(values.may_leave, current.values())), "each large value can leave the memory"
 
@@ -207,8 +207,8 @@ def _check_promises(slots: Slots) -> None:
 def _counted_again(slots: Slots) -> Allowances:
     allowances = Allowances(slots.configuration)
     allowances.take_over(slots.allowances)
-    for slot, held in slots.current.items():
-        allowances.entered(slot, held.header, 1)
+    for slot, stored in slots.current.items():
+        allowances.entered(slot, stored.header, 1)
     for promise in slots.promises:
         allowances.promised(promise.header, 1)
     return allowances

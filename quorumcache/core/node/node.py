@@ -1,7 +1,8 @@
-"""One node as a state machine (§3 and §7): a request and the time go in, a reply comes out.
+"""Answers the requests to one node without any I/O, so that the real server and the simulator run the same code.
 
-`Node.handle(request, now_us)` answers any request, and `Node.tick(now_us)` does work that is due. Functions that sign
-and verify are arguments.
+`Node.handle(request, now_us)` checks the request's configuration and the client's right to read. It then calls the
+function in handlers/ for that type of request, and returns the reply. `Node.tick(now_us)` does work that is due, such
+as dropping expired entries. The time, and the functions that sign and verify, are arguments (§3 and §7).
 """
 
 from __future__ import annotations

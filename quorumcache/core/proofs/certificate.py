@@ -1,4 +1,8 @@
-"""Builds the strings that are signed, and verifies certificates and entries (§2).
+"""Checks that a write is genuine, so that a client or node can accept it from a sender that may lie.
+
+The proof is a *certificate*: the writer's signature (*intent*) and the signatures of a quorum of nodes (*grants*), over
+one batch of writes. This module builds the exact bytes that each party signs, and verifies certificates and the entries
+that carry them (§2).
 
 The functions that sign and verify are arguments: `wire/keys.py` has the real ones, and the simulator may pass others.
 """

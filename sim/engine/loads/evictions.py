@@ -57,10 +57,10 @@ class EvictionLoad(Load):
         if not isinstance(outcomes, dict) or not isinstance(written, dict):
             return
         holders = [
-            (node, node.node, slot, held)
+            (node, node.node, slot, stored)
             for node in cluster.nodes
             for slot in slots
-            if not node.is_byzantine and (held := node.node.slots.current.get(slot)) is not None
+            if not node.is_byzantine and (stored := node.node.slots.current.get(slot)) is not None
         ]
         yield self.sleep(draw.randint(TICK_US, 4 * TICK_US))
         for holder in holders:
@@ -74,14 +74,14 @@ class EvictionLoad(Load):
         yield _together(draw.choice(cluster.clients), {slot: Replacement(PUT, b"again")})
 
     def _check_kept(self, process: NodeProcess, node: Node, slot: bytes, before: StoredEntry) -> None:
-        instances, held = node.slots.instances, node.slots.current.get(slot)
+        instances, stored = node.slots.instances, node.slots.current.get(slot)
         if process.node is not node or process.down or not instances.prefixes:
             return
-        if held is None and process.clock.read_us() < before.time_us + instances.gap_us + instances.life_us:
+        if stored is None and process.clock.read_us() < before.time_us + instances.gap_us + instances.life_us:
             self.cluster.fail("evictions", f"node {process.number} has forgotten {slot[-12:]!r} too early")
-        if held is not None:
+        if stored is not None:
             try:
-                node.verifier.check_entry(held.entry(), with_value=bool(held.salted))
+                node.verifier.check_entry(stored.entry(), with_value=bool(stored.salted))
             except Malformed as error:
                 self.cluster.fail("evictions", f"readers refuse {slot[-12:]!r} of node {process.number}: {error}")
 

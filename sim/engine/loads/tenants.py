@@ -100,8 +100,8 @@ class TenantLoad(Load):
     def finish(self) -> None:
         """Check the entries that correct nodes hold in the private namespaces."""
         for node in self.cluster.nodes:
-            for _, held in () if node.is_byzantine else node.node.slots:
-                header = parse_header(held.header)
+            for _, stored in () if node.is_byzantine else node.node.slots:
+                header = parse_header(stored.header)
                 if not header.namespace.startswith(rights.PRIVATE.encode()):
                     continue
                 role, key = "delete" if header.kind == DELETE else "write", slot_parts(header.slot)[1]

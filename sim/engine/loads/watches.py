@@ -55,8 +55,8 @@ class WatchLoad(Load):
         if self._token is None:
             self._began_us = self.cluster.now_us
             for node in self.cluster.nodes:
-                for slot, held in node.node.slots:
-                    self._reached[slot] = max(self._reached.get(slot, b""), held.stamp)
+                for slot, stored in node.node.slots:
+                    self._reached[slot] = max(self._reached.get(slot, b""), stored.stamp)
         ranks, found = dict[bytes, bytes](), set[bytes]()
         stream = core.listen(watching)
 

@@ -124,7 +124,7 @@ def test_a_liar_adds_no_work_even_beside_a_slow_node(scene: Scene, name: str) ->
     fields = scene.cluster.nodes[0].slots.keys[KEY].fields
 
     def sends_all(request: m.Difference, reply: m.DifferenceReply) -> m.Reply:
-        return replace(reply, entries=[held.entry() for held in fields.values()], kept=b"")
+        return replace(reply, entries=[stored.entry() for stored in fields.values()], kept=b"")
 
     scene.lie(LIES.get(name, sends_all))
     for number in range(3):

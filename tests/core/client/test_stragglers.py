@@ -22,44 +22,44 @@ FREE_US = TRIP_US // FREE_PART
 
 
 @pytest.fixture
-def patience() -> StragglerWait:
+def wait() -> StragglerWait:
     trips = RoundTrips(4, 1, 5 * S)
     trips.heard(1, TRIP_US, 1)
     trips.heard(2, 30_000, 1)
     return StragglerWait(trips, GRACE_US, 5 * S)
 
 
-def credit_us(patience: StragglerWait, node: int = 0, step: type = m.Read) -> int:
-    return patience.worth_us([node], step, TRIP_US, S) - FREE_US
+def credit_us(wait: StragglerWait, node: int = 0, step: type = m.Read) -> int:
+    return wait.worth_us([node], step, TRIP_US, S) - FREE_US
 
 
-def test_the_first_wait_follows_the_measured_round_trips(patience: StragglerWait) -> None:
-    assert [credit_us(patience, node) for node in range(3)] == [20_000, 20_000, 90_000]
+def test_the_first_wait_follows_the_measured_round_trips(wait: StragglerWait) -> None:
+    assert [credit_us(wait, node) for node in range(3)] == [20_000, 20_000, 90_000]
 
 
-def test_only_an_awaited_answer_of_the_same_kind_wins_back_credit(patience: StragglerWait) -> None:
-    patience.note_silence([0])
-    patience.note_session(0, False, 0)
-    patience.note_session(0, True, 1)
-    patience.note_answer(m.Read, TRIP_US, 0, 100)
-    assert (credit_us(patience), credit_us(patience, step=m.Changes)) == (TRIP_US - 100, 0)
+def test_only_an_awaited_answer_of_the_same_kind_wins_back_credit(wait: StragglerWait) -> None:
+    wait.note_silence([0])
+    wait.note_session(0, False, 0)
+    wait.note_session(0, True, 1)
+    wait.note_answer(m.Read, TRIP_US, 0, 100)
+    assert (credit_us(wait), credit_us(wait, step=m.Changes)) == (TRIP_US - 100, 0)
 
 
-def test_no_timing_of_answers_wastes_more_than_they_have_saved(patience: StragglerWait) -> None:
+def test_no_timing_of_answers_wastes_more_than_they_have_saved(wait: StragglerWait) -> None:
     draw, balance_us = random.Random(1), GRACE_US
     for _ in range(2000):
-        waited_us = draw.choice((0, 0, FREE_US + credit_us(patience) - 1))
-        patience.note_answer(m.Read, TRIP_US, 0, waited_us)
+        waited_us = draw.choice((0, 0, FREE_US + credit_us(wait) - 1))
+        wait.note_answer(m.Read, TRIP_US, 0, waited_us)
         balance_us += TRIP_US - waited_us
         assert balance_us >= 0
 
 
-def test_a_node_is_away_only_after_a_grace_time_without_a_session(patience: StragglerWait) -> None:
-    patience.note_session(0, False, NEVER_US)
-    assert credit_us(patience) == 20_000, "the client is still connecting"
-    patience.note_session(0, False, S)
-    assert patience.worth_us([0], m.Read, TRIP_US, S) == 0
-    assert [patience.are_away([0], S + after_us) for after_us in (GRACE_US - 1, GRACE_US)] == [False, True]
+def test_a_node_is_away_only_after_a_grace_time_without_a_session(wait: StragglerWait) -> None:
+    wait.note_session(0, False, NEVER_US)
+    assert credit_us(wait) == 20_000, "the client is still connecting"
+    wait.note_session(0, False, S)
+    assert wait.worth_us([0], m.Read, TRIP_US, S) == 0
+    assert [wait.are_away([0], S + after_us) for after_us in (GRACE_US - 1, GRACE_US)] == [False, True]
 
 
 @pytest.mark.parametrize("lie", [LyingFloor, RefusesEverything])
@@ -67,7 +67,7 @@ def test_beside_a_liar_a_write_waits_for_a_far_node_without_credit(lie: type) ->
     cluster = cluster_of()
     client, liar = cluster.client(), lie(bytes)
     cluster.lies[0] = lambda request, reply: liar.twist(cluster.nodes[0], request, reply)
-    client.core.patience.note_silence([3])
+    client.core.straggler_wait.note_silence([3])
     token = client.write("k", b"v")
     requests = dict(client.take())
     for node in range(3):
@@ -89,7 +89,7 @@ def test_an_uncertain_miss_waits_unless_the_node_is_away(wanted: bytes, is_away:
     cluster.advance(S)
     cluster.start(0)
     cluster.down = {3}
-    client.core.patience.note_silence([3])
+    client.core.straggler_wait.note_silence([3])
     client.core.reachable(3, not is_away, cluster.now_us - S)
     client.core.read(wanted, "read")
     cluster.advance(0 if is_away else S)

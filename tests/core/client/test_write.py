@@ -274,7 +274,7 @@ def test_a_queued_write_is_sent_even_if_the_write_before_it_fails() -> None:
     assert isinstance(finish(client, second), Written)
 
 
-def test_writes_of_one_turn_are_one_batch() -> None:
+def test_writes_of_one_loop_iteration_are_one_batch() -> None:
     cluster = Cluster()
     client = cluster.client()
     tokens = [client.write(f"k{i}", b"v") for i in range(64)]

@@ -442,10 +442,10 @@ def test_recorded_use_always_equals_entries_and_promises() -> None:
         for writer in ("w1", "w2"):
             key = key_of(writer).public
             used = node.slots.allowances._used[key]
-            own = [(slot, held) for slot, held in node.slots if header_writer(held.header) == key]
-            assert used.held == [
-                sum(entry_size(held.header) for _, held in own),
-                sum(not header_is_delete(held.header) for _, held in own),
+            own = [(slot, stored) for slot, stored in node.slots if header_writer(stored.header) == key]
+            assert used.stored == [
+                sum(entry_size(stored.header) for _, stored in own),
+                sum(not header_is_delete(stored.header) for _, stored in own),
                 0,
             ]
             promised = [promise.header for promise in node.slots.promises if promise.header.writer == key]

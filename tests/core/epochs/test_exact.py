@@ -59,8 +59,9 @@ def test_a_lock_is_finished_in_the_next_epoch() -> None:
     assert isinstance(outcome, Unchanged), outcome
     assert value(outcome) == b"dead"
     for node in world.nodes.values():
-        held = node.node.slots.current[lock_slot()]
-        assert held.batch.certificate.configuration == harmless(FIRST).digest  # The nodes granted it in the next epoch.
+        stored = node.node.slots.current[lock_slot()]
+        # The nodes granted it in the next epoch.
+        assert stored.batch.certificate.configuration == harmless(FIRST).digest
 
 
 def test_a_retired_writers_lock_is_finished_too() -> None:
@@ -261,15 +262,15 @@ def test_a_revoked_writers_lock_is_dropped_and_binds_nobody() -> None:
     """
     world = World(FIRST)
     bad, good = Person(world, "w3"), Person(world, "w1")
-    held = ask(bad, add(b"mine", 60_000_000))
-    assert isinstance(held, Decided)
+    decided = ask(bad, add(b"mine", 60_000_000))
+    assert isinstance(decided, Decided)
     dies_before_its_commit(world, bad, put(b"still mine"))
     assert isinstance(ask(good, add(b"good")), Unchanged)
     order(world, revoking(FIRST, "w3"))
     world.advance(100_000)
     outcome = ask(good, add(b"good"))
     assert isinstance(outcome, Decided), outcome
-    assert header_stamp(outcome.header) > header_stamp(held.header)
+    assert header_stamp(outcome.header) > header_stamp(decided.header)
     assert all(
         node.node.slots.instances is not None
         and all(i.locked is None or b"mine" not in i.locked.salted for _, i in node.node.slots.instances.items())

@@ -136,8 +136,8 @@ def test_an_entry_locked_in_another_group_stays_verifiable() -> None:
     chain = [FIRST, REPLACED]
     for _ in range(6):
         chain.append(harmless(chain[-1]))
-    held = world.nodes[FIRST.nodes[0].key].node.slots.current[lock_slot()]
-    assert Verifier(verify, chain).check_entry(held.entry()).slot == lock_slot()
+    stored = world.nodes[FIRST.nodes[0].key].node.slots.current[lock_slot()]
+    assert Verifier(verify, chain).check_entry(stored.entry()).slot == lock_slot()
 
 
 def test_a_lock_too_old_to_verify_silences_a_joining_node_in_that_slot_only(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -139,9 +139,9 @@ def test_a_committed_write_is_not_proposed_again_in_its_generation() -> None:
             client.deliver(node, request)
     seen = set()
     while token not in client.outcomes:
-        held = cluster.nodes[1].slots.current.get(slot_at("map", b"x"))
-        if held is not None:
-            seen.add((generation_of(held.header), header_stamp(held.header)))
+        stored = cluster.nodes[1].slots.current.get(slot_at("map", b"x"))
+        if stored is not None:
+            seen.add((generation_of(stored.header), header_stamp(stored.header)))
         cluster.advance(100_000)
     assert len(seen) == len({of for of, _ in seen}) == 1
     outcome = client.outcomes[token]

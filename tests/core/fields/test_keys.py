@@ -41,7 +41,7 @@ def test_a_first_add_makes_the_base_in_the_same_batch() -> None:
     assert is_quiet(client)
 
 
-def test_many_fields_in_one_turn_share_a_base() -> None:
+def test_many_fields_in_one_loop_iteration_share_a_base() -> None:
     cluster = cluster_of()
     client = cluster.client()
     tokens = [put(client, "map", b"%d" % i, b"v%d" % i) for i in range(300)]

@@ -68,11 +68,11 @@ class NodeAgainstModel(RuleBasedStateMachine):
     def prepared(self, crafted: craft.Crafted) -> int:
         """Apply prepare rules 1 to 8 to the model (§3), and return the expected code."""
         k = key(crafted)
-        held = self.current.get(k)
+        stored = self.current.get(k)
         if crafted.writer == "w3":
             return m.DENIED
-        if held is not None and crafted.stamp <= held.stamp:
-            return 0 if crafted.digest == held.digest else m.STALE
+        if stored is not None and crafted.stamp <= stored.stamp:
+            return 0 if crafted.digest == stored.digest else m.STALE
         for other in self.open(k):
             if other.stamp == crafted.stamp:
                 return 0 if other.digest == crafted.digest else m.EQUIVOCATION
@@ -106,15 +106,15 @@ class NodeAgainstModel(RuleBasedStateMachine):
     def committed(self, crafted: craft.Crafted) -> int:
         """Apply commit rules 1 to 5 to the model (§3), and return the expected code."""
         k = key(crafted)
-        held = self.current.get(k)
-        if held is crafted:
+        stored = self.current.get(k)
+        if stored is crafted:
             return m.OK
         if crafted.writer == "w3":
             return m.REVOKED
-        if held is not None and crafted.stamp <= held.stamp:
+        if stored is not None and crafted.stamp <= stored.stamp:
             return m.OK
         promised = any(c is crafted for c in self.open(k))
-        evicted = held is None and not promised and crafted.time_us <= self.floor_us
+        evicted = stored is None and not promised and crafted.time_us <= self.floor_us
         if not evicted:
             self.current[k] = crafted
         self.promises = [(c, t) for c, t in self.promises if key(c) != k or c.stamp > crafted.stamp]
@@ -140,10 +140,10 @@ class NodeAgainstModel(RuleBasedStateMachine):
             if at_us + 7 * S < self.now_us:
                 self.promises.remove((crafted, at_us))
                 self.floor_us = max(self.floor_us, crafted.time_us)
-        for k, held in list(self.current.items()):
-            if len(held.salted) == 16 and held.time_us + 2 * S < self.now_us and not self.recovering:
+        for k, stored in list(self.current.items()):
+            if len(stored.salted) == 16 and stored.time_us + 2 * S < self.now_us and not self.recovering:
                 del self.current[k]
-                self.floor_us = max(self.floor_us, held.time_us)
+                self.floor_us = max(self.floor_us, stored.time_us)
 
     @rule()
     def recovered(self) -> None:
@@ -153,9 +153,9 @@ class NodeAgainstModel(RuleBasedStateMachine):
         # rebuild the node's queue of tombstones without it.
         slots = self.node.slots
         slots._reap = ReapQueue()
-        for each, held in slots:
-            if len(held.salted) == 16:
-                slots.schedule_reap(each, held, held.time_us)
+        for each, stored in slots:
+            if len(stored.salted) == 16:
+                slots.schedule_reap(each, stored, stored.time_us)
 
     @invariant()
     def they_hold_the_same(self) -> None:

@@ -125,10 +125,10 @@ def test_grants_hold_despite_events_between_pieces(what: list[tuple[Any, ...]]) 
         if i in refused:
             continue
         here = node.node.slots.open.get(slot(f"key {i}"), ())
-        held = node.node.slots.current.get(slot(f"key {i}"))
+        stored = node.node.slots.current.get(slot(f"key {i}"))
         assert (
             any(promise.header.raw == draft.headers[i] for promise in here)
-            or (held is not None and held.stamp >= draft.headers[i][3:51])
+            or (stored is not None and stored.stamp >= draft.headers[i][3:51])
             or node.floor(f"key {i}") >= START_US
         )
 

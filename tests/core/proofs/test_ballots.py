@@ -200,8 +200,8 @@ def test_votes_and_grants_that_were_signed_together_lead_to_a_commit() -> None:
             reply = cluster.answer(node, m.Commit(3, commit.configuration, [bundle_with(commit, certificate)]))
             assert isinstance(reply, m.CommitReply)
             assert reply.codes == bytes([m.OK])
-        held = cluster.nodes[3].slots.current[lock_slot(f"k{i}")]
-        cluster.nodes[3].verifier.check_entry(cluster.nodes[3].slots.entry_of(held))
+        stored = cluster.nodes[3].slots.current[lock_slot(f"k{i}")]
+        cluster.nodes[3].verifier.check_entry(cluster.nodes[3].slots.entry_of(stored))
 
 
 def bundle_with(commit: m.Commit, certificate: object) -> m.Bundle:
@@ -324,8 +324,8 @@ def test_paths_count_as_memory() -> None:
 
 
 def stored_cost(cluster: Shared, entry: Entry, certificate: Certificate) -> int:
-    held = StoredEntry(b"", entry.header, entry.salted, Batch.of(certificate), 0, b"")
-    return cluster.nodes[0].slots.cost_of(held.packed(lambda _: None))
+    stored = StoredEntry(b"", entry.header, entry.salted, Batch.of(certificate), 0, b"")
+    return cluster.nodes[0].slots.cost_of(stored.packed(lambda _: None))
 
 
 def test_the_path_of_an_intent_counts_as_memory() -> None:

@@ -344,7 +344,7 @@ def test_no_schedule_makes_a_correct_node_sign_a_proof_against_itself(steps: lis
 
 def test_the_schedules_above_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     """The test above fails if the rule that it checks is broken."""
-    monkeypatch.setattr(misbehaviour, "has_granted", lambda node, held: True)
+    monkeypatch.setattr(misbehaviour, "has_granted", lambda node, stored: True)
     schedule = test_no_schedule_makes_a_correct_node_sign_a_proof_against_itself.hypothesis.inner_test  # type: ignore[attr-defined]
     with pytest.raises(AssertionError):
         schedule([(0, 0, 0, 0), (4, 0, 1, 0), (0, 0, 1, 0)])

@@ -95,8 +95,8 @@ def test_a_dropped_acknowledged_write_is_a_violation(engine: Engine) -> None:
 
 def test_a_write_that_was_not_forwarded_is_a_violation(engine: Engine) -> None:
     write = last(engine, "write")
-    held = engine.nodes[0].node.slots.current[write.slot]
-    put = m.Put(1, b"", b"", write.writer, b"", [held.header], [held.salted], True)
+    stored = engine.nodes[0].node.slots.current[write.slot]
+    put = m.Put(1, b"", b"", write.writer, b"", [stored.header], [stored.salted], True)
     checker = Forwarded(engine)
     checker.took(engine.nodes[0], put, m.PutReply(1, 0, b"\0", []))
     checker.ended(write)

@@ -190,9 +190,9 @@ class ExactBatch(Operation):
         has_rivals = self._phase in _STRINGS and not all(map(RIVAL_CODES.isdisjoint, tally.answers.values()))
         can_go_on = self._phase == _READ_PHASE or has_rivals
         if can_go_on and len(self._items) <= _HASTY_ITEMS_MAX:
-            context.patience.plan_optional(tally, type(self._request), self.began_us, most_us)
+            context.straggler_wait.plan_optional(tally, type(self._request), self.began_us, most_us)
         else:
-            context.patience.plan_needed(tally, most_us)
+            context.straggler_wait.plan_needed(tally, most_us)
         self.deadline_us = min(tally.grace_end_us, self.end_us)
 
     def _hand_over(self, items: list[ExactItem], now_us: int, *, is_contended: bool) -> None:
@@ -541,7 +541,7 @@ class ExactBatch(Operation):
         self.late_us = self._context.late_us(self._group, VALUE_COST * len(self._items))
         if self._tally.result() == WON:
             self._plan_wait()
-            if self._context.patience.runs_out(self._tally, now_us):
+            if self._context.straggler_wait.runs_out(self._tally, now_us):
                 (self._propose, self._restart_without_refused, self._restart_without_refused, self._give_up)[
                     self._phase
                 ](now_us)

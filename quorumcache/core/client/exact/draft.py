@@ -65,7 +65,7 @@ class Unconditional(msgspec.Struct, frozen=True):
 
 
 class GivingWay(msgspec.Struct, frozen=True):
-    """A `Changer` that ends as `Unchanged` in place of waiting in line, after which its condition would fail."""
+    """A `Changer` that ends as `Unchanged` in place of waiting in the queue, after which its condition would fail."""
 
     change: Changer
 
@@ -138,7 +138,7 @@ class ExactItem:
     - `certified`: the proposal with its certificate, if it was decided in an earlier epoch.
     - `has_dropped`: whether the client gave up an earlier proposal only because nodes have forgotten entries.
     - `began_us`: when the item left the queue.
-    - `due_us`: the end of the first caller's op_time. `end_us` is later if the item has waited in line.
+    - `due_us`: the end of the first caller's op_time. `end_us` is later if the item has waited in the queue.
     - `is_secret`: whether no node can know the salted value of `proposal`. Nobody can lock such a header.
     - `may_wait`: False if the item has to do without a turn.
     - `refusal`: OUT_OF_TURN or BUSY if more than f nodes have refused its vote because of other clients, or else 0.

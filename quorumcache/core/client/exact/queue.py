@@ -60,10 +60,10 @@ class ExactQueue:
         self._apart_us: dict[bytes, int] = {}  # slot -> until when it stays out of batches
         self._ahead: dict[Swap, EarlyVote] = {}
         self._tickets: dict[bytes, Ticket] = {}  # slot -> the ticket of the change that has the turn
-        self._in_line: dict[bytes, Waiting] = {}
+        self._in_queue: dict[bytes, Waiting] = {}
         #: The tickets whose wait a change with another turn has interrupted. They keep their places.
         self._paused: dict[bytes, Ticket] = {}
-        #: Slot -> when the nodes last served an earlier change of it, or showed that they keep its line.
+        #: Slot -> when the nodes last served an earlier change of it, or showed that they keep its queue.
         self._heard_us: dict[bytes, int] = {}
         self._counts: dict[bytes, int] = {}  # slot -> its changes that have not ended
         self._count = 0
@@ -79,8 +79,8 @@ class ExactQueue:
 
     @property
     def idle_count(self) -> int:
-        """The changes that cause no load: all but one of each slot, and that one too while it waits in line."""
-        return self._count - len(self._counts) + len(self._in_line)
+        """The changes that cause no load: all but one of each slot, and that one too while it waits in the queue."""
+        return self._count - len(self._counts) + len(self._in_queue)
 
     def _add_to_count(self, slot: bytes, count: int) -> None:
         self._count += count
@@ -125,8 +125,8 @@ class ExactQueue:
                 self._finish(slot, [token], Failed(UNAVAILABLE, detail))
             else:
                 waiting.append((change, token, end_us))
-                if slot in self._in_line and self._turns_for(slot, change):
-                    self._in_line[slot].stop(now_us)  # Otherwise the turn would wait for a later place.
+                if slot in self._in_queue and self._turns_for(slot, change):
+                    self._in_queue[slot].stop(now_us)  # Otherwise the turn would wait for a later place.
         for slot in free:
             self._next(slot, now_us)
         return self._start(now_us)
@@ -262,12 +262,12 @@ class ExactQueue:
     def _wait(self, slot: bytes, now_us: int) -> None:
         context = self._context
         ticket = self._paused.pop(slot, None) or new_ticket(context, slot, FOR_CHANGE, now_us)
-        self._in_line[slot] = Waiting(context, ticket, NEVER_US, now_us, self._waited)
+        self._in_queue[slot] = Waiting(context, ticket, NEVER_US, now_us, self._waited)
 
     def _waited(self, waiting: Waiting, now_us: int) -> None:
         """Start the slot's first change, with a turn or without."""
         tickets, slot = self._context.tickets, waiting.ticket.slot
-        del self._in_line[slot]
+        del self._in_queue[slot]
         has_turn = tickets.turn_in(slot, now_us) is not None
         self._put_turn_first(slot)
         self._tickets[slot] = waiting.ticket
@@ -289,7 +289,7 @@ class ExactQueue:
         if (ticket := self._tickets.pop(slot, None)) is not None:
             leave(self._context, ticket, outcome)
 
-    def _lines_up(self, item: ExactItem, now_us: int) -> bool:
+    def _joins_queue(self, item: ExactItem, now_us: int) -> bool:
         """Let an item wait for a turn or give way, and return whether it does. Its proposal must be unable to win.
 
         A change with a condition waits only if others do, because the rival has probably made it needless. But a
@@ -302,7 +302,7 @@ class ExactQueue:
             return False
         is_overdue = now_us >= item.due_us + (WAIT_OP_TIMES_MAX - 1) * self._context.configuration.op_time_us
         if is_overdue and item.slot in self._tickets:
-            return False  # A rival that ignores the line could spoil each of its turns.
+            return False  # A rival that ignores the queue could spoil each of its turns.
         if type(item.change) is GivingWay:
             self._ended_alone(item, Unchanged(b"", b""), now_us)
             return True
@@ -310,7 +310,7 @@ class ExactQueue:
         self._put_back(item, item.asked)
         self._wait(item.slot, now_us)
         if any(self._turns_for(item.slot, change) for change, _, _ in self._waiting[item.slot]):
-            self._in_line[item.slot].stop(now_us)
+            self._in_queue[item.slot].stop(now_us)
         return True
 
     # --- operations ---
@@ -346,8 +346,8 @@ class ExactQueue:
         groups: dict[bytes, tuple[Group, list[ExactItem]]] = {}
         for item in starting:
             is_apart = bool(self._apart_us) and self._is_apart(item.slot, now_us)
-            # Only the vote of a batch respects the line.
-            if is_apart and not self._respects_line(item):
+            # Only the vote of a batch respects the queue.
+            if is_apart and not self._respects_queue(item):
                 started.append(self._write(item, now_us))
             else:
                 group = self._context.configuration.group_of(item.slot)
@@ -366,7 +366,7 @@ class ExactQueue:
                 started.append(batch)
         return started
 
-    def _respects_line(self, item: ExactItem) -> bool:
+    def _respects_queue(self, item: ExactItem) -> bool:
         return type(item.change) is not Swap and has_line(self._context, item.slot)
 
     def _is_apart(self, slot: bytes, now_us: int) -> bool:
@@ -376,7 +376,7 @@ class ExactQueue:
         return until_us > now_us
 
     def _alone(self, item: ExactItem, is_contended: bool, now_us: int) -> None:
-        """Continue an item that has left its batch: in the slot's line, or else in a write of its own."""
+        """Continue an item that has left its batch: in the slot's queue, or else in a write of its own."""
         context = self._context
         if item.refusal == m.OUT_OF_TURN:
             context.tickets.note_crowd(item.slot, now_us)
@@ -390,7 +390,7 @@ class ExactQueue:
         if is_contended and item.is_guess:
             self._last.note_rival(now_us)
         can_drop_proposal = item.refusal and item.is_secret
-        if can_drop_proposal and self._lines_up(item, now_us):
+        if can_drop_proposal and self._joins_queue(item, now_us):
             return
         if is_contended:
             if len(self._apart_us) >= _APART_MAX:
@@ -400,7 +400,7 @@ class ExactQueue:
 
     def _write(self, item: ExactItem, now_us: int) -> Operation:
         item.is_secret = False
-        operation = ExactWrite(self._context, item, now_us, self._ended_alone, self._lines_up)
+        operation = ExactWrite(self._context, item, now_us, self._ended_alone, self._joins_queue)
         self._context.schedule(operation)
         return operation
 

@@ -1,4 +1,4 @@
-"""Waits in the line of an exact slot until the nodes call (§17, "Turns").
+"""Waits in the queue of an exact slot until the nodes call (§17, "Turns").
 
 A waiter has no open proposal. So it can wait for long, and stop at any time without an unknown outcome.
 """
@@ -45,13 +45,13 @@ _POLL_DOUBLINGS_MAX: Final = 6
 
 
 def has_line(context: ClientContext, slot: bytes) -> bool:
-    """Return whether enough nodes of the slot's group keep lines."""
+    """Return whether enough nodes of the slot's group keep queues."""
     members = context.configuration.group_of(slot).members
     return len(context.speakers(members, TURNS_PROTOCOL)) >= context.configuration.q
 
 
 def new_ticket(context: ClientContext, slot: bytes, wish: int, now_us: int, work_us: int = 0) -> Ticket:
-    """Return a ticket for the end of the slot's line. The caller's own code needs about `work_us`."""
+    """Return a ticket for the end of the slot's queue. The caller's own code needs about `work_us`."""
     op_time_us = context.configuration.op_time_us
     rounds, part = (_WORK_ROUNDS, _WORK_PART) if wish == FOR_WORK else (_CHANGE_ROUNDS, _CHANGE_PART)
     needs_us = rounds * context.round_us + op_time_us // part + work_us
@@ -84,8 +84,8 @@ class Waiting(Operation):
     """Keeps the place of `ticket`, and calls `ended(waiting, now_us)` once. The place stays until `leave`.
 
     The wait ends with a call, at `until_us`, if too few nodes give a place, or if too few answer for op_time.
-    It also ends if the line is stuck: the slot has not changed for `WAIT_OP_TIMES_MAX`.
-    `heard_us` is when the nodes last showed that they keep the line, or 0.
+    It also ends if the queue is stuck: the slot has not changed for `WAIT_OP_TIMES_MAX`.
+    `heard_us` is when the nodes last showed that they keep the queue, or 0.
     """
 
     __slots__ = (

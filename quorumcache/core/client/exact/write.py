@@ -85,7 +85,7 @@ class ExactWrite(Operation):
     """One compare-and-set outside a batch. It calls `ended(item, outcome, now_us)` once.
 
     If `item` has a proposal, a batch has sent it without success. The operation then continues with that proposal.
-    After a proposal has lost, `lines_up(item, now_us)` may return True, which ends the operation without `ended`.
+    After a proposal has lost, `joins_queue(item, now_us)` may return True, which ends the operation without `ended`.
     """
 
     __slots__ = (
@@ -104,8 +104,8 @@ class ExactWrite(Operation):
         "_has_twin",
         "_is_sent",
         "_item",
+        "_joins_queue",
         "_lacks_before",
-        "_lines_up",
         "_mine",
         "_obstacles",
         "_pauses",
@@ -128,7 +128,7 @@ class ExactWrite(Operation):
         item: ExactItem,
         now_us: int,
         ended: Callable[[ExactItem, Outcome, int], None],
-        lines_up: Callable[[ExactItem, int], bool],
+        joins_queue: Callable[[ExactItem, int], bool],
     ) -> None:
         super().__init__(now_us, item.end_us)
         self._context = context
@@ -137,7 +137,7 @@ class ExactWrite(Operation):
         self._change = item.change
         self._item = item
         self._ended = ended
-        self._lines_up = lines_up
+        self._joins_queue = joins_queue
         self._replaced = item.replaced  # The header to replace. Empty if the slot is absent.
         self._before: Entry | None = None  # The entry of `_replaced`, if it was read.
         self._lacks_before = False  # Whether a node needs that entry, and the client does not have it.
@@ -319,7 +319,7 @@ class ExactWrite(Operation):
     def _after_loss(self, entry: Entry, now_us: int) -> None:
         """Wait for a turn, or else propose a replacement of the winner's `entry`."""
         self._has_twin = False
-        if self._lines_up(self._item, now_us):
+        if self._joins_queue(self._item, now_us):
             self.finished = True
             self._forget_request()
         else:
@@ -484,9 +484,9 @@ class ExactWrite(Operation):
         has_time = 2 * (self.end_us - now_us) > context.configuration.op_time_us and not context.is_distant
         can_afford_ballot = has_time and self._pauses < _HASTY_BALLOTS_MAX
         if can_afford_ballot and self._answers_with(*RIVAL_CODES):
-            context.patience.plan_optional(tally, m.Vote, self.began_us, grace_us)
+            context.straggler_wait.plan_optional(tally, m.Vote, self.began_us, grace_us)
         else:
-            context.patience.plan_needed(tally, grace_us)
+            context.straggler_wait.plan_needed(tally, grace_us)
         self.deadline_us = min(self.deadline_us, tally.grace_end_us)
 
     def _answers_with(self, *codes: int) -> int:
@@ -665,7 +665,7 @@ class ExactWrite(Operation):
         if self._phase == _READ_PHASE or self._request is None:
             self.deadline_us = self.end_us
             return
-        if self._context.patience.runs_out(self._tally, now_us):
+        if self._context.straggler_wait.runs_out(self._tally, now_us):
             if self._answers_with(m.OK, m.SILENT) < len(self._tally.answers) or not self._may_get_signatures():
                 self._next(now_us)
                 return

@@ -45,9 +45,9 @@ from quorumcache.core.types.ranges import WHOLE, Range, contents_at
 
 #: How many fields of a key one full read can ask for by name.
 WANTED_MAX: Final = m.READ_FULL_SLOTS_MAX - 1
-#: A key with more entries is large. Its grace time is `LARGE_PATIENCE` times as long, because listing it takes a while.
+#: A key with more entries is large. Listing it takes a while, so its grace time grows by `LARGE_GRACE_FACTOR`.
 LARGE: Final = 256
-LARGE_PATIENCE: Final = 5
+LARGE_GRACE_FACTOR: Final = 5
 #: The most entries in one write-back.
 WRITE_BACK_MAX: Final = 256
 #: How often a read asks one node again. The view of a correct node changes once for each base that it receives.
@@ -237,7 +237,9 @@ class FullKeyRead(Operation):
         if request_id == self._id and node not in self._answered:
             self._answered.add(node)
             if (since_us := self._waits_since_us) != NEVER_US:
-                self._context.patience.note_answer(m.Difference, since_us - self.began_us, node, now_us - since_us)
+                self._context.straggler_wait.note_answer(
+                    m.Difference, since_us - self.began_us, node, now_us - since_us
+                )
             if self.replaces_fast_round:
                 self._context.trips.heard(node, now_us - self.began_us, VALUE_COST)
         elif self._asked.get(request_id) == node:
@@ -336,7 +338,7 @@ class FullKeyRead(Operation):
         self._progressed = False
         grace_us = max(self._context.configuration.grace_us, self.late_us)
         if self._comparison.requests or len(self._pool) > LARGE:
-            grace_us *= LARGE_PATIENCE
+            grace_us *= LARGE_GRACE_FACTOR
         self._tally.grace_us = grace_us
         self._tally.restart_grace(now_us)
         self.deadline_us = min(self.deadline_us, self._tally.grace_end_us)
@@ -413,7 +415,7 @@ class FullKeyRead(Operation):
             return
         target = self._highest_good(q, self._context.clock.time_us(now_us))
         if target is None:
-            has_all_views = self._context.patience.are_away(set(self._group.members) - views.keys(), now_us)
+            has_all_views = self._context.straggler_wait.are_away(set(self._group.members) - views.keys(), now_us)
             if has_all_views and not self._asked:
                 self._end(Missed(absent), now_us)
             return
@@ -589,7 +591,7 @@ class FullKeyRead(Operation):
     def _stop_waiting(self, now_us: int) -> None:
         """Fetch certificates of hints and verify long views, unless another view may still make that needless."""
         while not self.finished and now_us >= (end_us := self._wait_end_us(now_us)):
-            self._context.patience.note_silence(set(self._tally.silent()) - self._answered)
+            self._context.straggler_wait.note_silence(set(self._tally.silent()) - self._answered)
             if unproven := self._unproven():
                 nodes = sorted(set[int]().union(*unproven.values()))
                 self._hints.withhold(unproven, nodes)
@@ -618,7 +620,7 @@ class FullKeyRead(Operation):
         if unproven and self._hints.are_cheap(unproven):
             if not self._asked:
                 trip_us = self._waits_since_us - self.began_us
-                wait_us = min(wait_us, context.patience.worth_us(owing, m.Difference, trip_us, now_us))
+                wait_us = min(wait_us, context.straggler_wait.worth_us(owing, m.Difference, trip_us, now_us))
         else:
             wait_us = max(wait_us, context.configuration.grace_us)
         # Keep half of the remaining time for the work that follows.

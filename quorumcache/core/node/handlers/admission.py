@@ -1,6 +1,8 @@
-"""Checks rights to read and write, and finds room for promises and entries (§3, rules 1 and 7; §9).
+"""Keeps out requests that the client has no right to make, and writes for which the node has no room.
 
-The rules that depend on a slot's entry and promises are in prepare.py and handlers/fields/rules.py.
+These checks do not depend on a key's present value: permissions, limits on size and lifetime, and free memory. They run
+before the node agrees to a write, so that the writer learns of a full node early. Finding room may evict other keys.
+The rules that depend on the key's state are in prepare.py and handlers/fields/rules.py (§3, rules 1 and 7; §9).
 """
 
 from __future__ import annotations
@@ -105,7 +107,7 @@ def has_spare_room(slots: Slots, writer: bytes, count: int = 1, headers_bytes: i
     )
 
 
-def admits(node: NodeState, header: Header, held: StoredEntry | None, now_us: int) -> bool:
+def admits(node: NodeState, header: Header, stored: StoredEntry | None, now_us: int) -> bool:
     """Return whether rights, limits and room allow `header`. This may evict entries.
 
     The result is always False for a key with fields, because handlers/fields/rules.py has its rules.
@@ -115,7 +117,7 @@ def admits(node: NodeState, header: Header, held: StoredEntry | None, now_us: in
         not denial(node, header, now_us)
         and may_promise(slots, header.writer, now_us)
         and may_store(slots, header, now_us)
-        and (slots.allowances is None or not slots.allowances.refusal(header, held, now_us)[0])
+        and (slots.allowances is None or not slots.allowances.refusal(header, stored, now_us)[0])
         and (not slots.types or slots.type_of(header.slot) is None)
     )
 

@@ -1,4 +1,9 @@
-"""Verifies certified entries and stores them (§3, commit). `store` has the rules for one entry."""
+"""Answers the second round of a write (*commit*), in which the node stores the value.
+
+The node need not trust the sender. Each write comes with a *certificate*: the signatures of its writer and of a quorum
+of nodes. So anybody may commit a write, also a reader that repairs a node. The node verifies the certificate, and keeps
+the write with the highest version (*stamp*). `store` has the rules for one entry (§3, commit).
+"""
 
 from __future__ import annotations
 
@@ -81,7 +86,7 @@ def commit_bundle(
                 check_position(bundle, item, digest)
             if counts and counts[position] < q:
                 raise Malformed("too few grants promise this header")
-            held = StoredEntry(digest, raw, salted, batch, position, None if batch.leaves else item.path)
+            stored = StoredEntry(digest, raw, salted, batch, position, None if batch.leaves else item.path)
             if header is None:
                 check_value(raw, salted)
                 header = node.verifier.check_header(raw, certificate, configuration, group)
@@ -102,14 +107,14 @@ def commit_bundle(
                     and slot not in fast
                     and slot not in missed
                 ):
-                    fast[slot] = held, promise
+                    fast[slot] = stored, promise
                     codes.append(m.OK)
                     floors.append(0)
                     continue
             if fast:
                 _store_fast(node, fast, now_us, codes, floors)
             is_written_back = header.time_us < now_us - configuration.op_time_us and header.slot not in current
-            _note_code(node, offer(node, header, held, now_us, is_urgent=True), header, codes, floors)
+            _note_code(node, offer(node, header, stored, now_us, is_urgent=True), header, codes, floors)
             if is_written_back and header.slot in slots.memory.places:
                 slots.note_fetched(header.slot, is_used=True)
     finally:
@@ -117,70 +122,70 @@ def commit_bundle(
     return batch
 
 
-def offer(node: NodeState, header: Header, held: StoredEntry, now_us: int, *, is_urgent: bool = False) -> int:
+def offer(node: NodeState, header: Header, stored: StoredEntry, now_us: int, *, is_urgent: bool = False) -> int:
     """Do the same as `store` for an entry that only its certificate speaks for.
 
     An orphan is not even confirmed as outdated, because a reader would count that and return it. A late base or
     end needs holders too.
     """
-    is_earlier = not node.verifier.is_latest(held.batch.origin.configuration)
-    is_orphan = is_earlier and _needs_holders(node, header, held, now_us)
+    is_earlier = not node.verifier.is_latest(stored.batch.origin.configuration)
+    is_orphan = is_earlier and _needs_holders(node, header, stored, now_us)
     is_of_base = header.slot in node.slots.keys
     is_late = is_of_base and (fields.is_late_base(node, header, now_us) or fields.is_late_end(node, header, now_us))
     if is_orphan or is_late:
         before = node.slots.current.get(header.slot)
-        is_news = before is None or before.digest != held.digest
+        is_news = before is None or before.digest != stored.digest
         if is_news and not is_dropped(node.configuration, header.raw):
             node.suspects.add("orphan", header.slot, CLIENT if is_urgent else ITSELF)
             return m.ORPHAN
-    return store(node, header, held, now_us)
+    return store(node, header, stored, now_us)
 
 
-def _needs_holders(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> bool:
+def _needs_holders(node: NodeState, header: Header, stored: StoredEntry, now_us: int) -> bool:
     """Return whether the rules for orphans apply. A former writer's end is exempt while its commit may be under way."""
-    certificate = held.batch.certificate
+    certificate = stored.batch.certificate
     if node.slots.outlives(now_us, header.stamp):
-        return node.verifier.needs_holders(held.header, certificate, held.position)
-    return node.verifier.is_orphan(certificate, held.position)
+        return node.verifier.needs_holders(stored.header, certificate, stored.position)
+    return node.verifier.is_orphan(certificate, stored.position)
 
 
-def store(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> int:
+def store(node: NodeState, header: Header, stored: StoredEntry, now_us: int) -> int:
     """Apply the commit rules of §3 in order to one verified entry, and return a commit code."""
     slots = node.slots
-    origin = held.batch.origin
+    origin = stored.batch.origin
     if not origin.grants_count:
-        return primary.restore(node, header, held, now_us)
+        return primary.restore(node, header, stored, now_us)
     slot, stamp = header.slot, header.stamp
     before = slots.current.get(slot)
-    if before is not None and before.digest == held.digest:
+    if before is not None and before.digest == stored.digest:
         return m.OK
     if is_dropped(node.configuration, header.raw):
         return m.REVOKED
     if origin.ballot:
-        return exact.store(node, header, held, now_us)
+        return exact.store(node, header, stored, now_us)
     if slot in node.missed:
         _note_missed(node, header)
     if slots.types and (kind := slots.type_of(header.slot)) is not None:
-        return fields.store(node, kind, header, held, now_us)
+        return fields.store(node, kind, header, stored, now_us)
     if before is not None:
         if stamp <= before.stamp:
             if stamp == before.stamp:
-                misbehaviour.accuse_both_certified(node, before, held)
+                misbehaviour.accuse_both_certified(node, before, stored)
             return m.OK
     elif header.time_us <= slots.floors.max_us:
         shard = slots.shard(slot)
         if header.time_us <= slots.floor_of(slot) and not any(
-            p.header.digest == held.digest for p in slots.open.get(slot, ())
+            p.header.digest == stored.digest for p in slots.open.get(slot, ())
         ):
             if slots.frozen and slot in slots.open:
                 return m.COMMIT_FULL  # The promise would have to be dropped, which storage cannot write at present.
             slots.settle_promises(slot, stamp)
             return m.RECOVERING if shard.recovering else m.EVICTED
-    if not (slots.store_plain if slots.values is None else slots.store)(slot, held, now_us):
+    if not (slots.store_plain if slots.values is None else slots.store)(slot, stored, now_us):
         return m.COMMIT_FULL
     here = slots.open.get(slot)
-    if here is not None and here[0].header.digest != held.digest:
-        misbehaviour.check_against_promises(node, header, held, here)
+    if here is not None and here[0].header.digest != stored.digest:
+        misbehaviour.check_against_promises(node, header, stored, here)
     slots.settle_promises(slot, stamp)
     return m.OK
 
@@ -200,8 +205,8 @@ def _store_fast(
     """Store the entries in `fast`, which are the last ones in `codes` and `floors`."""
     if fast and not bulk.store_all(node.slots, fast, now_us):
         del codes[-len(fast) :], floors[-len(fast) :]
-        for held, promise in fast.values():
-            _note_code(node, store(node, promise.header, held, now_us), promise.header, codes, floors)
+        for stored, promise in fast.values():
+            _note_code(node, store(node, promise.header, stored, now_us), promise.header, codes, floors)
     fast.clear()
 
 

@@ -1,8 +1,9 @@
-"""The node's side of listings and watches: its keys, and their changes (§4, scan and watch).
+"""Tells a client which keys this node has (a *scan*), and which keys have changed lately (a *watch*).
 
-A scan walks the shards of one group in ascending order, and each shard's slots in the order of their bytes. The size of
-a reply and the number of examined slots are bounded. Only slots with the prefix are examined, but always all of one
-shard, because store/index.py has another order.
+One request must not occupy the node for long, so the size of a reply and the number of examined keys are bounded. A
+scan walks the partitions (*shards*) of one replica group in ascending order, and each shard's keys in the order of
+their encoded bytes. It examines only keys with the requested prefix. But it always examines all of those in a shard,
+because store/index.py has another order (§4, scan and watch).
 """
 
 from __future__ import annotations
@@ -82,11 +83,11 @@ def _matching(
     return [
         slot
         for slot in here
-        if type(held := current[slot]) is StoredEntry  # Any other is a tombstone in a grave.
+        if type(stored := current[slot]) is StoredEntry  # Any other is a batched tombstone.
         and slot > after
         and slot.startswith(prefix, key_at, -2)
         and len(slot) == key_at + (slot[length_at] << 8 | slot[length_at + 1]) + 2
-        and not header_is_delete(header := held.header)
+        and not header_is_delete(header := stored.header)
         and (header[EXPIRY_AT] == NO_EXPIRY or header_expires_at(header) > now_us)
         and not (has_revoked and configuration.counts_as_tombstone(header))
     ]

@@ -1,6 +1,8 @@
-"""Collects proofs that writers or nodes misbehaved, and signs answers on request (§16).
+"""Collects evidence against writers and nodes that break the protocol, so that administrators can remove them.
 
-The node keeps one proof for each convicted key, up to a limit.
+Two signed statements that contradict each other prove to anybody that their signer is faulty. An example is two
+different writes with the same key and version. The node keeps one proof for each such signer, up to a limit. On request
+it also signs its own answer to a read, so that a lie of its own could be proven (§16).
 """
 
 from __future__ import annotations
@@ -29,12 +31,12 @@ from quorumcache.core.proofs.evidence import (
 )
 
 
-def has_granted(node: NodeState, held: StoredEntry) -> bool:
-    """Return whether the certificate of `held` has this node's grant for it.
+def has_granted(node: NodeState, stored: StoredEntry) -> bool:
+    """Return whether the certificate of `stored` has this node's grant for it.
 
     Without that grant, the node may have promised another header with the same stamp, and must not sign a second one.
     """
-    certificate, position = held.batch.certificate, held.position
+    certificate, position = stored.batch.certificate, stored.position
     return certificate.configuration == node.configuration.digest and any(
         grant.node == node.index and grant.bitmap[position >> 3] >> (position & 7) & 1 for grant in certificate.grants
     )
@@ -61,20 +63,20 @@ def _accuse(node: NodeState, first: Promise, second: Promise) -> None:
         _keep(node, Equivocation(node.configuration.digest, _of_promise(first), _of_promise(second)))
 
 
-def accuse_with_entry(node: NodeState, held: StoredEntry, wanted: Promise) -> None:
-    """Keep the proof that a writer signed both `held` and `wanted`, two different headers with the same stamp."""
-    certificate = held.batch.certificate
+def accuse_with_entry(node: NodeState, stored: StoredEntry, wanted: Promise) -> None:
+    """Keep the proof that a writer signed both `stored` and `wanted`, two different headers with the same stamp."""
+    certificate = stored.batch.certificate
     is_this_epoch = certificate.configuration == node.configuration.digest and wanted.intent
     if is_this_epoch and _needs_proof(node, certificate.writer):
-        entry = held.entry(with_value=False)
+        entry = stored.entry(with_value=False)
         _keep(node, Equivocation(certificate.configuration, signed_in(entry), _of_promise(wanted)))
 
 
-def check_against_promises(node: NodeState, header: Header, held: StoredEntry, promises: Iterable[Promise]) -> None:
-    """Keep a proof if the verified entry `held` contradicts one of the open `promises` of its slot."""
+def check_against_promises(node: NodeState, header: Header, stored: StoredEntry, promises: Iterable[Promise]) -> None:
+    """Keep a proof if the verified entry `stored` contradicts one of the open `promises` of its slot."""
     for promise in promises:
         if contradict(header, promise.header):
-            accuse_with_entry(node, held, promise)
+            accuse_with_entry(node, stored, promise)
 
 
 def accuse_both_certified(node: NodeState, first: StoredEntry, second: StoredEntry) -> None:
@@ -99,9 +101,9 @@ def recall(node: NodeState, proof: Proof) -> None:
 
 def statement_of(node: NodeState, slot: bytes, challenge: bytes, now_us: int) -> Witnessed:
     """Return the node's answer about `slot`, without its signature."""
-    held = node.slots.current.get(slot)
+    stored = node.slots.current.get(slot)
     floor_us = node.slots.floor_of(slot)
-    header = b"" if held is None else held.header
+    header = b"" if stored is None else stored.header
     return Witnessed(node.signing_incarnation, challenge, now_us, floor_us, slot, header, b"")
 
 

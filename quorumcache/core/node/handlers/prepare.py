@@ -1,4 +1,8 @@
-"""Answers a prepare (§3): checks the batch, promises its headers, and signs the grant.
+"""Answers the first round of a write (*prepare*), in which a client asks the nodes to approve a batch of writes.
+
+Readers must never see two values with the same version (*stamp*). So the node checks the header of each write, and
+remembers a *promise* to approve no other header with that key and stamp. It replies with its signature, a *grant*. The
+client needs 2f+1 grants to commit, if f nodes may lie (§3).
 
 `refusal_of` has the rules for one header. `promise` skips it for ordinary headers, so a new rule also needs a condition
 there. tests/core/node/store/test_bulk.py checks that the two agree.
@@ -72,14 +76,14 @@ def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | Non
         if refusal is not None or _is_promised(node, header):
             return refusal
         return _refusal_for_room(node, wanted, now_us)
-    held = slots.current.get(header.slot)
-    if held is not None and header.stamp <= held.stamp:
-        if held.digest == header.digest:
-            if misbehaviour.has_granted(node, held):
+    stored = slots.current.get(header.slot)
+    if stored is not None and header.stamp <= stored.stamp:
+        if stored.digest == header.digest:
+            if misbehaviour.has_granted(node, stored):
                 return None
-        elif header.stamp == held.stamp:
-            misbehaviour.accuse_with_entry(node, held, wanted)
-        return m.Refusal(position, m.STALE, 0, held.entry(with_value=False))
+        elif header.stamp == stored.stamp:
+            misbehaviour.accuse_with_entry(node, stored, wanted)
+        return m.Refusal(position, m.STALE, 0, stored.entry(with_value=False))
     here = slots.open.get(header.slot, ())
     for promise in here:
         if promise.header.stamp == header.stamp:
@@ -156,8 +160,8 @@ def _is_promised(node: NodeState, header: Header) -> bool:
     here = node.slots.open.get(header.slot)
     if here is not None and any(p.header.digest == header.digest for p in here):
         return True
-    held = node.slots.current.get(header.slot)
-    return held is not None and held.digest == header.digest
+    stored = node.slots.current.get(header.slot)
+    return stored is not None and stored.digest == header.digest
 
 
 # --- the steps of `prepare`, which split_requests.py also calls one by one ---
@@ -222,7 +226,7 @@ def promise(
             denied[header_slot(raw), header_stamp(raw)] = each.detail
     for position, header in enumerate(headers, begin):
         slot = header.slot
-        held = current.get(slot)
+        stored = current.get(slot)
         if header.namespace != namespace:
             namespace = header.namespace
             size_max, key_at = admission.plain_size_max(node, writer, namespace), 3 + len(namespace)
@@ -243,8 +247,8 @@ def promise(
         if (
             needs_all_rules
             or slot in open_
-            or (held is not None and header.stamp <= held.header[STAMP_AT])
-            or not (is_fast or admission.admits(node, header, held, now_us))
+            or (stored is not None and header.stamp <= stored.header[STAMP_AT])
+            or not (is_fast or admission.admits(node, header, stored, now_us))
             # Check the floor last, because making room may have raised floors.
             or not slots.floors.max_us < header.time_us <= ahead_us
             or header.time_us <= slots.floors.register_barrier_us

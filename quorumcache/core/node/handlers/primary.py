@@ -1,7 +1,8 @@
-"""The node's side of mode primary (§10): it stores signed writes at once, and forwarding.py passes them on.
+"""Accepts writes in the mode `primary`, which gives up the guarantee of fresh reads for lower latency.
 
-An entry has only its writer's signature, and no grants. Of two entries for one slot, the higher (stamp, digest) stays,
-so all nodes end up with the same one.
+The node stores a signed write at once, without the approval of a quorum, and forwarding.py passes it on to the other
+nodes. An entry therefore has only its writer's signature. Writes may arrive in any order. So the entry with the higher
+version (*stamp*) stays, or with the higher hash in a tie, and all nodes end up with the same one (§10).
 """
 
 from __future__ import annotations
@@ -47,8 +48,8 @@ def put(node: NodeState, request: m.Put, now_us: int, client: bytes | None) -> m
     batch = Batch.of(certificate, leaves, b"")
     codes, times, detail = bytearray(), [], ""
     for position, (header, salted) in enumerate(zip(headers, request.salted, strict=True)):
-        held = StoredEntry(header.digest, header.raw, salted, batch, position, None)
-        code, time_us, why = _accept(node, header, held, now_us)
+        stored = StoredEntry(header.digest, header.raw, salted, batch, position, None)
+        code, time_us, why = _accept(node, header, stored, now_us)
         codes.append(code)
         times.append(time_us)
         detail = detail or why
@@ -70,8 +71,8 @@ def forward(node: NodeState, request: m.Forward, now_us: int, client: bytes | No
             if node.index not in node.configuration.group_of(header.slot).members:
                 raise Malformed("this node does not serve the entry's slot")
             path = None if bundle.leaves else item.path
-            held = StoredEntry(header.digest, header.raw, item.salted, batch, item.position, path)
-            code, _, _ = _accept(node, header, held, now_us)
+            stored = StoredEntry(header.digest, header.raw, item.salted, batch, item.position, path)
+            code, _, _ = _accept(node, header, stored, now_us)
             codes.append(m.OK if code == m.STALE else code)
     return m.ForwardReply(request.id, now_us, bytes(codes))
 
@@ -87,33 +88,33 @@ def get(node: NodeState, request: m.Get, now_us: int) -> m.Reply:
         if size + slots.lacking_bytes > m.REPLY_VALUES_BYTES_MAX:
             break
         answered += 1
-        held = slots.current.get(slot)
-        if held is None or held.batch.origin.grants_count:
+        stored = slots.current.get(slot)
+        if stored is None or stored.batch.origin.grants_count:
             behind = behind or slots.shard(slot).recovering
             continue
-        size += len(held.header) + len(slots.value_of(held))
-        found.append(held)
+        size += len(stored.header) + len(slots.value_of(stored))
+        found.append(stored)
     slots.memory.touched(request.slots[:answered])
     return m.GetReply(request.id, now_us, answered, bundles_of(found), behind)
 
 
-def restore(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> int:
+def restore(node: NodeState, header: Header, stored: StoredEntry, now_us: int) -> int:
     """Store a verified entry from recovery or anti-entropy, and return a commit code.
 
     Floors do not apply. This mode promises no freshness, so a lost entry may come back from any peer.
     """
     if admission.denial(node, header, now_us, PRIMARY):
         return m.REVOKED
-    return keep(node, header, held, now_us)
+    return keep(node, header, stored, now_us)
 
 
-def keep(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> int:
+def keep(node: NodeState, header: Header, stored: StoredEntry, now_us: int) -> int:
     """Do the same as `restore`, whatever rights the writer has at present."""
     if not is_higher(node, header):
         return m.OK
     if header.time_us > now_us + node.configuration.max_skew_us:
         return m.INVALID
-    return m.OK if node.slots.store(header.slot, held, now_us) else m.COMMIT_FULL
+    return m.OK if node.slots.store(header.slot, stored, now_us) else m.COMMIT_FULL
 
 
 def is_higher(node: NodeState, header: Header) -> bool:
@@ -122,7 +123,7 @@ def is_higher(node: NodeState, header: Header) -> bool:
     return before is None or (header.stamp, header.digest) > (before.stamp, before.digest)
 
 
-def _accept(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> tuple[int, int, str]:
+def _accept(node: NodeState, header: Header, stored: StoredEntry, now_us: int) -> tuple[int, int, str]:
     """Store an entry if the rules allow it. Return a code (`OK` or one of `REFUSALS`), a time, and a reason.
 
     The time is the node's clock for `AHEAD`, and the current entry's time if `header` is not higher. Otherwise it is 0.
@@ -143,7 +144,7 @@ def _accept(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> 
             node.denied(header.writer, "limit")
             return code, 0, over
         slots.allowances.granted(header, now_us)
-    if slots.store(header.slot, held, now_us):
+    if slots.store(header.slot, stored, now_us):
         return m.OK, 0, ""
     node.refused_counts[m.FULL] += 1
     return m.FULL, 0, ""

@@ -1,6 +1,9 @@
-"""Answers reads (§3, read). A read counts as a use of the key, and changes nothing else.
+"""Answers reads, in a form that lets a client compare the answers of several nodes cheaply.
 
-handlers/fields/rules.py reads keys with fields.
+A client trusts no single node, but needs each value only once. So a plain read returns a hash (*digest*) for each key,
+and only the values that the client asks this node for. If the hashes differ, the client asks for a *full read*, which
+adds the signatures that prove each value. A read counts as a use of the key for eviction, and changes nothing else.
+handlers/fields/rules.py reads sets, maps and other keys with fields (§3, read).
 """
 
 from __future__ import annotations
@@ -63,19 +66,19 @@ def _read_current(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
             if not slot or slot[: 1 + slot[0]] in types:
                 return fields.read_keys(node, request, now_us)
     found = [*map(current.get, slots)]
-    digests = b"".join([ABSENT_DIGEST if held is None else held.digest for held in found])
+    digests = b"".join([ABSENT_DIGEST if stored is None else stored.digest for stored in found])
     values: list[bytes] = []
     if request.values_to > request.values_from:
         size = 0
-        for held in found[request.values_from : request.values_to]:
-            if held is None or size > m.REPLY_VALUES_BYTES_MAX:
+        for stored in found[request.values_from : request.values_to]:
+            if stored is None or size > m.REPLY_VALUES_BYTES_MAX:
                 values += (b"", b"")
             else:
-                salted = held.salted
+                salted = stored.salted
                 if not salted:
-                    salted = node.slots.value_of(held)
-                    size += header_salted_bytes(held.header)
-                values += (held.header, salted)
+                    salted = node.slots.value_of(stored)
+                    size += header_salted_bytes(stored.header)
+                values += (stored.header, salted)
                 size += len(salted)
     if not node.slots.lacking_bytes:  # If values are missing, the driver repeats the request. Count the use only once.
         node.slots.memory.touched(slots)
@@ -112,13 +115,13 @@ def read_full(node: NodeState, request: m.ReadFull, now_us: int, client: bytes |
     is_client = client is not None and node.configuration.node_by_key(client) is None
     for slot in request.slots:
         slot_parts(slot)  # Raises Malformed. Only a well-formed slot has a shard.
-        held = node.slots.current.get(slot)
+        stored = node.slots.current.get(slot)
         floor_us = node.shown_floor_us(slot, now_us)
         if slot in unknown:
             floor_us = max(floor_us, node.configuration.first_floor_us(now_us))
         elif is_client and instances.of(slot) and not instances.is_silent(slot):
             hidden_us = instances.hidden_until_us(slot, now_us)
-            if held is not None and hidden_us:
-                floor_us, held = max(floor_us, held.time_us), None
-        answers.append(m.FullAnswer(None if held is None else node.slots.entry_of(held), floor_us))
+            if stored is not None and hidden_us:
+                floor_us, stored = max(floor_us, stored.time_us), None
+        answers.append(m.FullAnswer(None if stored is None else node.slots.entry_of(stored), floor_us))
     return m.ReadFullReply(request.id, now_us, answers)

@@ -1,8 +1,10 @@
-"""Tells other nodes what a shard holds: checksums and keys for anti-entropy, and pages of entries for recovery.
+"""Shows other nodes what this node stores, so that they can repair missed writes or recover lost data.
 
-A key with fields may continue on the next page. That page repeats the base, so the reader sees whether the key changed.
-A key whose fields replace each other is not split if it fits on one page. Otherwise a new field in the first part could
-replace one in the second, and the reader would miss both.
+For each partition of the keys (*shard*), a peer can get a checksum, a list of keys, or pages of whole entries.
+
+A key with fields, such as a map, may continue on the next page. That page repeats the key's main entry (*base*), so the
+reader sees whether the key changed. A key whose fields replace each other is not split if it fits on one page.
+Otherwise a new field in the first part could replace one in the second, and the reader would miss both.
 """
 
 from __future__ import annotations
@@ -89,7 +91,7 @@ def report(node: NodeState, request: m.Report, now_us: int) -> m.Reply:
         own.update(dict.fromkeys(sorted(node.configuration.exact_prefixes), shard.floor_us))
     if shard.recovering:
         floor_us = max(floor_us, node.configuration.first_floor_us(now_us))
-    entries = [node.slots.entry_of(held) for held in page]
+    entries = [node.slots.entry_of(stored) for stored in page]
     return m.ReportReply(request.id, now_us, floors_of(floor_us, own), entries, more, partial)
 
 
@@ -114,14 +116,14 @@ def page_of(
         names = (s for s in names if slots.newest_us(s) >= since_us)
     following = heapq.nsmallest(count_max + 1, names)
     for slot in following:
-        held = slots.current[slot]
-        size += held.size
+        stored = slots.current[slot]
+        size += stored.size
         is_too_large = page and size > bytes_max
         if len(page) >= count_max or is_too_large:
             return page, True, False
         key = slots.keys.get(slot) if slots.types else None
         if key is None or not (entries := key.entries()):
-            page.append(held)
+            page.append(stored)
             continue
         room = count_max - len(page)
         if room < 2 or (page and _needs_own_page(slots, slot, key, room, count_max, bytes_max - size, bytes_max)):
@@ -139,7 +141,7 @@ def _rest_of(key: Key, after: bytes, known: bytes) -> Iterator[bytes]:
     if not known:
         return (slot for slot in key.entries() if slot > after)
     digests = known_digests(known)
-    return (slot for slot, held in key.entries().items() if held.digest[:8] not in digests)
+    return (slot for slot, stored in key.entries().items() if stored.digest[:8] not in digests)
 
 
 def _needs_own_page(slots: Slots, slot: bytes, key: Key, room: int, count_max: int, left: int, bytes_max: int) -> bool:
@@ -154,10 +156,10 @@ def _part_of(key: Key, chosen: list[bytes], count_max: int, bytes_max: int) -> t
     """Return the base with the `chosen` fields that fit (at least one), their size, and whether all of them fit."""
     page, size, entries = [key.base], 0, key.entries()
     for slot in chosen:
-        held = entries[slot]
-        size += held.size
+        stored = entries[slot]
+        size += stored.size
         is_page_full = size > bytes_max or len(page) >= count_max
         if len(page) > 1 and is_page_full:
             return page, size, False
-        page.append(held)
+        page.append(stored)
     return page, size, True

@@ -1,4 +1,9 @@
-"""Answers a read together with the writers' signatures (§4, verified reads)."""
+"""Answers the reads of clients that want to check for themselves who wrote each value.
+
+An ordinary read relies on enough nodes giving the same answer. This reply adds each writer's signature (*intent*), with
+the Merkle proof that the signature covers the value. It leaves out signatures that the client already knows (§4,
+verified reads).
+"""
 
 from __future__ import annotations
 
@@ -53,19 +58,19 @@ def _entries_shown(slots: Slots, slot: bytes, value: bytes) -> list[StoredEntry]
 def _add_intents(answer: m.ReadSignedReply, entries: list[StoredEntry]) -> None:
     numbers: dict[Batch, int] = {}
     room_bytes = _LEAVES_BYTES_MAX
-    for batch, count in Counter([held.batch for held in entries]).items():
+    for batch, count in Counter([stored.batch for stored in entries]).items():
         if 0 < len(batch.leaves) <= min(count * _LEAVES_BYTES_EACH, room_bytes) and not batch.origin.ballot:
             numbers[batch] = len(answer.batches)
             answer.batches.append(batch.leaves)
             room_bytes -= len(batch.leaves)
     certificates = [batch.certificate for batch in numbers]
-    for held in entries:
+    for stored in entries:
         tree: int | bytes
-        if held.batch in numbers:
-            signed, position, tree = certificates[numbers[held.batch]], held.position, numbers[held.batch]
+        if stored.batch in numbers:
+            signed, position, tree = certificates[numbers[stored.batch]], stored.position, numbers[stored.batch]
         else:
-            entry = held.entry(with_value=False)
+            entry = stored.entry(with_value=False)
             signed, position, tree = entry.certificate, entry.position, entry.path
         answer.intents.append(
-            m.Intent(held.digest, signed.configuration, signed.signature, signed.count, position, tree)
+            m.Intent(stored.digest, signed.configuration, signed.signature, signed.count, position, tree)
         )

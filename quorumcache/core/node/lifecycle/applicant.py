@@ -1,4 +1,9 @@
-"""Lets a node wait until an epoch names its key (§9). lifecycle.py takes over from there."""
+"""Lets a new node wait until the administrators have added it to the cluster.
+
+A node may start before any configuration lists its public key, and cannot serve yet. So it asks the present members for
+later configurations (*epochs*), and records each verified change. Once a configuration lists the key, lifecycle.py
+takes over (§9).
+"""
 
 from __future__ import annotations
 

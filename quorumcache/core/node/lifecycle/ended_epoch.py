@@ -1,7 +1,8 @@
-"""A node's answers about an epoch that it has sealed (§9).
+"""Answers requests that still arrive for a configuration of the cluster (an *epoch*) that this node has ended.
 
-The node rejects clients' requests, and reports its shards to nodes that join. proofs/seals.py seals the epoch, and
-node/upkeep/recovery.py uses the reports.
+Clients are rejected, because they could otherwise miss a write of the next epoch. But nodes that take over a part of
+the keys still need the old data, so they may fetch it for a while. proofs/seals.py ends the epoch, and
+node/upkeep/recovery.py has the side that fetches (§9).
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""A node's background jobs: recovery, anti-entropy, questions, forwarding, and messages about epochs.
+"""Gives all of a node's background tasks one interface, so that a single loop can run them.
 
-Each job wraps one state machine, so that a driver can run all of them with the same loop. lifecycle.py decides which
-jobs exist, and describes that loop.
+Besides answering requests, a node sends its own. It recovers lost data, compares data with peers, asks about single
+keys, forwards writes, and spreads changes of the configuration. Each task is a state machine without I/O. A job wraps
+one, and says which peers it needs and when to wake it. lifecycle.py decides which jobs exist, and describes the loop.
 """
 
 from __future__ import annotations

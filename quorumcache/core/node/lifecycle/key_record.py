@@ -1,6 +1,8 @@
-"""The record that a node keeps beside its key, even if it has no storage (§9).
+"""Defines the few facts that a node must remember across restarts, even if it keeps its cache only in memory.
 
-files/sealrecord.py keeps it in files. The simulator keeps it in memory.
+A node that forgot which change of the cluster's configuration it had signed could sign a conflicting one. So a small
+record beside its signing key lists those changes, and the configurations (*epochs*) in which it has served.
+files/sealrecord.py keeps the record in files, and the simulator keeps it in memory (§9).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Takes a node through its start, its recovery and the changes of epoch (§7 and §9).
+"""Decides what a node does when it starts, catches up with its peers, or moves to the cluster's next configuration.
 
-node/running.py drives this state machine with real clocks and sockets, and sim/world/nodes.py with virtual time.
-A driver does this:
+The real server (node/running.py) and the simulator (sim/world/nodes.py) must take the same steps, so this state machine
+has no clocks or sockets. Each of the two is a *driver*, and follows the list below (§7 and §9).
 
 1. It calls `load`, then `start`.
 2. It gives each request to `handle`.
@@ -336,7 +336,11 @@ class Lifecycle:
                 node, self.anti_entropy.budget, first_id=self._first_id(), missed=self.anti_entropy.missed
             )
             self.jobs.append(QuestionsJob(questions, self.anti_entropy.peers, now_us))
-        if node.slots.worn and self.anti_entropy and not any(isinstance(job, CompactionJob) for job in self.jobs):
+        if (
+            node.slots.tracked_keys
+            and self.anti_entropy
+            and not any(isinstance(job, CompactionJob) for job in self.jobs)
+        ):
             compaction = Compaction(node, self._handle_own, first_id=self._first_id())
             self.jobs.append(CompactionJob(compaction, self.anti_entropy.peers, now_us))
 

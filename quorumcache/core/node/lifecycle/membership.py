@@ -1,9 +1,12 @@
-"""Takes a node from one epoch of its cluster to the next (§9).
+"""Switches a running node to the cluster's next configuration, in step with the other nodes.
 
-It answers requests about epochs, and hands all others to the state of the right epoch. Anybody who has a signed
-successor can ask the node to seal its epoch. From then on the nodes that sealed tell each other, so the change
-completes even if the sender stops. proofs/seals.py says how many seals are enough, node/upkeep/epoch_state.py what a
-node keeps, and node/lifecycle/ended_epoch.py what it still answers for an epoch that has ended.
+Two configurations (*epochs*) must never serve at once, or a read could miss a write. So each node first *seals* its
+epoch: it stops serving, and signs that. Anybody who has the signed next configuration can ask for this. Sealed nodes
+tell each other, so the change completes even if the sender stops. This module also routes each request to the state of
+its epoch.
+
+proofs/seals.py says how many seals are enough, node/upkeep/epoch_state.py what a node keeps, and ended_epoch.py what it
+still answers for an ended epoch (§9).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Loads a node's stored state, and moves it to the next epoch while the node runs or when it starts.
+"""Loads a node's data from storage, and carries that data over when the cluster's configuration changes.
 
-Storage moves in one transaction. If the node ends before that, or storage cannot be written, the record beside its key
-still says that the next epoch has begun. The next start then finds stored state of the epoch before, and moves it.
-core/node/lifecycle/membership.py decides when an epoch begins.
+Stored data belongs to one version of the configuration, an *epoch*. It moves to the next epoch in one transaction. If
+the node crashes before that, or the write fails, the record beside its signing key still shows the new epoch. The next
+start then finds data of the previous epoch, and moves it. membership.py decides when an epoch begins.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ def resume(
         _, node = found[0]
     node.slots.journal = Journal()
     _drop_unserved(node)
-    node.slots.bury(now_us, len(node.slots.current))  # Without their graves, the tombstones may not fit.
+    node.slots.bury(now_us, len(node.slots.current))  # Unless they are batched, the tombstones may not fit.
     if not found:
         write_changes(storage, node)
         node.slots.journal = None
@@ -153,8 +153,8 @@ def drop_left(slots: Slots) -> None:
     journal = slots.journal
     assert journal is not None
     for entries in journal.left.values():
-        for held in entries:
-            journal.entries.setdefault(header_slot(held.header), held)
+        for stored in entries:
+            journal.entries.setdefault(header_slot(stored.header), stored)
     journal.left.clear()
 
 

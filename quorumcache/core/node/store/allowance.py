@@ -33,12 +33,12 @@ class _Used:
     From `rate_free_us` on, its earlier writes no longer count towards its rate.
     """
 
-    __slots__ = ("held", "limits", "name", "open", "rate_free_us")
+    __slots__ = ("limits", "name", "open", "rate_free_us", "stored")
 
     def __init__(self, name: str, limits: Limits) -> None:
         self.name = name
         self.limits = limits
-        self.held = [0, 0, 0]
+        self.stored = [0, 0, 0]
         self.open = [0, 0, 0]
         self.rate_free_us = 0
 
@@ -62,13 +62,13 @@ class Allowances:
 
     def uses(self) -> dict[bytes, list[int]]:
         """Return for each writer the bytes, keys and fields of its entries, and then those of its promises."""
-        return {writer: used.held + used.open for writer, used in self._used.items()}
+        return {writer: used.stored + used.open for writer, used in self._used.items()}
 
     def held_by(self, writer: bytes, slot: bytes) -> list[tuple[int, int]]:
         """Return the use and the limit of the writer's bytes, and of its keys, if it has such a limit in `slot`."""
         if (used := self._limited(writer, slot)) is None:
             return []
-        uses = (used.held[0], used.limits.bytes_max), (used.held[1], used.limits.keys_max)
+        uses = (used.stored[0], used.limits.bytes_max), (used.stored[1], used.limits.keys_max)
         return [(count, most) for count, most in uses if most]
 
     # --- called by `Slots` ---
@@ -77,7 +77,7 @@ class Allowances:
         """Count an entry that became current in the slot (`sign` 1) or is no longer current (-1)."""
         used = self._limited(header_writer(raw), slot)
         if used is not None:
-            _add(used.held, slot, entry_size(raw), sign, is_delete=header_is_delete(raw))
+            _add(used.stored, slot, entry_size(raw), sign, is_delete=header_is_delete(raw))
 
     def promised(self, header: Header, sign: int) -> None:
         """Count a promise that was opened (`sign` 1) or closed (-1)."""
@@ -123,19 +123,19 @@ class Allowances:
             return f"values of the writer {used.name} live at most {limits.ttl_s_max} s, and need a time to live"
         return ""
 
-    def denial(self, header: Header, held: StoredEntry | None) -> str:
+    def denial(self, header: Header, stored: StoredEntry | None) -> str:
         """Return which limit the writer has reached with its stored entries, or an empty string.
 
-        `held` is the slot's current entry. A deletion makes room, so it is never denied here. Only the limit on the
+        `stored` is the slot's current entry. A deletion makes room, so it is never denied here. Only the limit on the
         rate applies to it, in `delay`.
         """
         used = self._limited(header.writer, header.slot)
         if used is None or header.kind == DELETE:
             return ""
-        over = _over(used.limits, used.held, header, held)
+        over = _over(used.limits, used.stored, header, stored)
         return f"the writer {used.name} is at its limit of {over}" if over else ""
 
-    def delay(self, header: Header, held: StoredEntry | None, now_us: int, here: Iterable[Promise] = ()) -> str:
+    def delay(self, header: Header, stored: StoredEntry | None, now_us: int, here: Iterable[Promise] = ()) -> str:
         """Return which limit the writer has reached for the moment, or an empty string.
 
         That is its rate, or another limit if its open promises are counted too. `here` is the slot's open promises. The
@@ -150,20 +150,20 @@ class Allowances:
             return f"the writer {used.name} is at its limit of {rate} writes a second"
         if header.kind == DELETE:
             return ""
-        both = [held_ + open_ for held_, open_ in zip(used.held, used.open, strict=True)]
+        both = [stored_ + open_ for stored_, open_ in zip(used.stored, used.open, strict=True)]
         for other in (*(promise.header for promise in here), self._votes.get(header.slot)):
             if other is not None and other.writer == header.writer:
                 _add_open(both, other, -1)
-        over = _over(used.limits, both, header, held)
+        over = _over(used.limits, both, header, stored)
         return f"the writer {used.name} is near its limit of {over}, and has other open writes" if over else ""
 
     def refusal(
-        self, header: Header, held: StoredEntry | None, now_us: int, here: Iterable[Promise] = ()
+        self, header: Header, stored: StoredEntry | None, now_us: int, here: Iterable[Promise] = ()
     ) -> tuple[int, str]:
         """Return the code and reason if `denial` or `delay` refuses the header, otherwise 0 and an empty string."""
-        if over := self.denial(header, held):
+        if over := self.denial(header, stored):
             return m.DENIED, over
-        if over := self.delay(header, held, now_us, here):
+        if over := self.delay(header, stored, now_us, here):
             return m.BUSY, over
         return 0, ""
 
@@ -197,14 +197,14 @@ def _add(sums: list[int], slot: bytes, size: int, sign: int, *, is_delete: bool)
         sums[1 if is_base_slot(slot) else 2] += sign
 
 
-def _over(limits: Limits, sums: list[int], header: Header, held: StoredEntry | None) -> str:
+def _over(limits: Limits, sums: list[int], header: Header, stored: StoredEntry | None) -> str:
     """Return which limit `sums` and this header exceed together, or an empty string."""
-    own = held is not None and header_writer(held.header) == header.writer
-    more = len(header.raw) + header.size - (entry_size(held.header) if own and held is not None else 0)
+    own = stored is not None and header_writer(stored.header) == header.writer
+    more = len(header.raw) + header.size - (entry_size(stored.header) if own and stored is not None else 0)
     grows_beyond_limit = more > 0 and sums[0] + more > limits.bytes_max
     if limits.bytes_max and grows_beyond_limit:
         return f"{limits.bytes_max} bytes"
-    has_value = held is not None and not header_is_delete(held.header)
+    has_value = stored is not None and not header_is_delete(stored.header)
     if own and has_value:
         return ""
     if is_base_slot(header.slot):

@@ -57,7 +57,7 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[StoredEntry, Promise]]
     memory = slots.memory
     first = next(iter(entries))
     batch = entries[first][0].batch
-    costs = [slots.cost_of(held) for held, _ in entries.values()]
+    costs = [slots.cost_of(stored) for stored, _ in entries.values()]
     pool = memory.pool_of(first)
     if memory.has_quotas and any(memory.pool_of(slot) is not pool for slot in entries):
         return False
@@ -68,14 +68,14 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[StoredEntry, Promise]]
         if not slots.values.fits(sum(costs)):  # An entry takes less room on disk than in memory.
             return False
         replaced = [slots.current[slot] for slot in entries if slot in slots.current]
-        slots.values.replaced_all(pool, [held for held, _ in entries.values()], replaced)
+        slots.values.replaced_all(pool, [stored for stored, _ in entries.values()], replaced)
     current, shards, shard_of, places = slots.current, slots.shards, slots.configuration.shard_of, memory.places
     journal, open_, table = slots.journal, slots.open, slots.promises
     memory.hold(batch, first, len(entries))
     settled: list[Promise] = []
     raws: list[bytes] = []
-    for cost, (slot, (held, promise)) in zip(costs, entries.items(), strict=True):
-        raw = held.header
+    for cost, (slot, (stored, promise)) in zip(costs, entries.items(), strict=True):
+        raw = stored.header
         before = current.get(slot)
         shard = shards[shard_of(slot)]
         shard.sum = b""
@@ -97,9 +97,9 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[StoredEntry, Promise]]
                 before.batch.held_count -= 1
             elif memory.release(before.batch, slot) and journal is not None:
                 journal.released.append(before.batch)
-        current[slot] = held
+        current[slot] = stored
         if promise.header.expires_at_us or promise.header.kind == DELETE:
-            slots.schedule_reap(slot, held, max(promise.header.expires_at_us, promise.header.time_us))
+            slots.schedule_reap(slot, stored, max(promise.header.expires_at_us, promise.header.time_us))
         del open_[slot], table[promise]
         settled.append(promise)
         raws.append(raw)

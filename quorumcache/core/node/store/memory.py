@@ -257,7 +257,7 @@ class Memory:
         return (batch, self.pool_of(key).number) in self._shares if self.has_quotas else batch.held_count > 0
 
     def grow_batch(self, batch: Batch, size: int, saved: Counter[Pool]) -> bool:
-        """Add `size` bytes to the cost of a held batch, whose entries will cost `saved` less.
+        """Add `size` bytes to the cost of a stored batch, whose entries will cost `saved` less.
 
         Return False, and change nothing, if the node would gain nothing or a quota would be exceeded.
         """
@@ -505,7 +505,7 @@ def batch_cost(batch: Batch) -> int:
     cost = BATCH_OVERHEAD_BYTES + len(batch.signed) + len(batch.counts)
     if batch.count == 1:
         return cost
-    # Count the inner hashes even if they are not computed yet. Only `grow_batch` changes a held batch's cost.
+    # Count the inner hashes even if they are not computed yet. Only `grow_batch` changes a stored batch's cost.
     return cost + _SHARING_OVERHEAD_BYTES + (merkle.tree_bytes(batch.count) if batch.leaves or batch.tree else 0)
 
 

@@ -18,14 +18,14 @@ def share_path(
     memory: Memory, current: Mapping[bytes, StoredEntry], slot: bytes, place_of: Callable[[bytes], bytes]
 ) -> None:
     """Move the path of a plain entry that has just become current into its batch, if that saves memory."""
-    held, slots = current[slot], [slot]
-    batch = held.batch
-    if not held.path or batch.leaves or merkle.NO_HASH in held.path:
+    stored, slots = current[slot], [slot]
+    batch = stored.batch
+    if not stored.path or batch.leaves or merkle.NO_HASH in stored.path:
         return
     if batch.tree is None:
         (slots := memory.with_paths.setdefault(batch, [])).append(slot)
         size = merkle.tree_bytes(batch.count)
-        if len(slots) * _path_cost(held) < size:
+        if len(slots) * _path_cost(stored) < size:
             return
         saved = Counter[Pool]()
         for each in slots:
@@ -35,11 +35,11 @@ def share_path(
         batch.tree = bytearray(size)
         del memory.with_paths[batch]
     for each in slots:
-        held = current[each]
-        merkle.add_path(batch.tree, batch.count, held.position, held.digest, held.path or b"")
-        memory.charge(place_of(each), -_path_cost(held))
-        held.path = None
+        stored = current[each]
+        merkle.add_path(batch.tree, batch.count, stored.position, stored.digest, stored.path or b"")
+        memory.charge(place_of(each), -_path_cost(stored))
+        stored.path = None
 
 
-def _path_cost(held: StoredEntry) -> int:
-    return PATH_OVERHEAD_BYTES + len(held.path or b"")
+def _path_cost(stored: StoredEntry) -> int:
+    return PATH_OVERHEAD_BYTES + len(stored.path or b"")

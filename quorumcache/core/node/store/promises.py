@@ -139,9 +139,9 @@ class Promises:
 
         With `only_exact`, entries that the node can evict take no memory or storage.
         """
-        if self.allowances is None or (held := self.current.get(slot)) is None:
+        if self.allowances is None or (stored := self.current.get(slot)) is None:
             return []
-        return self.allowances.held_by(header_writer(held.header), slot)
+        return self.allowances.held_by(header_writer(stored.header), slot)
 
     @property
     def room_bytes(self) -> int:

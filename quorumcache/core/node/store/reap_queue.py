@@ -47,7 +47,7 @@ class ReapQueue:
         heappush(heap, plan)
         if uncleaned:
             for each in uncleaned[-CLEANED_EACH:]:
-                if (held := current.get(each.slot)) is not None and held.digest == each.entry_digest:
+                if (stored := current.get(each.slot)) is not None and stored.digest == each.entry_digest:
                     heappush(heap, each)
             del uncleaned[-CLEANED_EACH:]
             self._count_max = len(heap) * 3 // 2 + _SLACK

@@ -1,4 +1,9 @@
-"""The records that a node holds, as plain data: entries, promises, shards, votes and locks."""
+"""Defines the plain records that make up a node's state, and that the other modules of the store share.
+
+`StoredEntry` is a stored write with its proof. `Promise` is a write that the node has approved, and that is not
+committed yet. `Shard` is one partition of the keys. `Instance` is the node's vote and lock in a compare-and-set of one
+key.
+"""
 
 from __future__ import annotations
 

@@ -28,10 +28,10 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.node.store.departure import Departure
 from quorumcache.core.node.store.exact.instances import Instances
-from quorumcache.core.node.store.exact.tombstone_batch import BURIED_BYTES, BatchedTombstone, graves_of
+from quorumcache.core.node.store.exact.tombstone_batch import BATCHED_BYTES, BatchedTombstone, tombstone_batches_of
 from quorumcache.core.node.store.exact.tombstone_batches import TombstoneBatches
 from quorumcache.core.node.store.feed import Feed
-from quorumcache.core.node.store.fields import large_checkpoints as large_keys
+from quorumcache.core.node.store.fields import large_checkpoints
 from quorumcache.core.node.store.fields.checkpoint_state import CheckpointState, Rounds
 from quorumcache.core.node.store.fields.key import Key, digest_of_range
 from quorumcache.core.node.store.journal import Journal
@@ -118,10 +118,10 @@ class Slots(Promises):
         self._lacked_us = self._repaired_us = 0
         self.reaped_count = 0
         #: The base slots of the keys that have a `CheckpointState`, and of some that no longer do.
-        self.worn: dict[bytes, None] = {}
+        self.tracked_keys: dict[bytes, None] = {}
         self.rounds = Rounds(configuration)
         self.feed = Feed()
-        self.graveyard = TombstoneBatches(self)
+        self.tombstone_batches = TombstoneBatches(self)
         self._reap = ReapQueue()
         self.age_us = 2 * configuration.max_skew_us
 
@@ -134,19 +134,19 @@ class Slots(Promises):
                 return key.digest()
             here = range_of(slot) if key.shown_checkpoint is None else None
             return key.digest_of(slot) if here is None else digest_of_range(key, here)
-        held = self.current.get(slot)
-        return ABSENT_DIGEST if held is None else held.digest
+        stored = self.current.get(slot)
+        return ABSENT_DIGEST if stored is None else stored.digest
 
-    def value_of(self, held: StoredEntry) -> bytes:
+    def value_of(self, stored: StoredEntry) -> bytes:
         """Return the salted value for an answer. If it is not in memory, note that: the answer has to be made again."""
-        if not held.salted and self.values is not None:
-            self.values.lacks(held)
-        return held.salted
+        if not stored.salted and self.values is not None:
+            self.values.lacks(stored)
+        return stored.salted
 
-    def entry_of(self, held: StoredEntry) -> Entry:
+    def entry_of(self, stored: StoredEntry) -> Entry:
         """Return the whole entry for an answer. See `value_of` for values that are not in memory."""
-        self.value_of(held)
-        return held.entry()
+        self.value_of(stored)
+        return stored.entry()
 
     @property
     def lacking_bytes(self) -> int:
@@ -155,33 +155,33 @@ class Slots(Promises):
 
     # --- entries ---
 
-    def store(self, slot: bytes, held: StoredEntry, now_us: int) -> bool:
-        """Make `held` its slot's current entry.
+    def store(self, slot: bytes, stored: StoredEntry, now_us: int) -> bool:
+        """Make `stored` its slot's current entry.
 
         Return False if the node is full and no entry is old enough to evict.
         """
         if self.frozen:
             return False
-        if held.batch.origin.ballot:
-            return self._store_exact(slot, held.packed(self.memory.batch_with), now_us)
+        if stored.batch.origin.ballot:
+            return self._store_exact(slot, stored.packed(self.memory.batch_with), now_us)
         is_keyed = self.types and self.type_of(slot) is not None
         if self.values is not None or is_keyed:
-            return self._store_any(slot, held, now_us)
-        return self.store_plain(slot, held, now_us)
+            return self._store_any(slot, stored, now_us)
+        return self.store_plain(slot, stored, now_us)
 
-    def store_reported(self, slot: bytes, held: StoredEntry, now_us: int) -> bool:
+    def store_reported(self, slot: bytes, stored: StoredEntry, now_us: int) -> bool:
         """Do the same as `store` for an entry of a report. Its value needs no room if it can move to the disk.
 
         A shard, or even a key, may be larger than the memory. The reports hold its values anyway.
         """
-        if self.journal is None or self.values is None or not self.values.may_leave(held):
-            return self.store(slot, held, now_us)
-        self.journal.reported_bytes += (size := len(held.salted) + HOT_OVERHEAD_BYTES)
-        if not (is_stored := self.store(slot, held, now_us)):
+        if self.journal is None or self.values is None or not self.values.may_leave(stored):
+            return self.store(slot, stored, now_us)
+        self.journal.reported_bytes += (size := len(stored.salted) + HOT_OVERHEAD_BYTES)
+        if not (is_stored := self.store(slot, stored, now_us)):
             self.journal.reported_bytes -= size
         return is_stored
 
-    def store_plain(self, slot: bytes, held: StoredEntry, now_us: int) -> bool:
+    def store_plain(self, slot: bytes, stored: StoredEntry, now_us: int) -> bool:
         """Do the same as `store` for a plain key without fields, if all values are in memory.
 
         This is a short version of `_store_any`, because most entries come this way. bulk.py stores many at once.
@@ -190,10 +190,10 @@ class Slots(Promises):
             return False
         memory = self.memory
         before = self.current.get(slot)
-        cost = self.cost_of(held) - (0 if before is None else self.cost_of(before))
-        memory.hold(held.batch, slot)  # First, since making room may evict the last entry that shares the batch.
+        cost = self.cost_of(stored) - (0 if before is None else self.cost_of(before))
+        memory.hold(stored.batch, slot)  # First, since making room may evict the last entry that shares the batch.
         if not memory.fits(slot, cost) and not self.make_room(slot, cost, now_us):
-            memory.release(held.batch, slot)
+            memory.release(stored.batch, slot)
             return False
         if self.journal is not None:
             self.journal.entries.setdefault(slot, before)
@@ -205,75 +205,77 @@ class Slots(Promises):
         else:
             memory.written_again(slot, cost)
             self._release(before, slot)
-        self.current[slot] = held
-        if held.path:
+        self.current[slot] = stored
+        if stored.path:
             share_path(self.memory, self.current, slot, self.place_of)
         self.feed.note_slot(slot)
         if self.allowances is not None:
-            self.allowances.entered(slot, held.header, 1)
-        if needs_reaping(held.header):
-            self.schedule_reap(slot, held, max(header_expires_at(held.header), held.time_us))
-        self.feed.note(held.header)
+            self.allowances.entered(slot, stored.header, 1)
+        if needs_reaping(stored.header):
+            self.schedule_reap(slot, stored, max(header_expires_at(stored.header), stored.time_us))
+        self.feed.note(stored.header)
         return True
 
-    def _store_exact(self, slot: bytes, held: StoredEntry, now_us: int) -> bool:
+    def _store_exact(self, slot: bytes, stored: StoredEntry, now_us: int) -> bool:
         """Do the same as `store` for a packed entry of an exact namespace."""
         before = self.current.get(slot)
-        if not self.memory.fits(slot, _EXACT_COST_MAX + len(held.salted) + len(held.path or b"")):
-            cost = self._exact_cost(held) - (0 if before is None else self._exact_cost(before))
+        if not self.memory.fits(slot, _EXACT_COST_MAX + len(stored.salted) + len(stored.path or b"")):
+            cost = self._exact_cost(stored) - (0 if before is None else self._exact_cost(before))
             if not self.memory.fits(slot, cost) and not self.make_room(slot, cost, now_us):
                 return False
-        if self.values is not None and not self.make_stored_room(slot, held.size, now_us):
+        if self.values is not None and not self.make_stored_room(slot, stored.size, now_us):
             return False
-        self.put_packed({slot: held})
+        self.put_packed({slot: stored})
         return True
 
     def put_packed(self, entries: Mapping[bytes, StoredEntry]) -> None:
         """Make packed exact `entries` current, by slot. The caller has found room for them."""
         only_sizes_count = self.values is None and self.allowances is None
         revoked = self.configuration.revoked
-        for slot, held in entries.items():
-            before, header = self.current.get(slot), held.header
+        for slot, stored in entries.items():
+            before, header = self.current.get(slot), stored.header
             if self.journal is not None:
                 self.journal.entries.setdefault(slot, before)
             is_revoked = revoked and header[WRITER_AT] in revoked
             is_simple = only_sizes_count and not is_revoked
-            if is_simple and type(before) is StoredEntry and _differ_only_in_size(before, held):
-                if change := _packed_bytes(held) - _packed_bytes(before):
+            if is_simple and type(before) is StoredEntry and _differ_only_in_size(before, stored):
+                if change := _packed_bytes(stored) - _packed_bytes(before):
                     self.memory.charge_exact(slot, change)
-                self.shard(slot).sum, self.current[slot] = b"", held
+                self.shard(slot).sum, self.current[slot] = b"", stored
                 self.feed.note_slot(slot)
             else:
-                self.memory.hold(held.batch, slot)
+                self.memory.hold(stored.batch, slot)
                 if before is None:
                     self.shard(slot).slots.add(slot)
                 else:
                     self._release(before, slot)
-                self._place(slot, held)
+                self._place(slot, stored)
             self.feed.note(header)
 
-    def _store_any(self, slot: bytes, held: StoredEntry, now_us: int) -> bool:
+    def _store_any(self, slot: bytes, stored: StoredEntry, now_us: int) -> bool:
         """Do the same as `store` for any key that is not exact, with or without values on disk."""
         before = self.current.get(slot)
-        cost = self.cost_of(held) - (0 if before is None else self.cost_of(before))
+        cost = self.cost_of(stored) - (0 if before is None else self.cost_of(before))
         keyed = self.type_of(slot) is not None
         place = base_slot_of(slot) if keyed else slot
         if keyed and place not in self.keys:
             cost += KEY_OVERHEAD_BYTES
         memory = self.memory
-        memory.hold(held.batch, slot)  # First, since making room may evict the last entry that shares the batch.
-        needed = cost - (self.freed_by(slot, held.header) if keyed else 0)
+        memory.hold(stored.batch, slot)  # First, since making room may evict the last entry that shares the batch.
+        needed = cost - (self.freed_by(slot, stored.header) if keyed else 0)
         is_of_checkpoint = keyed and is_checkpoint_slot(slot)
         if is_of_checkpoint and not self._has_room_for_checkpoint(place, needed, now_us):
-            needed -= sum(self.cost_of(self.current[each]) for each in self._void_slots(place, Checkpoint(held.salted)))
+            needed -= sum(
+                self.cost_of(self.current[each]) for each in self._void_slots(place, Checkpoint(stored.salted))
+            )
         if (not memory.fits(place, needed) and not self.make_room(place, needed, now_us)) or (
-            self.values is not None and not self.make_stored_room(place, held.size, now_us)
+            self.values is not None and not self.make_stored_room(place, stored.size, now_us)
         ):
-            memory.release(held.batch, slot)
+            memory.release(stored.batch, slot)
             return False
         if self.values is not None and before is not None:
             # Making room may have moved the replaced value from memory to disk.
-            cost = self.cost_of(held) - self.cost_of(before)
+            cost = self.cost_of(stored) - self.cost_of(before)
         memory.charge(place, cost)
         if self.journal is not None:
             self.journal.entries.setdefault(slot, before)
@@ -283,11 +285,11 @@ class Slots(Promises):
         elif not keyed:
             self.shard(slot).slots.add(slot)
         if keyed:
-            self._place_in_key(slot, place, held)
+            self._place_in_key(slot, place, stored)
         # Only comparisons after this moment can show that peers have the end of a key too (§7, rule 6).
-        self._place(slot, held, now_us - self.promise_age_us + 1 if keyed else 0)
+        self._place(slot, stored, now_us - self.promise_age_us + 1 if keyed else 0)
         if not is_of_checkpoint:
-            self.feed.note(held.header)
+            self.feed.note(stored.header)
         return True
 
     def _has_room_for_checkpoint(self, base_slot: bytes, cost: int, now_us: int) -> bool:
@@ -305,36 +307,36 @@ class Slots(Promises):
             return 0
         return sum(map(self.cost_of, key.fields.values()))
 
-    def _place(self, slot: bytes, held: StoredEntry, end_min_us: int = 0) -> None:
-        self._enter(slot, held)
-        if held.batch.origin.ballot == PACKED and type(held) is StoredEntry and held.header[KIND_AT] == DELETE:
-            self.graveyard.waiting[slot] = None
-        elif self.configuration.counts_as_tombstone(held.header):
-            self.schedule_reap(slot, held, held.time_us)
-        elif needs_reaping(held.header) and (self.type_of(slot) is None or is_base_slot(slot)):
-            self.schedule_reap(slot, held, max(header_expires_at(held.header), held.time_us, end_min_us))
+    def _place(self, slot: bytes, stored: StoredEntry, end_min_us: int = 0) -> None:
+        self._enter(slot, stored)
+        if stored.batch.origin.ballot == PACKED and type(stored) is StoredEntry and stored.header[KIND_AT] == DELETE:
+            self.tombstone_batches.waiting[slot] = None
+        elif self.configuration.counts_as_tombstone(stored.header):
+            self.schedule_reap(slot, stored, stored.time_us)
+        elif needs_reaping(stored.header) and (self.type_of(slot) is None or is_base_slot(slot)):
+            self.schedule_reap(slot, stored, max(header_expires_at(stored.header), stored.time_us, end_min_us))
 
-    def _place_in_key(self, slot: bytes, base_slot: bytes, held: StoredEntry) -> None:
-        """Make `held` the base or a field of its key. Remove the fields that a new generation ends."""
+    def _place_in_key(self, slot: bytes, base_slot: bytes, stored: StoredEntry) -> None:
+        """Make `stored` the base or a field of its key. Remove the fields that a new generation ends."""
         key = self.keys.get(base_slot)
         if slot != base_slot:
             assert key is not None, "fields come after their base"
-            key.put(slot, held)
+            key.put(slot, stored)
         elif key is None:
-            self.keys[slot] = Key(held, self.configuration.revoked)
+            self.keys[slot] = Key(stored, self.configuration.revoked)
             self.shard(slot).slots.add(slot)
         else:
-            for gone in key.rebase(held):
+            for gone in key.rebase(stored):
                 self._forget_field(gone, base_slot)
 
-    def _forget_field(self, held: StoredEntry, base_slot: bytes) -> None:
-        slot = header_slot(held.header)
+    def _forget_field(self, stored: StoredEntry, base_slot: bytes) -> None:
+        slot = header_slot(stored.header)
         if self.journal is not None:
-            self.journal.entries.setdefault(slot, held)
+            self.journal.entries.setdefault(slot, stored)
         del self.current[slot]
         self.shard(slot).sum = b""
-        self.memory.charge(base_slot, -self.cost_of(held))
-        self._release(held, slot)
+        self.memory.charge(base_slot, -self.cost_of(stored))
+        self._release(stored, slot)
 
     def replace_field(self, slot: bytes) -> None:
         """Remove a field that another field of its key replaces, or a revoked writer's part of a counter."""
@@ -345,13 +347,13 @@ class Slots(Promises):
         """Return the `CheckpointState` of a key. The node remembers the key's past from the first call on."""
         key = self.keys[base_slot]
         if key.wear is None:
-            key.wear, self.worn[base_slot] = CheckpointState(max(key.newest_us, key.barrier_us)), None
+            key.wear, self.tracked_keys[base_slot] = CheckpointState(max(key.newest_us, key.barrier_us)), None
         return key.wear
 
     def note_waste(self, base_slot: bytes) -> None:
-        """Follow the wear of a key whose fields have changed, if it may need a checkpoint."""
-        if (wear := self.keys[base_slot].wear) is not None:
-            wear.due_us = 0
+        """Keep a `CheckpointState` for a key whose fields have changed, if it may need a checkpoint."""
+        if (state := self.keys[base_slot].wear) is not None:
+            state.due_us = 0
         elif self.has_waste(base_slot):
             self.follow_wear(base_slot)
 
@@ -369,16 +371,16 @@ class Slots(Promises):
 
     def large_kind(self, base_slot: bytes) -> NamedFields | None:
         """Return the type of a key whose checkpoints are worked on in pieces. Return None for all other keys."""
-        kind, is_large = self.type_of(base_slot), len(self.keys[base_slot].fields) > large_keys.PIECE_FIELDS
+        kind, is_large = self.type_of(base_slot), len(self.keys[base_slot].fields) > large_checkpoints.PIECE_FIELDS
         return kind if is_large and isinstance(kind, NamedFields) else None
 
     def begin_sweep(self, base_slot: bytes) -> CheckpointState:
         """Let compaction drop the void fields of a set or map, and return the key's `CheckpointState`."""
-        key, kind, wear = self.keys[base_slot], self.type_of(base_slot), self.follow_wear(base_slot)
+        key, kind, state = self.keys[base_slot], self.type_of(base_slot), self.follow_wear(base_slot)
         assert isinstance(kind, NamedFields)
         assert key.checkpoint is not None
-        wear.sweep = large_keys.Sweep(kind, key.checkpoint, list(key.fields))
-        return wear
+        state.sweep = large_checkpoints.Sweep(kind, key.checkpoint, list(key.fields))
+        return state
 
     def drop_void_fields(self, base_slot: bytes) -> None:
         """Remove the fields that the key's checkpoint makes void."""
@@ -397,8 +399,8 @@ class Slots(Promises):
     def _doubt_grants(self, promises: Iterable[Promise]) -> None:
         """Become unsure of each key with an open grant, because the node no longer knows what it has granted."""
         for promise in filter(self.binds, promises):
-            wear = self.follow_wear(base_slot_of(promise.header.slot))
-            wear.granted, wear.is_unsure = None, True
+            state = self.follow_wear(base_slot_of(promise.header.slot))
+            state.granted, state.is_unsure = None, True
 
     def drop(self, slot: bytes, *, evicted: bool = False) -> None:
         """Evict or reap a key, and raise its floor to the time of its stamp.
@@ -489,8 +491,8 @@ class Slots(Promises):
         return super().is_nearly_full()
 
     def uses_of_room(self, slot: bytes, *, only_exact: bool = False) -> list[tuple[int, int]]:
-        """Add memory, quota and storage. Tombstones count without their graves, as a peer would fetch them."""
-        memory, saved_bytes, pool = self.memory, self.graveyard.saved_bytes, self.memory.pool_of(slot)
+        """Add memory, quota and storage. Tombstones count as if not batched, as a peer would fetch them."""
+        memory, saved_bytes, pool = self.memory, self.tombstone_batches.saved_bytes, self.memory.pool_of(slot)
         used = sum(each.exact_bytes for each in memory.pools) if only_exact else memory.bytes_used
         uses = [(used + sum(saved_bytes), memory.bytes_max)]
         if pool.bytes_max:
@@ -536,8 +538,8 @@ class Slots(Promises):
             note = self.journal.entries.setdefault
             note(slot, self.current[slot])
             key = self.keys.get(slot)
-            for field_slot, held in key.entries().items() if key is not None else ():
-                note(field_slot, held)
+            for field_slot, stored in key.entries().items() if key is not None else ():
+                note(field_slot, stored)
         self._remove(slot, evicted=evicted)
 
     def hand_over(self, count_max: int | None = None, *, number: int | None = None) -> None:
@@ -565,11 +567,11 @@ class Slots(Promises):
         departure.current.update(entries)
         self.shard(slot).slots.add(slot)  # `_remove` expects the slot there.
         self._remove(slot)
-        for each, held in entries.items():
+        for each, stored in entries.items():
             if self.journal is not None and each not in self.journal.entries:  # Otherwise it counts as deleted.
-                self.journal.left.setdefault(number, []).append(held)
-            if held.row and self.values is not None and self.values.may_leave(held):
-                held.salted = b""
+                self.journal.left.setdefault(number, []).append(stored)
+            if stored.row and self.values is not None and self.values.may_leave(stored):
+                stored.salted = b""
 
     def newest_us(self, slot: bytes) -> int:
         """Return the latest stamp time in this slot, or in the whole key if it has fields."""
@@ -577,11 +579,11 @@ class Slots(Promises):
         return self.current[slot].time_us if key is None else max(key.newest_us, key.barrier_us)
 
     def _remove(self, slot: bytes, *, evicted: bool = False) -> None:
-        held = self.current.pop(slot)
+        stored = self.current.pop(slot)
         self.feed.note_slot(slot)
-        if not held.batch.origin.ballot:
+        if not stored.batch.origin.ballot:
             self.memory.forget(slot, evicted=evicted)
-        self._release(held, slot)
+        self._release(stored, slot)
         shard = self.shard(slot)
         shard.sum = b""
         shard.slots.remove(slot)
@@ -623,38 +625,38 @@ class Slots(Promises):
             return self.large_kind(base_slot) is not None
         return slot in key.fields and kind.is_void(key.checkpoint, key.fields[slot].header)
 
-    def put_back(self, slot: bytes, held: StoredEntry | None) -> None:
+    def put_back(self, slot: bytes, stored: StoredEntry | None) -> None:
         """Set the current entry of a slot, or clear it, even if the node is full. No floor rises.
 
         The base of a key has to come before its fields. The order of the slots' bytes ensures that.
         """
         keyed = self.type_of(slot) is not None
         if keyed and not is_base_slot(slot):
-            self._put_field_back(slot, base_slot_of(slot), held)
+            self._put_field_back(slot, base_slot_of(slot), stored)
             return
         key = self.keys.get(slot)
-        goes_on = held is not None and not header_is_delete(held.header)
-        if key is not None and held is not None and goes_on and generation_of(held.header) == key.generation:
-            self.memory.hold(held.batch, slot)
-            self.memory.charge(slot, self.cost_of(held) - self.cost_of(key.base))
+        goes_on = stored is not None and not header_is_delete(stored.header)
+        if key is not None and stored is not None and goes_on and generation_of(stored.header) == key.generation:
+            self.memory.hold(stored.batch, slot)
+            self.memory.charge(slot, self.cost_of(stored) - self.cost_of(key.base))
             self._release(key.base, slot)
-            key.rebase(held)
-            self._place(slot, held)
+            key.rebase(stored)
+            self._place(slot, stored)
             return
         barrier_us = 0 if key is None else self.newest_us(slot)
         if slot in self.current:
             self._remove(slot)
-        if held is not None:
-            self.memory.hold(held.batch, slot)
-            if not held.batch.origin.ballot:
-                self.memory.charge(slot, self.cost_of(held) + (KEY_OVERHEAD_BYTES if keyed else 0))
+        if stored is not None:
+            self.memory.hold(stored.batch, slot)
+            if not stored.batch.origin.ballot:
+                self.memory.charge(slot, self.cost_of(stored) + (KEY_OVERHEAD_BYTES if keyed else 0))
             self.shard(slot).slots.add(slot)
             if keyed:
-                self.keys[slot] = key = Key(held, self.configuration.revoked)
+                self.keys[slot] = key = Key(stored, self.configuration.revoked)
                 key.raise_barrier(barrier_us)
-            self._place(slot, held)
+            self._place(slot, stored)
 
-    def _put_field_back(self, slot: bytes, base_slot: bytes, held: StoredEntry | None) -> None:
+    def _put_field_back(self, slot: bytes, base_slot: bytes, stored: StoredEntry | None) -> None:
         key = self.keys.get(base_slot)
         if key is None:
             return  # Without its base, a field means nothing.
@@ -666,11 +668,11 @@ class Slots(Promises):
             del self.current[slot]
             self.memory.charge(base_slot, -self.cost_of(before))
             self._release(before, slot)
-        if held is not None:
-            self.memory.hold(held.batch, slot)
-            self.memory.charge(base_slot, self.cost_of(held))
-            key.put(slot, held)
-            self._enter(slot, held)
+        if stored is not None:
+            self.memory.hold(stored.batch, slot)
+            self.memory.charge(base_slot, self.cost_of(stored))
+            key.put(slot, stored)
+            self._enter(slot, stored)
 
     def lacks_state(self, shard: Shard) -> bool:
         """Return whether the node still has to recover entries, votes or locks in any slot of `shard`."""
@@ -714,9 +716,9 @@ class Slots(Promises):
         assert (self.values is None) == (old.values is None), "both have their values in the same place"
         self.current, self.keys, self.journal, self.frozen = old.current, old.keys, old.journal, old.frozen
         self.open, self.promises, self.promised_in_key = old.open, old.promises, old.promised_in_key
-        self._reap, self.worn, self.promised_ends = old._reap, old.worn, old.promised_ends
+        self._reap, self.tracked_keys, self.promised_ends = old._reap, old.tracked_keys, old.promised_ends
         self.floors.take_over(old.floors)
-        for key in map(self.keys.get, self.worn) if self.rounds.length_us != old.rounds.length_us else ():
+        for key in map(self.keys.get, self.tracked_keys) if self.rounds.length_us != old.rounds.length_us else ():
             if key is not None and key.wear is not None:
                 key.wear.forget_until(key.newest_us)
         self.evicted_count, self.reaped_count = old.evicted_count, old.reaped_count
@@ -725,86 +727,86 @@ class Slots(Promises):
         self._lacked_us, self._repaired_us = old._lacked_us, old._repaired_us
         self.dropped_promises_count = old.dropped_promises_count
         is_same = self.memory.take_over(old.memory)
-        self.graveyard.take_over(old.graveyard, is_counted=is_same)
+        self.tombstone_batches.take_over(old.tombstone_batches, is_counted=is_same)
         if self.values is not None and old.values is not None and is_same:
             self.values.take_over(old.values)
         if not is_same:
-            for held in self.current.values():
-                held.batch.held_count = 0
-            for slot, held in self.current.items():
-                self.memory.hold(held.batch, slot)
-                if held.batch.origin.ballot:
-                    self._count_exact(slot, held, 1)
+            for stored in self.current.values():
+                stored.batch.held_count = 0
+            for slot, stored in self.current.items():
+                self.memory.hold(stored.batch, slot)
+                if stored.batch.origin.ballot:
+                    self._count_exact(slot, stored, 1)
                 if self.values is not None:
-                    self.values.entered(slot, held)
+                    self.values.entered(slot, stored)
         if self.allowances is not None and _has_same_limits(old.configuration, self.configuration):
             self.allowances = old.allowances
         elif self.allowances is not None:
             self.allowances.take_over(old.allowances)
-            for slot, held in self.current.items():
-                self.allowances.entered(slot, held.header, 1)
+            for slot, stored in self.current.items():
+                self.allowances.entered(slot, stored.header, 1)
             for promise in self.promises:
                 self.allowances.promised(promise.header, 1)
 
-    def _release(self, held: StoredEntry, slot: bytes) -> None:
+    def _release(self, stored: StoredEntry, slot: bytes) -> None:
         """Stop counting an entry that is no longer current."""
         if self.allowances is not None:
-            self.allowances.entered(slot, held.header, -1)
+            self.allowances.entered(slot, stored.header, -1)
         if self.values is not None:
-            self.values.left(slot, held)
-        if held.batch.origin.ballot:
-            self._count_exact(slot, held, -1)
-            if self.instances.kept_ends.costs:
-                self.instances.kept_ends.release(slot)
-        if self.memory.release(held.batch, slot) and self.journal is not None:
-            self.journal.released.append(held.batch)
+            self.values.left(slot, stored)
+        if stored.batch.origin.ballot:
+            self._count_exact(slot, stored, -1)
+            if self.instances.retained_tombstones.costs:
+                self.instances.retained_tombstones.release(slot)
+        if self.memory.release(stored.batch, slot) and self.journal is not None:
+            self.journal.released.append(stored.batch)
 
-    def _enter(self, slot: bytes, held: StoredEntry) -> None:
+    def _enter(self, slot: bytes, stored: StoredEntry) -> None:
         """Make an entry current, and count it."""
         self.shard(slot).sum = b""
-        self.current[slot] = held
+        self.current[slot] = stored
         self.feed.note_slot(slot)
         if self.allowances is not None:
-            self.allowances.entered(slot, held.header, 1)
+            self.allowances.entered(slot, stored.header, 1)
         if self.values is not None:
-            self.values.entered(slot, held)
-        if held.batch.origin.ballot:
-            self._count_exact(slot, held, 1)
-        elif held.path:
+            self.values.entered(slot, stored)
+        if stored.batch.origin.ballot:
+            self._count_exact(slot, stored, 1)
+        elif stored.path:
             share_path(self.memory, self.current, slot, self.place_of)
 
-    def _count_exact(self, slot: bytes, held: StoredEntry | BatchedTombstone, sign: int) -> None:
+    def _count_exact(self, slot: bytes, stored: StoredEntry | BatchedTombstone, sign: int) -> None:
         """Count the memory of an exact entry that became current (`sign` 1) or is no longer current (-1)."""
-        if isinstance(held, BatchedTombstone):
-            self.graveyard.count(held.grave, sign)
+        if isinstance(stored, BatchedTombstone):
+            self.tombstone_batches.count(stored.tombstone_batch, sign)
             return
-        is_hot = self.values is not None and self.values.may_leave(held)
-        value_cost = len(held.salted) + HOT_OVERHEAD_BYTES if is_hot else 0
-        self.memory.charge_exact(slot, sign * (self._exact_cost(held) - value_cost), sign * value_cost)
+        is_hot = self.values is not None and self.values.may_leave(stored)
+        value_cost = len(stored.salted) + HOT_OVERHEAD_BYTES if is_hot else 0
+        self.memory.charge_exact(slot, sign * (self._exact_cost(stored) - value_cost), sign * value_cost)
 
     def bury(self, now_us: int, count_max: int) -> None:
-        """Put at most `count_max` recent exact tombstones into graves, and plan to remove those that are due."""
-        graveyard, current = self.graveyard, self.current
+        """Put at most `count_max` recent exact tombstones into batches, and plan to remove those that are due."""
+        batches, current = self.tombstone_batches, self.current
         if self.frozen or self.departure is not None:
             return
-        tombstones = graveyard.take_waiting(count_max) if graveyard.waiting else {}
-        for grave in graves_of(tombstones.items()) if tombstones else ():
+        tombstones = batches.take_waiting(count_max) if batches.waiting else {}
+        for batch in tombstone_batches_of(tombstones.items()) if tombstones else ():
             freed = 0
-            for index, slot in enumerate(grave.slots):
+            for index, slot in enumerate(batch.slots):
                 freed += self._exact_cost(tombstones.pop(slot))
-                # The tables take the grave's copy of the slot, so that the node has only one.
+                # The tables take the batch's copy of the slot, so that the node has only one.
                 listed = self.shard(slot).slots
                 listed.remove(slot)
                 listed.add(slot)
                 del current[slot]
-                current[slot] = cast("StoredEntry", BatchedTombstone(grave, index))
-            self.memory.charge_exact(grave.slots[0], -freed)
-            graveyard.add(grave, now_us)
-        for slot, held in tombstones.items():
-            graveyard.note_deletion(slot, self._exact_cost(held), now_us)
-            self.schedule_reap(slot, held, held.time_us)
+                current[slot] = cast("StoredEntry", BatchedTombstone(batch, index))
+            self.memory.charge_exact(batch.slots[0], -freed)
+            batches.add(batch, now_us)
+        for slot, stored in tombstones.items():
+            batches.note_deletion(slot, self._exact_cost(stored), now_us)
+            self.schedule_reap(slot, stored, stored.time_us)
         if not self.instances.isolation.keeps_all(now_us, self.memory.pools):
-            for slot in graveyard.due(now_us, count_max):
+            for slot in batches.due(now_us, count_max):
                 self.schedule_reap(slot, current[slot], current[slot].time_us)
 
     def make_room(self, slot: bytes, cost: int, now_us: int) -> bool:
@@ -897,20 +899,20 @@ class Slots(Promises):
         return False
 
     def _is_current(self, plan: Plan) -> bool:
-        held = self.current.get(slot := plan.slot)
+        stored = self.current.get(slot := plan.slot)
         is_leaving = self.departure and slot not in self.shard(slot).slots
-        return held is not None and held.digest == plan.entry_digest and not is_leaving
+        return stored is not None and stored.digest == plan.entry_digest and not is_leaving
 
     def _may_evict(self, slot: bytes, now_us: int) -> bool:
         """Return whether the key may be evicted: it is old enough (§7), and its shard is not recovering."""
         return self.newest_us(slot) < now_us - self.age_us and not self.shard(slot).recovering
 
-    def schedule_reap(self, slot: bytes, held: StoredEntry, ends_us: int) -> None:
-        """Plan to remove the entry `held`, which expires or was deleted at `ends_us`.
+    def schedule_reap(self, slot: bytes, stored: StoredEntry, ends_us: int) -> None:
+        """Plan to remove the entry `stored`, which expires or was deleted at `ends_us`.
 
         The removal comes `age_us` later, when no older entry can still arrive.
         """
-        self._reap.add(Plan(ends_us + self.age_us, slot, held.digest), self.current)
+        self._reap.add(Plan(ends_us + self.age_us, slot, stored.digest), self.current)
 
     def will_reap(self, header: bytes) -> bool:
         """Return whether an entry has to be removed some day: it is a tombstone, counts as one, or expires."""
@@ -919,7 +921,7 @@ class Slots(Promises):
     def planned_to_reap(self) -> set[bytes]:
         """Return the slots whose current entries `reap` will look at."""
         planned = [plan.slot for plan in self._reap if self._is_current(plan)]
-        return self.graveyard.planned().union(planned, *(pool.overdue for pool in self.memory.pools))
+        return self.tombstone_batches.planned().union(planned, *(pool.overdue for pool in self.memory.pools))
 
     def catch_up(self, shard: Shard, time_us: int) -> None:
         """Note that the node has all complete writes of `shard` up to `time_us`. It may reap up to that time."""
@@ -1020,35 +1022,35 @@ class Slots(Promises):
     def __iter__(self) -> Iterator[tuple[bytes, StoredEntry]]:
         return iter(self.current.items())
 
-    def cost_of(self, held: StoredEntry) -> int:
+    def cost_of(self, stored: StoredEntry) -> int:
         """Return the cost of an entry apart from its batch, with its value if that is in memory.
 
         This repeats `memory.entry_cost` to save a call, because storing an entry needs it twice.
         """
-        if held.batch.origin.ballot:
-            return self._exact_cost(held)
-        header, salted = held.header, held.salted
+        if stored.batch.origin.ballot:
+            return self._exact_cost(stored)
+        header, salted = stored.header, stored.salted
         cost = ENTRY_OVERHEAD_BYTES + 2 * len(header) + len(salted)
-        if path := held.path:
+        if path := stored.path:
             cost += PATH_OVERHEAD_BYTES + len(path)
         if header[KIND_AT] == DELETE or header[EXPIRY_AT] != NO_EXPIRY:
             cost += REAP_OVERHEAD_BYTES
-        return cost + HOT_OVERHEAD_BYTES if self.values is not None and self.values.may_leave(held) else cost
+        return cost + HOT_OVERHEAD_BYTES if self.values is not None and self.values.may_leave(stored) else cost
 
-    def _exact_cost(self, held: StoredEntry | BatchedTombstone) -> int:
-        if isinstance(held, BatchedTombstone):
-            return BURIED_BYTES
-        header, values = held.header, self.values
-        cost = EXACT_OVERHEAD_BYTES + len(header_slot(header)) + _packed_bytes(held)
+    def _exact_cost(self, stored: StoredEntry | BatchedTombstone) -> int:
+        if isinstance(stored, BatchedTombstone):
+            return BATCHED_BYTES
+        header, values = stored.header, self.values
+        cost = EXACT_OVERHEAD_BYTES + len(header_slot(header)) + _packed_bytes(stored)
         if needs_reaping(header):
             cost += REAP_OVERHEAD_BYTES
-        if values is not None and values.is_large(held):
-            cost += USES_OVERHEAD_BYTES + (HOT_OVERHEAD_BYTES if held.salted else 0)
+        if values is not None and values.is_large(stored):
+            cost += USES_OVERHEAD_BYTES + (HOT_OVERHEAD_BYTES if stored.salted else 0)
         return cost
 
 
-def _packed_bytes(held: StoredEntry) -> int:
-    return len(held.header) + len(held.salted) + len(held.path or b"")
+def _packed_bytes(stored: StoredEntry) -> int:
+    return len(stored.header) + len(stored.salted) + len(stored.path or b"")
 
 
 def _differ_only_in_size(before: StoredEntry, after: StoredEntry) -> bool:

@@ -79,46 +79,46 @@ class ValueStore:
         """Return whether storage has room for `size` more bytes of entries."""
         return self.stored_bytes + size <= self.stored_bytes_max
 
-    def lacks(self, held: StoredEntry) -> None:
-        """Note that an answer needs the value of `held` from disk."""
-        self.missing[held] = None
-        self.lacking_bytes += header_salted_bytes(held.header)
+    def lacks(self, stored: StoredEntry) -> None:
+        """Note that an answer needs the value of `stored` from disk."""
+        self.missing[stored] = None
+        self.lacking_bytes += header_salted_bytes(stored.header)
 
     # --- called by `Slots` ---
 
-    def entered(self, slot: bytes, held: StoredEntry) -> None:
+    def entered(self, slot: bytes, stored: StoredEntry) -> None:
         """Count an entry that became current."""
-        self.stored_bytes += held.size
-        if held.batch.origin.ballot:
-            self.exact_bytes += held.size
-            if self.is_large(held):
+        self.stored_bytes += stored.size
+        if stored.batch.origin.ballot:
+            self.exact_bytes += stored.size
+            if self.is_large(stored):
                 self._slots.memory.places[slot] = place = Place(slot, 0, False)
                 place.is_here = False
         elif self._slots.type_of(slot) is not None:
-            self.merged_bytes += held.size
-        if self.may_leave(held):
-            self._hot[self._slots.memory.pool_of(slot).number][held] = None
+            self.merged_bytes += stored.size
+        if self.may_leave(stored):
+            self._hot[self._slots.memory.pool_of(slot).number][stored] = None
 
-    def left(self, slot: bytes, held: StoredEntry) -> None:
+    def left(self, slot: bytes, stored: StoredEntry) -> None:
         """Stop counting an entry that is no longer current."""
-        self.stored_bytes -= held.size
-        if held.batch.origin.ballot:
-            self.exact_bytes -= held.size
+        self.stored_bytes -= stored.size
+        if stored.batch.origin.ballot:
+            self.exact_bytes -= stored.size
             self._slots.memory.places.pop(slot, None)
         elif self._slots.type_of(slot) is not None:
-            self.merged_bytes -= held.size
-        self._hot[self._slots.memory.pool_of(slot).number].pop(held, None)
+            self.merged_bytes -= stored.size
+        self._hot[self._slots.memory.pool_of(slot).number].pop(stored, None)
 
     def replaced_all(self, pool: Pool, entered: list[StoredEntry], left: list[StoredEntry]) -> None:
         """Do the same as `entered` and `left` for entries of plain keys without fields, all in `pool`."""
         hot = self._hot[pool.number]
-        for held in left:
-            self.stored_bytes -= len(held.header) + len(held.salted) if held.salted else held.size
-            hot.pop(held, None)
-        for held in entered:
-            self.stored_bytes += len(held.header) + len(held.salted)
-            if len(held.salted) > self.kept_bytes_max:
-                hot[held] = None
+        for stored in left:
+            self.stored_bytes -= len(stored.header) + len(stored.salted) if stored.salted else stored.size
+            hot.pop(stored, None)
+        for stored in entered:
+            self.stored_bytes += len(stored.header) + len(stored.salted)
+            if len(stored.salted) > self.kept_bytes_max:
+                hot[stored] = None
 
     def take_over(self, old: ValueStore) -> None:
         """Take the state of `old`, which is given up. Both must have the same pools and entries."""
@@ -127,13 +127,13 @@ class ValueStore:
 
     # --- moving values between memory and disk ---
 
-    def may_leave(self, held: StoredEntry) -> bool:
+    def may_leave(self, stored: StoredEntry) -> bool:
         """Return whether the value is in memory, and large enough to leave it. Commits need a checkpoint's value."""
-        return len(held.salted) > self.kept_bytes_max and not is_checkpoint(held.header)
+        return len(stored.salted) > self.kept_bytes_max and not is_checkpoint(stored.header)
 
-    def is_large(self, held: StoredEntry) -> bool:
+    def is_large(self, stored: StoredEntry) -> bool:
         """Return whether the value is large enough to leave memory, wherever it is."""
-        return header_salted_bytes(held.header) > self.kept_bytes_max
+        return header_salted_bytes(stored.header) > self.kept_bytes_max
 
     def cool_one(self, pool: Pool) -> bool:
         """Remove one of the pool's values from memory. Return False if a bounded search finds none that may leave."""
@@ -142,17 +142,17 @@ class ValueStore:
         find = slots.memory.places.get
         spared = None
         for looks in range(EXAMINED_VALUES_MAX if hot else 0):
-            held = next(iter(hot))
-            if held.row:
-                spared = spared or held
-                place = find(slots.place_of(header_slot(held.header)))
+            stored = next(iter(hot))
+            if stored.row:
+                spared = spared or stored
+                place = find(slots.place_of(header_slot(stored.header)))
                 if place is None or place.value_uses <= 0 or looks >= EXAMINED_VALUES_MAX // 2:
-                    self._cool(held, hot)
+                    self._cool(stored, hot)
                     return True
                 place.value_uses -= 1
             elif looks >= len(hot) and spared is None:
                 break
-            hot.move_to_end(held)
+            hot.move_to_end(stored)
         if spared is not None:
             self._cool(spared, hot)
         return spared is not None
@@ -166,41 +166,41 @@ class ValueStore:
         while memory.bytes_used > memory.bytes_max and any(map(self.cool_one, memory.pools)):
             pass
 
-    def _cool(self, held: StoredEntry, hot: OrderedDict[StoredEntry, None]) -> None:
-        del hot[held]
-        self._charge(held, -1)
-        held.salted = b""
+    def _cool(self, stored: StoredEntry, hot: OrderedDict[StoredEntry, None]) -> None:
+        del hot[stored]
+        self._charge(stored, -1)
+        stored.salted = b""
 
-    def _charge(self, held: StoredEntry, sign: int) -> None:
-        slot, change = header_slot(held.header), sign * (len(held.salted) + HOT_OVERHEAD_BYTES)
-        if held.batch.origin.ballot:
+    def _charge(self, stored: StoredEntry, sign: int) -> None:
+        slot, change = header_slot(stored.header), sign * (len(stored.salted) + HOT_OVERHEAD_BYTES)
+        if stored.batch.origin.ballot:
             self._slots.memory.charge_exact(slot, 0, change)
         else:
             self._slots.memory.charge(self._slots.place_of(slot), change)
 
-    def warm(self, held: StoredEntry, salted: bytes) -> None:
+    def warm(self, stored: StoredEntry, salted: bytes) -> None:
         """Put a fetched value into memory for the next answers. `settle` decides whether it stays."""
-        self.missing.pop(held, None)
-        slot = header_slot(held.header)
-        if held.salted or self._slots.current.get(slot) is not held:
+        self.missing.pop(stored, None)
+        slot = header_slot(stored.header)
+        if stored.salted or self._slots.current.get(slot) is not stored:
             return
-        held.salted = salted
-        self._hot[self._slots.memory.pool_of(slot).number][held] = None
-        self._charge(held, 1)
-        self._fetched.append(held)
+        stored.salted = salted
+        self._hot[self._slots.memory.pool_of(slot).number][stored] = None
+        self._charge(stored, 1)
+        self._fetched.append(stored)
 
     def settle(self) -> None:
         """Keep or remove each fetched value, so that memory is within its bound again. Call this after answering."""
         memory = self._slots.memory
-        for held in self._fetched:
-            slot = header_slot(held.header)
+        for stored in self._fetched:
+            slot = header_slot(stored.header)
             pool = memory.pool_of(slot)
             hot = self._hot[pool.number]
-            if held not in hot:
+            if stored not in hot:
                 continue
             place = self._slots.place_of(slot)
             if not memory.fits(place, 0) and memory.places[place].value_uses < _USES_TO_STAY:
-                self._cool(held, hot)
+                self._cool(stored, hot)
                 continue
             while not memory.fits(place, 0) and any(map(self.cool_one, memory.pools_to_cool(place, 0))):
                 pass

@@ -23,7 +23,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeState
 from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.upkeep.question import Question
-from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
+from quorumcache.core.node.upkeep.received_entries import as_stored, check_entry
 from quorumcache.core.types.base import generation_of, rank_of
 
 #: A revoked writer's end is young for so many times `op_time` + 2 `max_skew`. That allows for several rounds of
@@ -103,7 +103,7 @@ class Adoption(Question):
         too_few = node.configuration.q - 1 if fields.is_late_base(node, header, now_us) else node.configuration.f
         vouched = vouched_entry(entry.header, notes, too_few)
         if vouched is not None and header.slot == slot:
-            commit.store(node, header, held_of(node, header, replace(vouched, salted=entry.salted)), now_us)
+            commit.store(node, header, as_stored(node, header, replace(vouched, salted=entry.salted)), now_us)
         elif header.slot == slot and _is_harmless(node, end := _End(header, entry, {peer}), now_us):
             highest = self._ends.setdefault(slot, end)
             if highest.header.digest == header.digest:
@@ -137,7 +137,7 @@ class LaterEntries(Question):
             if reply.digests[32 * at : 32 * (at + 1)] in (ABSENT_DIGEST, node.slots.digest_at(slot)):
                 end.witnesses.add(peer)
             if self._has_quorum(end) and _is_harmless(node, end, now_us):
-                commit.store(node, end.header, held_of(node, end.header, end.entry), now_us)
+                commit.store(node, end.header, as_stored(node, end.header, end.entry), now_us)
 
     def _has_quorum(self, end: _End) -> bool:
         """Count this node too. One of q nodes is a correct holder of each complete write."""

@@ -22,7 +22,7 @@ from quorumcache.core.node.upkeep.budget import Budget
 from quorumcache.core.node.upkeep.catch_up import CatchUp
 from quorumcache.core.node.upkeep.exact.repair import ExactRepair
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
-from quorumcache.core.node.upkeep.received_entries import check_entry, held_of, work_of
+from quorumcache.core.node.upkeep.received_entries import as_stored, check_entry, work_of
 from quorumcache.core.node.upkeep.used_keys import UsedKeys
 from quorumcache.core.types.base import checkpoint_slot, generation_of, is_base_slot
 
@@ -500,7 +500,7 @@ class AntiEntropy:
         """Ask for the peer's checkpoint if the peer may lack old fields that this node has."""
         key, old_us = self.node.slots.keys.get(slot), now_us - self.node.slots.promise_age_us
         shown = {header_slot(entry.header) for entry in outline.entries}
-        if key is not None and any(held.time_us <= old_us and x not in shown for x, held in key.fields.items()):
+        if key is not None and any(stored.time_us <= old_us and x not in shown for x, stored in key.fields.items()):
             request = m.ReadFull(self._new_id(), self.node.configuration.digest, [checkpoint_slot(slot)])
             self._requests[request.id] = request
             self._send(self._peer, request)
@@ -540,7 +540,7 @@ class AntiEntropy:
         before = node.slots.current.get(header.slot)
         if before is not None and before.digest == header.digest:
             return
-        code = commit.offer(node, header, held_of(node, header, entry), now_us)
+        code = commit.offer(node, header, as_stored(node, header, entry), now_us)
         is_orphan = code == m.ORPHAN and self._may_need(header, entry, now_us)
         is_full = code == m.COMMIT_FULL and node.slots.limiting_pool(header.slot) is None
         is_not_taken = is_full or is_orphan

@@ -1,4 +1,4 @@
-"""Proposes checkpoints for worn keys, and commits those that q nodes grant (§6, checkpoints).
+"""Proposes checkpoints for keys with waste, and commits those that q nodes grant (§6, checkpoints).
 
 A lost message is not sent again. Another round follows, and anti-entropy spreads a checkpoint that any node stores.
 The work on a large key takes many wake-ups, one for each piece.
@@ -47,7 +47,7 @@ class _Proposal(NamedTuple):
 
 
 class Compaction:
-    """Looks at each key in `slots.worn` once in a round. The driver sends the requests in `outbox`."""
+    """Looks at each key in `slots.tracked_keys` once in a round. The driver sends the requests in `outbox`."""
 
     def __init__(self, node: Node, handle: Callable[[m.Request, int], m.Reply | None], *, first_id: int) -> None:
         self.node = node
@@ -76,7 +76,7 @@ class Compaction:
         slots, work = self.node.slots, 0
         round_us = slots.rounds.start_us(now_us)
         self._proposals = {number: each for number, each in self._proposals.items() if now_us < each.end_us}
-        self._unseen = self._unseen or list(slots.worn)
+        self._unseen = self._unseen or list(slots.tracked_keys)
         while self._unseen and work < _WAKE_WORK_MAX:
             work += 1 + self._look_at(self._unseen.pop(), round_us, now_us)
         if not self._unseen:
@@ -86,33 +86,33 @@ class Compaction:
         """Propose a checkpoint if one is due, and if it is this node's turn. Return the work done."""
         node, slots, rounds = self.node, self.node.slots, self.node.slots.rounds
         key, kind = slots.keys.get(base_slot), slots.type_of(base_slot)
-        if key is None or kind is None or (wear := key.wear) is None:
-            slots.worn.pop(base_slot, None)
+        if key is None or kind is None or (state := key.wear) is None:
+            slots.tracked_keys.pop(base_slot, None)
             return 0
-        cut_us, is_bound = rounds.cut_us(round_us), wear.granted is not None or wear.is_unsure
-        wear.forget_until(cut_us - 2 * rounds.length_us)
-        wear.drafts = {cut: each for cut, each in wear.drafts.items() if cut >= cut_us - slots.promise_age_us}
+        cut_us, is_bound = rounds.cut_us(round_us), state.granted is not None or state.is_unsure
+        state.forget_until(cut_us - 2 * rounds.length_us)
+        state.drafts = {cut: each for cut, each in state.drafts.items() if cut >= cut_us - slots.promise_age_us}
         if base_slot in self._tasks:
             return 0
-        if wear.sweep is not None:
+        if state.sweep is not None:
             self._begin(base_slot, self._sweeping(base_slot))
             return 0
-        needs_no_checkpoint = wear.due_us == TIME_US_MAX and not is_bound
-        if needs_no_checkpoint and max(key.newest_us, wear.examined_us) < cut_us:
+        needs_no_checkpoint = state.due_us == TIME_US_MAX and not is_bound
+        if needs_no_checkpoint and max(key.newest_us, state.examined_us) < cut_us:
             key.wear = None
             return 0
         spares_old_clients = node.has_outdated_sessions and _is_small(kind, key)
-        is_early = cut_us < wear.due_us or spares_old_clients
+        is_early = cut_us < state.due_us or spares_old_clients
         is_waiting = not is_bound and is_early
         if is_waiting or not self._may_propose(base_slot, round_us):
             return 0
         if slots.large_kind(base_slot) is not None:
-            self._begin(base_slot, self._proposing(kind, key, wear, base_slot, round_us))
+            self._begin(base_slot, self._proposing(kind, key, state, base_slot, round_us))
             return _PROPOSAL_WORK
         waste = _Waste(kind, key, rounds.length_us)
-        waste.add([held for held in key.fields.values() if held is not key.checkpoint_held])
-        wear.due_us = waste.due_us()
-        is_due = is_bound or wear.due_us <= cut_us
+        waste.add([stored for stored in key.fields.values() if stored is not key.checkpoint_entry])
+        state.due_us = waste.due_us()
+        is_due = is_bound or state.due_us <= cut_us
         is_proposed = is_due and self._propose_own(base_slot, round_us, now_us)
         return len(key.fields) + is_proposed * _PROPOSAL_WORK
 
@@ -140,22 +140,22 @@ class Compaction:
         while checkpoints.sweep(self.node, base_slot):
             yield
 
-    def _proposing(self, kind: FieldType, key: Key, wear: CheckpointState, base_slot: bytes, round_us: int) -> _Task:
+    def _proposing(self, kind: FieldType, key: Key, state: CheckpointState, base_slot: bytes, round_us: int) -> _Task:
         """Do the same for a large key as `_look_at` does for a small one."""
         node, rounds = self.node, self.node.slots.rounds
-        cut_us, is_bound = rounds.cut_us(round_us), wear.granted is not None or wear.is_unsure
+        cut_us, is_bound = rounds.cut_us(round_us), state.granted is not None or state.is_unsure
         # Peers soon forget the cut. So a busy node then finishes at once, or the key might never get a checkpoint.
         late_us = round_us + 2 * rounds.length_us
         now_us = yield
         waste, fields = _Waste(kind, key, rounds.length_us), list(key.fields.values())
-        wear.due_us = _UNCHANGED_US
+        state.due_us = _UNCHANGED_US
         while fields:
             waste.add(take_piece(fields))
             if now_us < late_us:
                 now_us = yield
         due_us = waste.due_us()
-        if wear.due_us == _UNCHANGED_US:
-            wear.due_us = due_us
+        if state.due_us == _UNCHANGED_US:
+            state.due_us = due_us
         while (is_bound or due_us <= cut_us) and self._may_propose(base_slot, round_us):
             if checkpoints.work_on(node, base_slot, cut_us) or now_us >= late_us:
                 self._propose_own(base_slot, round_us, now_us)
@@ -234,13 +234,13 @@ class _Waste:
 
     def add(self, fields: list[StoredEntry]) -> None:
         """Count some of the key's fields. Siblings have to come all at once."""
-        times_us = self._kind.waste_times(self._key.as_read(held.header for held in fields))
+        times_us = self._kind.waste_times(self._key.as_read(stored.header for stored in fields))
         self._counts.update(map(self._cut_after, times_us))
-        for held in fields if self._key.expiring_count or self._key.revoked_count else ():
-            if self._key.is_revoked(held):
-                self._dead_bytes[self._cut_after(held.time_us)] += held.size
-            elif expires_at_us := header_expires_at(held.header):
-                self._dead_bytes[self._cut_after(max(held.time_us, expires_at_us))] += held.size
+        for stored in fields if self._key.expiring_count or self._key.revoked_count else ():
+            if self._key.is_revoked(stored):
+                self._dead_bytes[self._cut_after(stored.time_us)] += stored.size
+            elif expires_at_us := header_expires_at(stored.header):
+                self._dead_bytes[self._cut_after(max(stored.time_us, expires_at_us))] += stored.size
 
     def due_us(self) -> int:
         """Return the first cut that frees enough: half as many entries as stay, or half as many bytes.

@@ -23,7 +23,7 @@ from quorumcache.core.node.upkeep.entry_verdicts import (
     verdict_on_register,
     without_hearsay,
 )
-from quorumcache.core.node.upkeep.received_entries import SharedCertificates, check_entry, held_of, work_of
+from quorumcache.core.node.upkeep.received_entries import SharedCertificates, as_stored, check_entry, work_of
 from quorumcache.core.node.upkeep.shard_reports import ReportCollector, ReportRound
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
 from quorumcache.core.types.revoked import is_dropped
@@ -170,7 +170,7 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
         if self._is_doubtful(slot, header.time_us, reports):
             self._skip(slot, reports)
             return
-        if node.slots.store_reported(slot, held_of(node, header, entry), now_us):
+        if node.slots.store_reported(slot, as_stored(node, header, entry), now_us):
             node.slots.settle_promises(slot, header.stamp)
             if node.slots.instances.of(slot):
                 node.slots.instances.stored(slot, header.stamp, entry.certificate.ballot)
@@ -195,10 +195,10 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
         """
         node = self.node
         for header, entry in sorted(found, key=lambda pair: pair[0].stamp + pair[0].digest, reverse=True):
-            held = held_of(node, header, entry)
-            code = commit.store(node, header, held, now_us)
+            stored = as_stored(node, header, entry)
+            code = commit.store(node, header, stored, now_us)
             if code == m.REVOKED and self._is_vouched_for(header, found):
-                code = primary.keep(node, header, held, now_us)
+                code = primary.keep(node, header, stored, now_us)
             if code == m.OK:
                 self.recovered_count += 1
                 return
@@ -237,7 +237,7 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
             return
         gone += [header for header, _ in chosen if is_dropped(node.configuration, header.raw)]
         for header, entry in [pair for pair in chosen if not is_dropped(node.configuration, pair[0].raw)]:
-            if not slots.store_reported(header.slot, held_of(node, header, entry), now_us):
+            if not slots.store_reported(header.slot, as_stored(node, header, entry), now_us):
                 if base_slot in slots.current:
                     slots.drop(base_slot)
                 self._await_room(base_slot, chosen)

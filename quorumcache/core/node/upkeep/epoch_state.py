@@ -271,9 +271,9 @@ def _uncounted(old: Slots, after: Configuration, counting: Container[bytes]) -> 
     """Return the slots of the keys that have an entry which does not count in the next epoch."""
     current = old.current
     # This runs for every entry of the node, so it has to be fast.
-    found = [slot for slot, held in current.items() if held.batch.origin.configuration not in counting]
+    found = [slot for slot, stored in current.items() if stored.batch.origin.configuration not in counting]
     if revoked := after.revoked:
-        theirs = (slot for slot, held in current.items() if header_writer(held.header) in revoked)
+        theirs = (slot for slot, stored in current.items() if header_writer(stored.header) in revoked)
         found += [slot for slot in theirs if old.place_of(slot) == slot and is_dropped(after, current[slot].header)]
     return dict.fromkeys(map(old.place_of, found))
 
@@ -284,7 +284,7 @@ def _revoke_fields(slots: Slots) -> None:
     for base_slot, key in slots.keys.items():
         key.revoke(configuration.revoked)
         if key.revoked_count:
-            for slot in [slot for slot, held in key.fields.items() if is_dropped(configuration, held.header)]:
+            for slot in [slot for slot, stored in key.fields.items() if is_dropped(configuration, stored.header)]:
                 slots.replace_field(slot)
             slots.note_waste(base_slot)
 
@@ -293,9 +293,10 @@ def _revoke_exact_entries(slots: Slots, before: Configuration) -> None:
     """Plan to reap the exact entries that count as tombstones from this epoch on."""
     after = slots.configuration
     if after.revoked_with_tombstones != before.revoked_with_tombstones:
-        for slot, held in slots.current.items():
-            if type(held) is StoredEntry and is_revoked_between(before, after, held.header):  # Any other is in a grave.
-                slots.schedule_reap(slot, held, held.time_us)
+        for slot, stored in slots.current.items():
+            # Any other type is a batched tombstone.
+            if type(stored) is StoredEntry and is_revoked_between(before, after, stored.header):
+                slots.schedule_reap(slot, stored, stored.time_us)
 
 
 def _drop_namespaces(old: Slots, names: Container[bytes]) -> None:
@@ -320,11 +321,11 @@ def _drop_namespaces(old: Slots, names: Container[bytes]) -> None:
 
 def _drop(slots: Slots, slot: bytes, *, evicted: bool = False) -> None:
     """Drop a key, and raise its own floor or that of its shard over it."""
-    held, shard = slots.current.get(slot), slots.shard(slot)
+    stored, shard = slots.current.get(slot), slots.shard(slot)
     time_us = slots.newest_us(slot)
-    if held is not None and held.ballot:
+    if stored is not None and stored.ballot:
         # In an exact namespace, the floor also has to cover every ballot up to the entry's own.
-        time_us = stamp_time(held.ballot)
+        time_us = stamp_time(stored.ballot)
     if slots.is_behind(shard.number):
         slots.floors.raise_slot(shard, slot, time_us)
     slots.leave(slot, evicted=evicted)

@@ -14,7 +14,7 @@ from quorumcache.core.node.handlers import commit
 from quorumcache.core.node.handlers.reports import latest_at, time_at
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.question import Question
-from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
+from quorumcache.core.node.upkeep.received_entries import as_stored, check_entry
 
 #: A question ends after this many grace times, because writers of its keys wait for the result.
 _GRACE_TIMES: Final = 3
@@ -59,7 +59,7 @@ class Leftovers(Question):
         """Store the tombstone of a peer that has not reaped it yet. That peer's answer is no evidence otherwise."""
         header = check_entry(self.node, entry)
         if header.slot == slot and slot in self.node.slots.current:
-            commit.offer(self.node, header, held_of(self.node, header, entry), now_us)
+            commit.offer(self.node, header, as_stored(self.node, header, entry), now_us)
 
     def _is_dropped(self, slot: bytes, floors_us: list[int]) -> bool:
         slots, f = self.node.slots, self.node.configuration.f

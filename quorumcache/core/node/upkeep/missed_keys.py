@@ -17,7 +17,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.suspects import CLIENT
 from quorumcache.core.node.upkeep.entry_collector import EntryCollector
 from quorumcache.core.node.upkeep.entry_verdicts import EntryReport, Reported
-from quorumcache.core.node.upkeep.received_entries import held_of
+from quorumcache.core.node.upkeep.received_entries import as_stored
 from quorumcache.core.node.upkeep.recovery import SHARDS_AT_ONCE_MAX, settling_us
 from quorumcache.core.node.upkeep.shard_reports import ReportRound
 from quorumcache.core.types.base import generation_of, rank_of
@@ -108,7 +108,7 @@ class MissedKeys(EntryCollector):
             misbehaviour.renew_incarnation(node)
             return
         for header, entry in shown:  # Above the floor, one peer is enough.
-            commit.offer(node, header, held_of(node, header, entry), now_us)
+            commit.offer(node, header, as_stored(node, header, entry), now_us)
         if slot in node.slots.current:
             self._note_recovered(slot)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from quorumcache.core import messages as m
 from quorumcache.core.node.handlers import commit
 from quorumcache.core.node.upkeep.question import Question
-from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
+from quorumcache.core.node.upkeep.received_entries import as_stored, check_entry
 
 
 class PromisedEnds(Question):
@@ -24,4 +24,4 @@ class PromisedEnds(Question):
             entry = answer.entry
             if entry is not None and any(each.header.raw == entry.header for each in node.slots.open.get(slot, ())):
                 header = check_entry(node, entry)
-                commit.offer(node, header, held_of(node, header, entry), now_us)
+                commit.offer(node, header, as_stored(node, header, entry), now_us)

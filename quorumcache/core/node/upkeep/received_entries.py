@@ -26,7 +26,7 @@ def check_entry(node: Node, entry: Entry) -> Header:
     return node.verifier.check_entry(entry, known=node.slots.memory.batch_with(entry.certificate))
 
 
-def held_of(node: Node, header: Header, entry: Entry) -> StoredEntry:
+def as_stored(node: Node, header: Header, entry: Entry) -> StoredEntry:
     """Return an entry that `check_entry` accepted, in the form in which the node stores it."""
     batch = node.slots.memory.batch_with(entry.certificate) or node.verifier.batch_of(entry)
     return StoredEntry(

@@ -163,14 +163,14 @@ def test_rule_1_denied_limits() -> None:
 def test_rule_2_stale_with_proof() -> None:
     """§3, prepare rule 2: STALE comes with the current header and its certificate, but without the value."""
     alone = Alone()
-    held = holding(alone, START_US)
+    stored = holding(alone, START_US)
     for at_us in (START_US - 1, START_US):
         refusal = alone.refusal(alone.draft().put("k", b"other", at_us=at_us))
         assert refusal.code == m.STALE
         assert refusal.proof is not None
-        assert refusal.proof.header == held.headers[0]
+        assert refusal.proof.header == stored.headers[0]
         assert refusal.proof.salted == b""
-        assert alone.node.verifier.check_entry(refusal.proof, with_value=False).digest == held.leaves
+        assert alone.node.verifier.check_entry(refusal.proof, with_value=False).digest == stored.leaves
     assert alone.grants(alone.draft().put("k", b"other", at_us=START_US + 1))
 
 

@@ -108,9 +108,9 @@ def test_a_certificate_that_was_sent_is_sent_again_as_it_is() -> None:
     assert isinstance(first, m.Commit)
     for node in world.nodes.values():
         assert node.configuration.epoch == 2
-        held = node.node.slots.current[slot("k")]
-        assert held.header == first.bundles[0].items[0].header
-        assert held.batch.certificate.configuration == world.first.digest
+        stored = node.node.slots.current[slot("k")]
+        assert stored.header == first.bundles[0].items[0].header
+        assert stored.batch.certificate.configuration == world.first.digest
 
 
 def test_a_field_whose_commit_was_sent_stays_in_its_generation() -> None:

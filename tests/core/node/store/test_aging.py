@@ -97,9 +97,9 @@ def test_a_tick_does_a_bounded_amount_of_work() -> None:
 
 def cost(slots: Slots) -> int:
     """Return the cost of all entries. A batch that several entries share is counted once."""
-    held = list(slots.current.values())
-    shared = {id(h.batch): batch_cost(h.batch) for h in held}
-    return sum(map(slots.cost_of, held)) + sum(shared.values())
+    stored = list(slots.current.values())
+    shared = {id(h.batch): batch_cost(h.batch) for h in stored}
+    return sum(map(slots.cost_of, stored)) + sum(shared.values())
 
 
 def filled(count: int, *, shards: int = 1, fresh: bool = False) -> Alone:
@@ -233,8 +233,8 @@ def test_overwritten_tombstones_do_not_pile_up() -> None:
         header = alone.draft().put("k", b"", kind=DELETE, at_us=START_US + i)
         if i % 300 == 0:
             assert alone.commit(header) == ["OK"]
-        held = replace(alone.node.slots.current[slot("k")], digest=digest_of(header.headers[0]))
-        alone.node.slots.schedule_reap(slot("k"), held, START_US + i - alone.node.slots.age_us)
+        stored = replace(alone.node.slots.current[slot("k")], digest=digest_of(header.headers[0]))
+        alone.node.slots.schedule_reap(slot("k"), stored, START_US + i - alone.node.slots.age_us)
     assert len(alone.node.slots._reap) < 1100
 
 

@@ -84,10 +84,10 @@ def test_the_fast_paths_do_what_the_rules_do(
         assert quick.node.slots.memory.bytes_used == careful.node.slots.memory.bytes_used
         assert quick.node.slots.memory.promises_bytes == careful.node.slots.memory.promises_bytes
         assert state_of(quick) == state_of(careful)
-        for held in () if stored_bytes_max else quick.node.slots.current.values():
-            assert quick.node.slots.cost_of(held) == admission.cost_of(parse_header(held.header))
-        for _, held in (*quick.node.slots, *careful.node.slots):
-            held.row = 1  # Storage has the value now, so it may leave memory.
+        for stored in () if stored_bytes_max else quick.node.slots.current.values():
+            assert quick.node.slots.cost_of(stored) == admission.cost_of(parse_header(stored.header))
+        for _, stored in (*quick.node.slots, *careful.node.slots):
+            stored.row = 1  # Storage has the value now, so it may leave memory.
         quick.node.slots.journal.clear()
         careful.node.slots.journal.clear()
 

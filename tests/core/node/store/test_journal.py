@@ -75,7 +75,7 @@ def test_the_journal_names_batches_whose_last_entry_was_dropped(some: list[Any])
     journal = slots.journal
     assert journal is not None
     apply(slots, some)
-    batches = {id(held.batch) for held in slots.current.values()}
+    batches = {id(stored.batch) for stored in slots.current.values()}
     journal.clear()
     for key in list(slots.current):
         slots.drop(key)
@@ -87,8 +87,8 @@ def test_no_entry_is_added_or_dropped_while_storage_takes_no_writes(before: list
     slots = new_slots()
     apply(slots, before)
     slots.frozen = True
-    held = dict(slots.current)
+    stored = dict(slots.current)
     apply(slots, [step for step in after if step[0] == "store"])
-    assert slots.current == held
+    assert slots.current == stored
     assert not slots.reap(100 * SECOND_US, 100)
     assert not slots.drop_old_promises(1000 * SECOND_US, 100)

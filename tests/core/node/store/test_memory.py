@@ -121,7 +121,7 @@ def test_each_namespace_pays_for_a_shared_batch() -> None:
     for i, each in enumerate(crafted):
         slots.store(slot_of(names[i % 3].encode(), b"k%d" % i), held_of(each, batch, i), START_US)
     shared = batch_cost(batch)
-    own = sum(slots.cost_of(held) for _, held in slots)
+    own = sum(slots.cost_of(stored) for _, stored in slots)
     assert slots.memory.bytes_used == own + shared
     assert sum(used(slots).values()) == own + 3 * shared
     for i in range(3, 60):

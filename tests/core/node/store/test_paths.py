@@ -10,7 +10,7 @@ import pytest
 from quorumcache.core import merkle
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import parse_header
-from quorumcache.core.node.upkeep.received_entries import held_of
+from quorumcache.core.node.upkeep.received_entries import as_stored
 from tests.support.cluster import Cluster, slot
 from tests.support.recovery import Restart
 from tests.support.steps import finish
@@ -38,8 +38,8 @@ def test_recovered_entries_cost_as_much_as_written_ones(changes: dict[str, Any])
     restart = Restart(shards=8, fill=write_a_batch, **changes)
     restart.run()
     recovered, written = restart.node.slots, restart.cluster.nodes[1].slots
-    for key, held in list(written):
-        assert recovered.current[key].entry() == held.entry()
+    for key, stored in list(written):
+        assert recovered.current[key].entry() == stored.entry()
         for slots in (recovered, written):
             slots.drop(key)
         assert recovered.memory.bytes_used == written.memory.bytes_used
@@ -49,13 +49,13 @@ def test_recovered_entries_cost_as_much_as_written_ones(changes: dict[str, Any])
 def test_a_few_entries_keep_their_paths_and_so_does_one_with_a_hash_of_zeros() -> None:
     restart = Restart(fill=write_a_batch)
     node, now_us = restart.node, restart.cluster.now_us
-    entries = [held.entry() for _, held in restart.cluster.nodes[1].slots]
+    entries = [stored.entry() for _, stored in restart.cluster.nodes[1].slots]
     entries[-1].path = merkle.NO_HASH + entries[-1].path[32:]
     for count in (5, 100):
         for entry in entries[:count]:
             header = parse_header(entry.header)
-            assert node.slots.store(header.slot, held_of(node, header, entry), now_us)
-        assert [held.entry() for _, held in node.slots] == entries[:count]
+            assert node.slots.store(header.slot, as_stored(node, header, entry), now_us)
+        assert [stored.entry() for _, stored in node.slots] == entries[:count]
         assert (node.slots.current[slot("k0")].batch.tree is None) == (count == 5)
         for key in list(node.slots.current):
             node.slots.drop(key)

@@ -133,7 +133,7 @@ def test_pages_name_every_slot_once_in_order(names: set[str], count_max: int, by
         page, more, _ = page_of(slots, slots.shards[0], after, count_max, bytes_max)
         assert page or not more
         assert len(page) <= count_max
-        for held in page:
-            after = held.header[95:-2]
+        for stored in page:
+            after = stored.header[95:-2]
             seen.append(after)
     assert seen == sorted(slot(name) for name in names)

@@ -39,35 +39,35 @@ class Kept:
     def write(self) -> None:
         """Give each entry in the journal a row on the disk, as storage does."""
         for slot in self.journal.entries:
-            held = self.slots.current.get(slot)
-            if held is not None and not held.row:
-                assert held.salted, "a value that is not stored yet must stay in memory"
+            stored = self.slots.current.get(slot)
+            if stored is not None and not stored.row:
+                assert stored.salted, "a value that is not stored yet must stay in memory"
                 self.rows += 1
-                held.row = self.rows
-                self.disk[held.row] = held.salted
+                stored.row = self.rows
+                self.disk[stored.row] = stored.salted
         self.journal.clear()
 
     def check(self) -> None:
         """Compare the sums with a simple count of everything that is there."""
         slots = self.slots
-        batches = {id(held.batch): batch_cost(held.batch) for _, held in slots}
-        assert slots.memory.bytes_used == sum(slots.cost_of(held) for _, held in slots) + sum(batches.values())
-        assert self.values.stored_bytes == sum(held.size for _, held in slots)
-        here = {id(held) for _, held in slots if len(held.salted) > SALT_BYTES}
-        hot = {id(held) for queue in self.values._hot for held in queue}
+        batches = {id(stored.batch): batch_cost(stored.batch) for _, stored in slots}
+        assert slots.memory.bytes_used == sum(slots.cost_of(stored) for _, stored in slots) + sum(batches.values())
+        assert self.values.stored_bytes == sum(stored.size for _, stored in slots)
+        here = {id(stored) for _, stored in slots if len(stored.salted) > SALT_BYTES}
+        hot = {id(stored) for queue in self.values._hot for stored in queue}
         assert hot == here
         assert self.values.hot_count == len(hot)
 
     def fetch(self) -> int:
         missing = list(self.values.missing)
-        for held in missing:
-            self.values.warm(held, self.disk[held.row])
+        for stored in missing:
+            self.values.warm(stored, self.disk[stored.row])
         self.values.lacking_bytes = 0
         return len(missing)
 
 
-def name_of(held: StoredEntry) -> bytes:
-    return header_slot(held.header)[7:-2]
+def name_of(stored: StoredEntry) -> bytes:
+    return header_slot(stored.header)[7:-2]
 
 
 def test_values_leave_memory_and_no_entry_is_evicted_while_the_disk_has_room() -> None:
@@ -87,7 +87,7 @@ def test_a_value_stays_in_memory_until_it_is_stored() -> None:
     kept = Kept(QUOTA)
     stored = [kept.put(f"k{number}", START_US + number, 8000) for number in range(30)]
     assert not all(stored)
-    assert all(held.salted for _, held in kept.slots)
+    assert all(stored_entry.salted for _, stored_entry in kept.slots)
     kept.write()
     assert kept.put("more", START_US + 100, 8000)
 
@@ -122,7 +122,7 @@ def test_a_value_that_was_used_stays_longer_than_those_that_were_not() -> None:
         kept.slots.memory.touched([slot_of(b"test", b"used")])
         assert kept.put(f"k{number}", START_US + number, 4000)
         kept.write()
-    assert b"used" in {name_of(held) for _, held in kept.slots if held.salted}
+    assert b"used" in {name_of(stored) for _, stored in kept.slots if stored.salted}
 
 
 def test_a_scan_of_values_on_disk_pushes_no_values_out_of_memory() -> None:
@@ -130,17 +130,17 @@ def test_a_scan_of_values_on_disk_pushes_no_values_out_of_memory() -> None:
     for number in range(20):
         kept.put(f"k{number}", START_US + number, 4000)
         kept.write()
-    hot = {name_of(held) for _, held in kept.slots if held.salted}
-    for slot, held in list(kept.slots):
-        if not held.salted:
-            assert kept.slots.value_of(held) == b""
+    hot = {name_of(stored) for _, stored in kept.slots if stored.salted}
+    for slot, stored in list(kept.slots):
+        if not stored.salted:
+            assert kept.slots.value_of(stored) == b""
             assert kept.fetch() == 1
-            assert held.salted
+            assert stored.salted
             kept.slots.memory.touched([slot])
             kept.values.settle()
     kept.check()
     assert kept.slots.memory.bytes_used <= QUOTA
-    assert len(hot - {name_of(held) for _, held in kept.slots if held.salted}) <= 1
+    assert len(hot - {name_of(stored) for _, stored in kept.slots if stored.salted}) <= 1
 
 
 def test_a_namespace_at_its_quota_lets_go_of_its_own_values() -> None:
@@ -151,7 +151,7 @@ def test_a_namespace_at_its_quota_lets_go_of_its_own_values() -> None:
         assert kept.put(f"k{number}", START_US + number, 8000, b"small")
         kept.write()
     assert kept.slots.evicted_count == 0
-    assert next(held for _, held in kept.slots if name_of(held) == b"other").salted
+    assert next(stored for _, stored in kept.slots if name_of(stored) == b"other").salted
     kept.check()
 
 
@@ -172,8 +172,8 @@ def test_answers_are_complete_after_missing_values_are_fetched(
             draft = alone.draft().put(slot_bytes=slot)
             alone.prepare(draft)
             assert alone.commit(draft) == ["OK"]
-    for row, (_, held) in enumerate(cold.node.slots, 1):
-        held.row, disk[row] = row, held.salted
+    for row, (_, stored) in enumerate(cold.node.slots, 1):
+        stored.row, disk[row] = row, stored.salted
         while any(map(values.cool_one, cold.node.slots.memory.pools)):
             pass
     assert values.hot_count == 0
@@ -187,8 +187,8 @@ def test_answers_are_complete_after_missing_values_are_fetched(
         expected = hot.node.handle(request, hot.now_us)
         assert cold.node.handle(request, cold.now_us) != expected
         assert values.lacking_bytes
-        for held in list(values.missing):
-            values.warm(held, disk[held.row])
+        for stored in list(values.missing):
+            values.warm(stored, disk[stored.row])
         values.lacking_bytes = 0
         assert cold.node.handle(request, cold.now_us) == expected
         assert not values.lacking_bytes
@@ -221,24 +221,24 @@ def test_sums_hold_and_no_value_is_lost_whatever_happens(steps: list[tuple[str, 
             kept.put(f"k{number}", now_us, size)
         elif kind == "write":
             kept.write()
-            stored = {slot: held.time_us for slot, held in kept.slots}
+            stored = {slot: stored_entry.time_us for slot, stored_entry in kept.slots}
         elif kind == "drop" and slot in kept.slots.current:
             kept.slots.drop(slot)
         elif kind == "read" and slot in kept.slots.current:
-            held = kept.slots.current[slot]
-            if not kept.slots.value_of(held):
+            stored_entry = kept.slots.current[slot]
+            if not kept.slots.value_of(stored_entry):
                 kept.fetch()
-            assert held.salted[16:] == bytes((held.time_us & 255,)) * (len(held.salted) - 16)
+            assert stored_entry.salted[16:] == bytes((stored_entry.time_us & 255,)) * (len(stored_entry.salted) - 16)
         elif kind == "settle":
             kept.values.settle()
         elif kind == "undo":
             kept.slots.undo(kept.journal)
-            assert {slot: held.time_us for slot, held in kept.slots} == stored
+            assert {slot: stored_entry.time_us for slot, stored_entry in kept.slots} == stored
         kept.check()
-        expected = {slot: held.time_us for slot, held in kept.slots}
-    for slot, held in list(kept.slots):
-        assert held.salted or kept.disk[held.row][16:] == bytes((expected[slot] & 255,)) * (
-            held.size - len(held.header) - 16
+        expected = {slot: stored_entry.time_us for slot, stored_entry in kept.slots}
+    for slot, stored_entry in list(kept.slots):
+        assert stored_entry.salted or kept.disk[stored_entry.row][16:] == bytes((expected[slot] & 255,)) * (
+            stored_entry.size - len(stored_entry.header) - 16
         )
 
 
@@ -254,7 +254,7 @@ def test_bases_and_tombstones_always_stay_in_memory() -> None:
     ):
         alone.prepare(draft)
         assert alone.commit(draft) == ["OK"]
-    for row, (_, held) in enumerate(alone.node.slots, 1):
-        held.row = row
+    for row, (_, stored) in enumerate(alone.node.slots, 1):
+        stored.row = row
     assert not values.cool_one(alone.node.slots.memory.pools[0])
-    assert all(held.salted for _, held in alone.node.slots)
+    assert all(stored.salted for _, stored in alone.node.slots)

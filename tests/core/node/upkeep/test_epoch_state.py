@@ -269,10 +269,10 @@ def test_memory_and_limits_are_counted_correctly_in_the_next_epoch(
     if on_disk:
         anew.leave_values_to_storage(kept_bytes_max=16)
     copies = deepcopy(new.current)
-    for held in copies.values():
-        held.batch.held_count = 0
-    for place, held in copies.items():
-        anew.slots.put_back(place, held)
+    for stored in copies.values():
+        stored.batch.held_count = 0
+    for place, stored in copies.items():
+        anew.slots.put_back(place, stored)
     assert new.memory.bytes_used == anew.slots.memory.bytes_used
     assert [p.bytes_used for p in new.memory.pools] == [p.bytes_used for p in anew.slots.memory.pools]
     if new.values is not None and anew.slots.values is not None:

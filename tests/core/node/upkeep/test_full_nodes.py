@@ -158,7 +158,7 @@ def test_sets_in_use_stay_beyond_half_of_a_node(reads: int) -> None:
 
 
 def test_a_void_plan_to_reap_costs_no_set_in_use() -> None:
-    """Such a plan frees nothing, so it must not put merged data first in line."""
+    """Such a plan frees nothing, so it must not put merged data first in the queue."""
     group = Full()
     keys = with_sets(group, 0.7)
     overdue = group.slots.memory.pool_of(keys[0]).overdue

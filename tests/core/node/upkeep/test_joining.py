@@ -90,8 +90,8 @@ class Move:
 
     @property
     def value(self) -> bytes | None:
-        held = self.node.slots.current.get(slot("k"))
-        return None if held is None else held.salted[16:]
+        stored = self.node.slots.current.get(slot("k"))
+        return None if stored is None else stored.salted[16:]
 
     @property
     def recovering(self) -> bool:

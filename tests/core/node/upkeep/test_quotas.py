@@ -58,15 +58,15 @@ def test_the_floor_of_a_namespace_is_enforced_reported_stored_and_undone(is_exac
     group.writer.set("k", b"v")
     group.advance(60_000_000)
     node, restarted = group.nodes[0], group.start(1, floor_us=0).slots
-    slots, shard, held = node.slots, node.slots.shards[0], node.slots.current[key]
+    slots, shard, stored = node.slots, node.slots.shards[0], node.slots.current[key]
     slots.journal = Journal()
     slots.drop(key)
-    assert (shard.plain_floor_us, shard.exact_floor_us, shard.floor_us) == (0, 0, held.time_us)
-    assert commit.store(node, parse_header(held.header), held, group.now_us) == m.EVICTED
-    assert slots.floors.reported(shard, is_exact=is_exact) == {key[: 1 + key[0]]: held.time_us}
+    assert (shard.plain_floor_us, shard.exact_floor_us, shard.floor_us) == (0, 0, stored.time_us)
+    assert commit.store(node, parse_header(stored.header), stored, group.now_us) == m.EVICTED
+    assert slots.floors.reported(shard, is_exact=is_exact) == {key[: 1 + key[0]]: stored.time_us}
     load_shard(restarted, 0, *stored_shard(slots, shard))
     slots.undo(slots.journal)
-    assert (slots.floor_of(key), restarted.floor_of(key), restarted.shards[0].slot_floors) == (0, held.time_us, {})
+    assert (slots.floor_of(key), restarted.floor_of(key), restarted.shards[0].slot_floors) == (0, stored.time_us, {})
 
 
 def test_an_entry_that_exceeds_a_quota_does_not_delay_catching_up() -> None:

@@ -29,7 +29,7 @@ def fill(cluster: Cluster) -> None:
 
 
 def batches_of(restart: Restart) -> set[int]:
-    return {id(held.batch) for held in restart.node.slots.current.values()}
+    return {id(stored.batch) for stored in restart.node.slots.current.values()}
 
 
 def test_a_node_that_recovered_has_each_certificate_once() -> None:
@@ -38,10 +38,10 @@ def test_a_node_that_recovered_has_each_certificate_once() -> None:
     slots = restart.node.slots
     assert len(slots.current) == COUNT
     assert len(batches_of(restart)) == 1
-    (batch,) = {held.batch.certificate: held.batch for held in slots.current.values()}.values()
+    (batch,) = {stored.batch.certificate: stored.batch for stored in slots.current.values()}.values()
     assert batch.held_count == COUNT
-    for held in slots.current.values():
-        restart.cluster.nodes[1].verifier.check_entry(held.entry())
+    for stored in slots.current.values():
+        restart.cluster.nodes[1].verifier.check_entry(stored.entry())
 
 
 def test_an_entrys_own_path_is_counted_and_released() -> None:
@@ -52,7 +52,7 @@ def test_an_entrys_own_path_is_counted_and_released() -> None:
         for node in (1, 2, 3):
             restart.cluster.nodes[node].slots.drop(slot)
     restart.run()
-    paths = sum(len(held.path or b"") for held in slots.current.values())
+    paths = sum(len(stored.path or b"") for stored in slots.current.values())
     assert paths >= 3 * 32 * 4
     own = sum(map(slots.cost_of, slots.current.values()))
     assert own >= sum(map(other.cost_of, other.current.values())) + paths
@@ -69,10 +69,10 @@ def test_a_missing_entry_of_a_batch_that_is_here_needs_no_path() -> None:
     commit.bundles[0].items.pop()
     alone.codes(commit)
     entry = draft.entry(COUNT - 1)
-    held = received_entries.held_of(alone.node, received_entries.check_entry(alone.node, entry), entry)
-    assert held.path is None
-    assert held.batch is next(iter(alone.node.slots.current.values())).batch
-    assert held.entry() == entry
+    stored = received_entries.as_stored(alone.node, received_entries.check_entry(alone.node, entry), entry)
+    assert stored.path is None
+    assert stored.batch is next(iter(alone.node.slots.current.values())).batch
+    assert stored.entry() == entry
 
 
 def test_a_stored_certificate_is_not_verified_again() -> None:

@@ -1,7 +1,8 @@
-"""The node's side of compare-and-set for many headers at once (docs/internals/spec/17c-batches.md).
+"""Handles the compare-and-sets of many keys in one request, because a signature for each key would be slow.
 
-Each header gets the result that the rules of handlers/exact/rules.py give it alone. handlers/exact/fast_path.py has the
-fast path.
+In each of the three rounds (vote, lock, commit), one signature over a Merkle tree covers the whole batch. The batch is
+not atomic: each write gets the result that handlers/exact/rules.py would give it alone. handlers/exact/fast_path.py has
+a shortcut for batches without conflicts (docs/internals/spec/17c-batches.md).
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import Group
 from quorumcache.core.model import Grant, Header, Malformed, parse_header
 from quorumcache.core.node.handlers import commit
-from quorumcache.core.node.handlers.exact import fast_path as exact_bulk
+from quorumcache.core.node.handlers.exact import fast_path
 from quorumcache.core.node.handlers.exact import rules as exact
 from quorumcache.core.node.handlers.exact import turns as exact_turns
 from quorumcache.core.node.state import NodeState
@@ -66,7 +67,7 @@ def vote_all(node: NodeState, request: m.VoteAll, now_us: int, client: bytes | N
     instances, _, proposals = _proposals(node, request)
     if not _signed_intents(node, request, proposals):
         return m.Reject(request.id, now_us, m.BAD_SIGNATURE, exact.NOT_SIGNED)
-    if exact_bulk.vote(node, instances, [each.header for each in proposals], now_us, client):
+    if fast_path.vote(node, instances, [each.header for each in proposals], now_us, client):
         return _answered(node, request, now_us, bytearray(len(proposals)), [each.vote for each in proposals])
     codes, signed = bytearray(), list[_Statement]()
     for proposal in proposals:
@@ -93,7 +94,7 @@ def lock_all(node: NodeState, request: m.LockAll, now_us: int, client: bytes | N
     headers = [each.header for each in proposals]
     rows = zip(headers, request.salted, intents.tails(), proofs_of(request.votes, votes.leaves), strict=True)
     locks = [m.Locked(each.raw, salted, request.signature + tail, each.stamp, own) for each, salted, tail, own in rows]
-    if exact_bulk.lock(node, instances, headers, locks, now_us, client):
+    if fast_path.lock(node, instances, headers, locks, now_us, client):
         return _answered(node, request, now_us, bytearray(len(proposals)), [each.grant for each in proposals])
     codes, signed = bytearray(), list[_Statement]()
     for proposal, locked in zip(proposals, locks, strict=True):
@@ -117,7 +118,7 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
     elif named[0] is not None:
         _check_signed(node, group, named[0].grant, request.grants)
     headers, tails = [each.header for each in named if each and each.locked], tails_of(leaves)
-    if len(headers) == count and exact_bulk.store(node, instances, request, headers, tails, now_us):
+    if len(headers) == count and fast_path.store(node, instances, request, headers, tails, now_us):
         return m.CommitReply(request.id, now_us, bytes([m.OK]) * count, [])
     batch = packed_batch(request.configuration, request.group, node.slots.memory.batch_with)
     codes = bytearray()
@@ -128,8 +129,8 @@ def commit_all(node: NodeState, request: m.CommitAll, now_us: int) -> m.Reply:
             header, locked = each.header, each.locked
             ballot = b"" if locked.ballot == header.stamp else locked.ballot
             path = ballot + Proofs(locked.signature, request.grants, tail).packed()
-            held = StoredEntry(header.digest, header.raw, locked.salted, batch, len(ballot), path)
-            codes.append(commit.store(node, header, held, now_us))
+            stored = StoredEntry(header.digest, header.raw, locked.salted, batch, len(ballot), path)
+            codes.append(commit.store(node, header, stored, now_us))
     return m.CommitReply(request.id, now_us, bytes(codes), [])  # A locked header is never EVICTED, so no floors.
 
 
@@ -143,8 +144,8 @@ def _named(node: NodeState, instances: Instances, request: m.CommitAll, place: i
             grant = _statement(exact_grant_string(request.configuration, request.group, proposal.root, locked.ballot))
         if grant.leaf == leaf:
             return _Named(proposal.header, grant.string, locked)
-    if (held := node.slots.current.get(slot)) is not None:
-        proposal = _proposal_of(request.configuration, request.group, held.header)
+    if (stored := node.slots.current.get(slot)) is not None:
+        proposal = _proposal_of(request.configuration, request.group, stored.header)
         if proposal.grant.leaf == leaf:
             return _Named(proposal.header, proposal.grant.string, None)
     return None

@@ -1,8 +1,9 @@
-"""The fast path that votes for, locks or stores a whole batch of exact headers without rivals (§17, "Together").
+"""Saves CPU time on the usual batch of compare-and-sets, in which no key has a competing writer.
 
-Each function does what the rules of handlers/exact/rules.py do for each header, or returns False and changes nothing.
-tests/core/node/handlers/exact/test_fast_path.py compares the two. The caller has checked signatures, and that the slots
-differ.
+Each function handles one round (vote, lock or store) for the whole batch. It has the same effect as
+handlers/exact/rules.py has on each write, or it returns False and changes nothing.
+tests/core/node/handlers/exact/test_fast_path.py compares the two. The caller has checked the signatures, and that no
+key occurs twice (§17, "Together").
 """
 
 from __future__ import annotations
@@ -24,12 +25,12 @@ def vote(node: NodeState, instances: Instances, headers: list[Header], now_us: i
     current, voted = node.slots.current, {}
     for header in headers:
         slot = header.slot
-        held = current.get(slot)
+        stored = current.get(slot)
         if (
             instances.get(slot) is not NONE
             or slot in instances.turns
-            or header.metadata != (FIRST if held is None else successor_of(held.header, held.digest))
-            or (held is not None and header.time_us <= held.time_us)
+            or header.metadata != (FIRST if stored is None else successor_of(stored.header, stored.digest))
+            or (stored is not None and header.time_us <= stored.time_us)
             or exact.writer_denial(node, header)
         ):
             return False
@@ -50,9 +51,9 @@ def lock(
         return False
     current, locked = node.slots.current, {}
     for header, own in zip(headers, locks, strict=True):
-        held = current.get(header.slot)
+        stored = current.get(header.slot)
         # The vote has compared the header's line and time with the entry whose digest begins the metadata.
-        is_next = header.metadata.startswith(ABSENT_DIGEST if held is None else held.digest)
+        is_next = header.metadata.startswith(ABSENT_DIGEST if stored is None else stored.digest)
         if not is_next or instances.get(header.slot) != Instance(header.stamp, header.digest):
             return False
         locked[header.slot] = Instance(header.stamp, header.digest, own)

@@ -1,6 +1,9 @@
-"""Tells peers which exact entries a node refuses, and which ones q nodes refuse (§17, obsolete entries).
+"""Helps a peer to find out whether its old entry was deleted long ago, or whether the other nodes have missed it.
 
-upkeep/exact/disputes.py has the side that asks.
+Nodes soon forget the deletion of a compare-and-set (*exact*) key, so both cases look the same. A node therefore answers
+with its *fence*: the time up to which it refuses all writes of a key that it lacks. It adds the time up to which it
+knows that a quorum refuses them. Entries up to that time are obsolete. upkeep/exact/disputes.py has the side that asks
+(§17, obsolete entries).
 """
 
 from __future__ import annotations
@@ -51,9 +54,9 @@ def _of_slot(node: NodeState, instances: Instances, slot: bytes, now_us: int) ->
         raise Malformed("only the slots of exact namespaces have fences")
     if instances.is_silent(slot):
         return NO_FENCE
-    held, locked, shard = node.slots.current.get(slot), instances.get(slot).locked, node.slots.shard(slot)
-    if held is not None:
-        return m.SlotFence(held.digest, 0, 0) if locked is None else NO_FENCE
+    stored, locked, shard = node.slots.current.get(slot), instances.get(slot).locked, node.slots.shard(slot)
+    if stored is not None:
+        return m.SlotFence(stored.digest, 0, 0) if locked is None else NO_FENCE
     fence_us = min(_fence_us(node, instances, shard, now_us, shard.namespace_floor_of(slot)), instances.floor_in(slot))
     peers_us = reached_by(node.configuration.q - 1, instances.comparisons.fences_in(shard.number, slot))
     return m.SlotFence(b"", fence_us, min(fence_us, max(peers_us, instances.forgotten_end_us(slot))))

@@ -1,4 +1,9 @@
-"""Finds room for exact entries (§17). A full node keeps a reserve for the writes that free room again."""
+"""Keeps a node from filling up so far that clients can no longer delete anything.
+
+Keys that are written by compare-and-set (*exact* keys) are never evicted, and even a delete needs room at first. So a
+nearly full node refuses writes that add data, and keeps a reserve for the writes that free room again. This module also
+tells clients how much room is left (§17).
+"""
 
 from __future__ import annotations
 
@@ -27,8 +32,8 @@ from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES
 _PARTS: Final = 64
 _RESERVED_PARTS: Final = 3
 _ENTRY_COST_MAX: Final = entry_cost(HEADER_BYTES_MAX, SALT_BYTES + VALUE_BYTES_MAX, needs_reaping=True)
-#: The most tombstones that a node puts into graves before it says how much room it has.
-_BURIED_MAX: Final = 512
+#: The most tombstones that a node puts into batches before it says how much room it has.
+_BATCHED_MAX: Final = 512
 
 
 def may_vote(slots: Slots, header: Header, now_us: int) -> bool:
@@ -72,7 +77,7 @@ def room(node: NodeState, request: AskRoom, now_us: int) -> RoomReply:
     slots, prefix = node.slots, bytes((len(request.namespace),)) + request.namespace
     if prefix not in node.configuration.exact_prefixes:
         raise Malformed("only exact namespaces can be full")
-    slots.bury(now_us, _BURIED_MAX)
+    slots.bury(now_us, _BATCHED_MAX)
     memory, values, pool = slots.memory, slots.values, slots.memory.pool_of(prefix)
     reserve = min(pool.bytes_max or memory.bytes_max, memory.bytes_max) * _RESERVED_PARTS // _PARTS
     used, most, counts_values = pool.exact_bytes, max(0, memory.exact_bytes_max(pool) - reserve), values is None
@@ -82,7 +87,7 @@ def room(node: NodeState, request: AskRoom, now_us: int) -> RoomReply:
             used, most, counts_values = values.exact_bytes, stored_most, True
     if 4 * used > 3 * most:
         slots.instances.note_nearly_full(now_us, slots.limiting_pool(prefix))
-    deletes_max = slots.graveyard.deletes_max(pool, now_us)
+    deletes_max = slots.tombstone_batches.deletes_max(pool, now_us)
     return RoomReply(request.id, now_us, max(0, most - used), most, deletes_max, counts_values)
 
 
@@ -95,17 +100,17 @@ def _fits_any_entry(slots: Slots) -> bool:
 def _parts_to_leave(slots: Slots, header: Header) -> int:
     if header.kind == DELETE:
         return 0
-    held = slots.current.get(header.slot)
-    if held is None or SALT_BYTES + header.size > header_salted_bytes(held.header):
+    stored = slots.current.get(header.slot)
+    if stored is None or SALT_BYTES + header.size > header_salted_bytes(stored.header):
         return _RESERVED_PARTS
-    return 0 if header_is_mark(held.header) else 2
+    return 0 if header_is_mark(stored.header) else 2
 
 
 def _leaves_free(slots: Slots, header: Header, parts: int, now_us: int) -> bool:
     slot, memory, values = header.slot, slots.memory, slots.values
-    held = slots.current.get(slot)
+    stored = slots.current.get(slot)
     most = min(memory.pool_of(slot).bytes_max or memory.bytes_max, memory.bytes_max)
-    cost = cost_of(header) - (0 if held is None else slots.cost_of(held)) + most * parts // _PARTS
+    cost = cost_of(header) - (0 if stored is None else slots.cost_of(stored)) + most * parts // _PARTS
     if values is not None:
         cost += HOT_OVERHEAD_BYTES
         size = len(header.raw) + SALT_BYTES + header.size + values.stored_bytes_max * parts // _PARTS

@@ -1,7 +1,11 @@
-"""The node's side of compare-and-set (§17): the rules to vote, lock and store, and reports for recovery.
+"""Lets only one client win if several try to replace the same value: the node's side of compare-and-set.
 
-store/exact/instances.py holds the votes and locks, one `Instance` for each slot. handlers/exact/fast_path.py skips
-these rules for ordinary batches, so add each new rule there too.
+Keys with this guarantee are called *exact*. A write takes three rounds, as in Byzantine consensus. The node *votes* for
+one proposal in each numbered attempt (*ballot*). It *locks* a proposal that has a quorum of votes, and *stores* one
+that a quorum has locked. It also reports entries and locks to recovering nodes (§17).
+
+store/exact/instances.py holds the votes and locks. handlers/exact/fast_path.py skips these rules for ordinary batches,
+so add each new rule there too.
 """
 
 from __future__ import annotations
@@ -105,8 +109,8 @@ def take_vote(
 
 def vacant_us(node: NodeState, slot: bytes) -> int:
     """Return from when on `slot` has no value."""
-    held = node.slots.current.get(slot)
-    return 0 if held is None else node.slots.instances.ended_at_us(held.header)
+    stored = node.slots.current.get(slot)
+    return 0 if stored is None else node.slots.instances.ended_at_us(stored.header)
 
 
 def _over_limits(node: NodeState, request: m.Vote, header: Header, now_us: int) -> m.BallotReply | None:
@@ -168,9 +172,9 @@ def _with_current_entry(node: NodeState, header: Header, refusal: m.BallotReply)
 
     This is a separate step because the value may have to come from disk.
     """
-    held = node.slots.current.get(header.slot)
-    if refusal.code == m.STALE and held is not None:
-        refusal.entry = node.slots.entry_of(held)
+    stored = node.slots.current.get(header.slot)
+    if refusal.code == m.STALE and stored is not None:
+        refusal.entry = node.slots.entry_of(stored)
     return refusal
 
 
@@ -264,19 +268,19 @@ def _refused(
         if slot in instances.doubtful:
             detail = "nodes lost this key with their memory; if this lasts, see quorumcache status"
         return m.BallotReply(request.id, now_us, m.SILENT, detail=detail)
-    held = slots.current.get(slot)
-    begins_again = held is not None and header.metadata == FIRST
+    stored = slots.current.get(slot)
+    begins_again = stored is not None and header.metadata == FIRST
     if begins_again and (hidden_us := instances.hidden_until_us(slot, now_us)):
         if header.time_us <= hidden_us:
             return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=max(shard.floor_us, hidden_us))
-        held = None
-    lineage = FIRST if held is None else successor_of(held.header, held.digest)
-    is_stored = held is not None and held.digest == header.digest
+        stored = None
+    lineage = FIRST if stored is None else successor_of(stored.header, stored.digest)
+    is_stored = stored is not None and stored.digest == header.digest
     if is_stored or header.metadata != lineage:
         return m.BallotReply(request.id, now_us, m.STALE, time_us=shard.floor_us)
-    if held is not None and header.time_us <= held.time_us:
-        return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=held.time_us)
-    is_below_floor = held is None and header.time_us <= shard.floor_us
+    if stored is not None and header.time_us <= stored.time_us:
+        return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=stored.time_us)
+    is_below_floor = stored is None and header.time_us <= shard.floor_us
     if is_below_floor and not is_open(instances, header, now_us):
         return m.BallotReply(request.id, now_us, m.BELOW_FLOOR, time_us=shard.floor_us)
     least_us = max(shard.floor_us, now_us - instances.life_us)
@@ -308,7 +312,7 @@ def is_open(instances: Instances, header: Header, now_us: int) -> bool:
 # --- commit ---
 
 
-def store(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> int:
+def store(node: NodeState, header: Header, stored: StoredEntry, now_us: int) -> int:
     """Continue `commit.store` for an entry of an exact namespace, and return a commit code."""
     slots, instances = node.slots, node.slots.instances
     slot = header.slot
@@ -317,29 +321,29 @@ def store(node: NodeState, header: Header, held: StoredEntry, now_us: int) -> in
         return m.EVICTED if passes_over(before.header, header) else m.OK
     if before is None:
         instances.untouched.discard(slot)
-        if _keeps_out(node, instances, header, held, now_us):
+        if _keeps_out(node, instances, header, stored, now_us):
             return _refuse_entry(node, instances, header, now_us)
-    elif _is_passed_over(instances, header, held) and instances.ended_at_us(before.header) <= now_us:
+    elif _is_passed_over(instances, header, stored) and instances.ended_at_us(before.header) <= now_us:
         return m.EVICTED  # The node has voted as if the slot was empty.
-    if put_entry(node, instances, header, held, now_us):
+    if put_entry(node, instances, header, stored, now_us):
         return m.OK
-    instances.found_no_room(header, held.ballot, now_us)
+    instances.found_no_room(header, stored.ballot, now_us)
     return m.COMMIT_FULL
 
 
-def _keeps_out(node: NodeState, instances: Instances, header: Header, held: StoredEntry, now_us: int) -> bool:
+def _keeps_out(node: NodeState, instances: Instances, header: Header, stored: StoredEntry, now_us: int) -> bool:
     """Return whether an empty slot refuses the entry of `header`."""
     if 0 < instances.get(header.slot).open_from_us <= header.time_us:
         return False  # The node has forgotten nothing in the slot that is later than its lock.
-    if _is_passed_over(instances, header, held):
+    if _is_passed_over(instances, header, stored):
         return True
     return header.time_us <= node.slots.exact_floor_of(header.slot) and not is_open(instances, header, now_us)
 
 
-def _is_passed_over(instances: Instances, header: Header, held: StoredEntry) -> bool:
+def _is_passed_over(instances: Instances, header: Header, stored: StoredEntry) -> bool:
     """Return whether the node has locked a later header that starts a new line without `header`."""
     locked = instances.get(header.slot).locked
-    return locked is not None and locked.ballot > held.ballot and passes_over(locked.header, header)
+    return locked is not None and locked.ballot > stored.ballot and passes_over(locked.header, header)
 
 
 def _refuse_entry(node: NodeState, instances: Instances, header: Header, now_us: int) -> int:
@@ -355,17 +359,17 @@ def _refuse_entry(node: NodeState, instances: Instances, header: Header, now_us:
     return m.EVICTED
 
 
-def put_entry(node: NodeState, instances: Instances, header: Header, held: StoredEntry, now_us: int) -> bool:
+def put_entry(node: NodeState, instances: Instances, header: Header, stored: StoredEntry, now_us: int) -> bool:
     """Make an entry that the rules allow current. Return False if there is no room, or if its ballot is forged."""
     slots = node.slots
-    is_ahead = stamp_time(held.ballot) > node.configuration.first_floor_us(now_us)
-    if is_ahead and node.verifier.is_orphan(held.entry(with_value=False).certificate, 0):
+    is_ahead = stamp_time(stored.ballot) > node.configuration.first_floor_us(now_us)
+    if is_ahead and node.verifier.is_orphan(stored.entry(with_value=False).certificate, 0):
         return False  # Peers vouch only for the header. This ballot would keep the node from voting.
-    if not exact_room.may_store(slots, header, now_us) or not slots.store(header.slot, held, now_us):
+    if not exact_room.may_store(slots, header, now_us) or not slots.store(header.slot, stored, now_us):
         return False
-    instances.stored(header.slot, header.stamp, held.ballot)
+    instances.stored(header.slot, header.stamp, stored.ballot)
     if header.slot in instances.turns:
-        instances.turns.stored(header.slot, (header.stamp, held.ballot), instances.ended_at_us(header.raw), now_us)
+        instances.turns.stored(header.slot, (header.stamp, stored.ballot), instances.ended_at_us(header.raw), now_us)
     if header.time_us < now_us - instances.life_us:
         instances.agreement.stored_late(slots.shard(header.slot).number, header.time_us)
     return True
@@ -390,17 +394,17 @@ def report(node: NodeState, request: m.ExactReport, now_us: int) -> m.Reply:
     items: list[m.ExactHeld] = []
     size = 0
     for slot in names[: m.REPORT_ENTRIES_MAX]:
-        held, locked = slots.current.get(slot), instances.get(slot).locked
+        stored, locked = slots.current.get(slot), instances.get(slot).locked
         entry = None
-        if held is not None:
-            entry = held.entry()
-            size += held.size + signed_bytes(entry.certificate.grants)
+        if stored is not None:
+            entry = stored.entry()
+            size += stored.size + signed_bytes(entry.certificate.grants)
         if locked is not None:
             size += len(locked.header) + len(locked.salted) + signed_bytes(locked.votes)
         if items and size > m.REPLY_VALUES_BYTES_MAX:
             break
-        if held is not None:
-            slots.value_of(held)  # Load the value only if the entry is on this page.
+        if stored is not None:
+            slots.value_of(stored)  # Load the value only if the entry is on this page.
         items.append(m.ExactHeld(entry, locked))
     more = len(items) < len(names)
     floors = floors_of(shard.exact_floor_us, {} if more else slots.floors.reported(shard, is_exact=True))

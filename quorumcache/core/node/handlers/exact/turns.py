@@ -1,4 +1,9 @@
-"""The node's answers to clients that wait for an exact slot (§17, "Turns"). core/turns.py keeps the lines."""
+"""Answers clients that queue for a contended key, so that their compare-and-sets do not keep defeating each other.
+
+A client asks for a place in the key's queue, and learns whether it has to wait or has its *turn*. The reply may carry
+the current value, which saves a read. This module also says whether a write would jump the queue. core/turns.py keeps
+the queues (§17, "Turns").
+"""
 
 from __future__ import annotations
 
@@ -21,16 +26,16 @@ def ask_turn(node: NodeState, request: m.AskTurn, now_us: int, client: bytes | N
         return m.Reject(request.id, now_us, m.NOT_ALLOWED, "the sender is not the writer that the ticket names")
     if not node.rights.may(writer, WRITE, namespace, name):
         return m.Reject(request.id, now_us, m.NOT_ALLOWED, node.rights.missing(writer, WRITE, namespace, name))
-    held = node.slots.current.get(slot)
+    stored = node.slots.current.get(slot)
     state, is_crowded = instances.turns.ask(request, vacant_us(node, slot), now_us)
     reply = m.TurnReply(request.id, now_us, state, is_crowded)
     # An older entry may be a tombstone that reads no longer show.
-    if held is None or held.time_us <= now_us - instances.life_us:
+    if stored is None or stored.time_us <= now_us - instances.life_us:
         return reply
     if state == WAITING:
-        reply.header = held.header
-    elif state == CALLED and 0 < len(held.salted) <= CALL_VALUE_BYTES_MAX:
-        reply.header, reply.salted = held.header, held.salted
+        reply.header = stored.header
+    elif state == CALLED and 0 < len(stored.salted) <= CALL_VALUE_BYTES_MAX:
+        reply.header, reply.salted = stored.header, stored.salted
     return reply
 
 
@@ -42,8 +47,8 @@ def is_out_of_turn(node: NodeState, instances: Instances, header: Header, now_us
     """
     if instances.turns.admits(header.slot, header.stamp, now_us):
         return False
-    held = node.slots.current.get(header.slot)
-    is_release = held is not None and header_is_mark(held.header)
+    stored = node.slots.current.get(header.slot)
+    is_release = stored is not None and header_is_mark(stored.header)
     if header.kind == DELETE or is_release:
         return False
     return not header_is_mark(header.raw) or instances.turns.has_slow_work(header.slot, now_us)

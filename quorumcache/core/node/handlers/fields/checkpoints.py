@@ -1,6 +1,8 @@
-"""The node's rules for checkpoints: it computes, grants and stores them (§6, checkpoints).
+"""Keeps long-lived sets, maps and counters from growing for ever with removed members and other dead entries.
 
-A node grants only the checkpoint that it computes itself. upkeep/compaction.py proposes them.
+A *checkpoint* summarizes such a key as of a past time, the *cut*. Once a quorum has signed it, nodes drop the entries
+that it makes unnecessary (*void*). A false checkpoint would destroy data, so a node signs only the one that it computes
+itself. This module computes, signs and stores checkpoints. upkeep/compaction.py proposes them (§6, checkpoints).
 """
 
 from __future__ import annotations
@@ -37,16 +39,16 @@ def compute(node: NodeState, base_slot: bytes, cut_us: int) -> Checkpoint | None
 
     For a large key, this takes long unless `work_on` has returned True.
     """
-    key, kind, wear = node.slots.keys[base_slot], node.slots.type_of(base_slot), node.slots.follow_wear(base_slot)
+    key, kind, state = node.slots.keys[base_slot], node.slots.type_of(base_slot), node.slots.follow_wear(base_slot)
     assert kind is not None
-    if not _reaches(key, wear, cut_us):
+    if not _reaches(key, state, cut_us):
         return None
     before = key.checkpoint
     made: Checkpoint | None
-    if (draft := wear.drafts.get(cut_us)) is not None:
+    if (draft := state.drafts.get(cut_us)) is not None:
         made = draft.result()
     else:
-        past = [raw for raw in wear.past if before is None or not kind.is_void(before, raw)]
+        past = [raw for raw in state.past if before is None or not kind.is_void(before, raw)]
         before = None if before is None else kind.without_writers(before, key.revoked)
         made = kind.checkpoint_of([*key.as_read(key.headers()), *key.as_read(past)], cut_us, before)
     return made if made is not None and len(made.salted) <= VALUE_BYTES_MAX else None
@@ -54,22 +56,22 @@ def compute(node: NodeState, base_slot: bytes, cut_us: int) -> Checkpoint | None
 
 def work_on(node: NodeState, base_slot: bytes, cut_us: int) -> bool:
     """Compute one piece of a large key's checkpoint. Return True if `compute` has little left to do."""
-    key, wear = node.slots.keys[base_slot], node.slots.follow_wear(base_slot)
-    if not _reaches(key, wear, cut_us):
+    key, state = node.slots.keys[base_slot], node.slots.follow_wear(base_slot)
+    if not _reaches(key, state, cut_us):
         return True
-    if cut_us not in wear.drafts:
+    if cut_us not in state.drafts:
         if (kind := node.slots.large_kind(base_slot)) is None:
             return True
-        fields, past = list(key.fields.values()), list(wear.past)
-        wear.drafts[cut_us] = CheckpointDraft(kind, cut_us, fields, past, key.checkpoint, key.one_as_read)
-    return wear.drafts[cut_us].step()
+        fields, past = list(key.fields.values()), list(state.past)
+        state.drafts[cut_us] = CheckpointDraft(kind, cut_us, fields, past, key.checkpoint, key.one_as_read)
+    return state.drafts[cut_us].step()
 
 
-def _reaches(key: Key, wear: CheckpointState, cut_us: int) -> bool:
+def _reaches(key: Key, state: CheckpointState, cut_us: int) -> bool:
     """Return whether the node knows the key as of `cut_us`, and has not stored or granted a later cut."""
-    remembers_cut = cut_us >= wear.since_us or cut_us in wear.drafts
-    is_known = wear.sweep is None and remembers_cut
-    return is_known and all(each is None or each.cut_us <= cut_us for each in (key.checkpoint, wear.granted))
+    remembers_cut = cut_us >= state.since_us or cut_us in state.drafts
+    is_known = state.sweep is None and remembers_cut
+    return is_known and all(each is None or each.cut_us <= cut_us for each in (key.checkpoint, state.granted))
 
 
 def header_of(node: NodeState, base_slot: bytes, checkpoint: Checkpoint, round_us: int) -> bytes:
@@ -83,8 +85,10 @@ def header_of(node: NodeState, base_slot: bytes, checkpoint: Checkpoint, round_u
 def last_round_us(node: NodeState, base_slot: bytes) -> int:
     """Return the round of the key's last checkpoint that the node has granted or stored, or 0."""
     slot = checkpoint_slot(base_slot)
-    held = node.slots.current.get(slot)
-    return max([0 if held is None else held.time_us, *(each.header.time_us for each in node.slots.open.get(slot, ()))])
+    stored = node.slots.current.get(slot)
+    return max(
+        [0 if stored is None else stored.time_us, *(each.header.time_us for each in node.slots.open.get(slot, ()))]
+    )
 
 
 def may_take_part(node: NodeState, base_slot: bytes) -> bool:
@@ -120,8 +124,8 @@ def _refusal_of_round(node: NodeState, position: int, header: Header, now_us: in
         return m.Refusal(position, m.AHEAD, now_us)
     if not may_take_part(node, base_slot):
         return m.Refusal(position, m.BUSY, 0, None, "it cannot vouch for the key's fields at present")
-    wear, late_us = slots.follow_wear(base_slot), now_us - slots.promise_age_us
-    floor_us = max(slots.shard(base_slot).floor_us, last_round_us(node, base_slot), wear.examined_us, late_us)
+    state, late_us = slots.follow_wear(base_slot), now_us - slots.promise_age_us
+    floor_us = max(slots.shard(base_slot).floor_us, last_round_us(node, base_slot), state.examined_us, late_us)
     return m.Refusal(position, m.BELOW_FLOOR, floor_us) if round_us <= floor_us else None
 
 
@@ -133,10 +137,10 @@ def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | Non
     if (refusal := _refusal_of_round(node, wanted.position, header, now_us)) is not None:
         return refusal
     base_slot, round_us = base_slot_of(header.slot), rounds.start_us(header.time_us)
-    wear, cut_us = slots.follow_wear(base_slot), rounds.cut_us(round_us)
-    wear.examined_us = round_us
+    state, cut_us = slots.follow_wear(base_slot), rounds.cut_us(round_us)
+    state.examined_us = round_us
     own = compute(node, base_slot, cut_us)
-    wear.drafts.pop(cut_us, None)
+    state.drafts.pop(cut_us, None)
     if own is None or not is_same(node, header, own):
         return m.Refusal(wanted.position, m.BUSY, 0, None, "it computes another checkpoint")
     is_first = not last_round_us(node, base_slot)
@@ -145,7 +149,7 @@ def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | Non
         return m.Refusal(wanted.position, m.BUSY, 0, None, "the key has no waste")
     for earlier in list(slots.open.get(header.slot, ())):
         slots.supersede_promise(earlier)
-    wear.granted = own
+    state.granted = own
     slots.keys[base_slot].raise_barrier(own.cut_us)
     return None
 
@@ -194,15 +198,15 @@ def sweep(node: NodeState, base_slot: bytes) -> bool:
 
 def _end_grants(node: NodeState, base_slot: bytes) -> None:
     """Free the node from its grants after it has stored a checkpoint, unless one of them is later."""
-    wear = node.slots.follow_wear(base_slot)
+    state = node.slots.follow_wear(base_slot)
     if checkpoint_slot(base_slot) not in node.slots.open:
-        wear.granted = None
-        wear.is_unsure &= wear.sweep is not None  # The doomed entry may still be there.
+        state.granted = None
+        state.is_unsure &= state.sweep is not None  # The doomed entry may still be there.
         return
-    granted = wear.granted
+    granted = state.granted
     is_quick = node.slots.large_kind(base_slot) is None
     if granted is None or not is_quick or compute(node, base_slot, granted.cut_us) != granted:
-        wear.is_unsure = True
+        state.is_unsure = True
 
 
 def confirmation(node: NodeState, header: Header) -> int:
@@ -224,7 +228,7 @@ def confirmation(node: NodeState, header: Header) -> int:
 def unsure_among(node: NodeState, asked: Iterable[bytes]) -> set[bytes]:
     """Return the slots in `asked` whose keys the node must not show to readers. Raises Malformed."""
     slots = node.slots
-    if not slots.worn:
+    if not slots.tracked_keys:
         return set()
     keyed = [slot for slot in asked if slot and slots.type_of(slot) is not None and slot_parts(slot)]
     return {slot for slot in keyed if (key := slots.keys.get(base_slot_of(slot))) is not None and key.is_unsure}

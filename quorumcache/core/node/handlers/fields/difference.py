@@ -1,4 +1,9 @@
-"""Tells a reader how a key with fields differs from the fields that the reader knows (§6, read by difference)."""
+"""Saves a client from downloading a whole set or map again if only a few of its entries have changed.
+
+The client sends short hashes of the entries (*fields*) that it knows. The node returns the other fields, and says which
+of the known ones it lacks. If the difference is too large, the node answers as it does for a first read of the key (§6,
+read by difference).
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,7 @@ def _small_difference(node: NodeState, key: Key, request: m.Difference, now_us: 
     known = request.known
     if len(key.fields) > len(known) // 8 + m.DIFFERENCE_ENTRIES_MAX:
         return None
-    others = {held.digest[:8]: held for held in key.fields.values()}
+    others = {stored.digest[:8]: stored for stored in key.fields.values()}
     if len(others) < len(key.fields):
         return None  # A writer has made two digests begin alike.
     found = [others.pop(known[at : at + 8], None) for at in range(0, len(known), 8)]
@@ -44,10 +49,10 @@ def _small_difference(node: NodeState, key: Key, request: m.Difference, now_us: 
         now_us,
         slots.entry_of(key.base),
         node.shown_floor_us(request.slot, now_us),
-        [slots.entry_of(held) for held in others.values()],
+        [slots.entry_of(stored) for stored in others.values()],
         b"",
-        lacking=[place for place, held in enumerate(found) if held is None],
-        kept=digest_of_kept([held.digest for held in found if held is not None]),
+        lacking=[place for place, stored in enumerate(found) if stored is None],
+        kept=digest_of_kept([stored.digest for stored in found if stored is not None]),
     )
 
 
@@ -55,7 +60,8 @@ def _fits(entries: list[StoredEntry]) -> bool:
     """Return whether `entries` and their proofs fit into a reply. Making a path can mean hashing its whole batch."""
     if len(entries) > m.DIFFERENCE_ENTRIES_MAX:
         return False
-    batches = {id(held.batch): len(held.batch.leaves) for held in entries}
+    batches = {id(stored.batch): len(stored.batch.leaves) for stored in entries}
     return (
-        sum(held.size + fields.proof_cost(held) for held in entries) + sum(batches.values()) // 8 < m.OUTLINE_BYTES_MAX
+        sum(stored.size + fields.proof_cost(stored) for stored in entries) + sum(batches.values()) // 8
+        < m.OUTLINE_BYTES_MAX
     )

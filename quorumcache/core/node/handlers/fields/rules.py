@@ -1,7 +1,10 @@
-"""The node's rules for keys with fields: prepare, commit and reads (§6).
+"""Lets many clients change one set, map or counter at once: the node's rules to approve, store and read its parts.
 
-A node stores a field only under its key's current generation, and drops a key only as a whole. A node that reports a
-generation therefore has every field that it ever stored under it, except those that its checkpoint makes void.
+Such a key has a main entry (*base*), and a separate entry for each member or share (*field*). Each creation of the key
+begins a new *generation*, so that the fields of a deleted key cannot come back.
+
+A node stores a field only under the current generation, and drops a key only as a whole. So a node that reports a
+generation has every field that it ever stored under it, except those that compaction (checkpoints.py) removed (§6).
 """
 
 from __future__ import annotations
@@ -70,15 +73,15 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
     base_slot = base_slot_of(slot)
     if base_slot in slots.open:
         _withdraw_bases(node, header)
-    held = slots.current.get(slot)
-    if held is not None:
-        if held.digest == header.digest and misbehaviour.has_granted(node, held):
+    stored = slots.current.get(slot)
+    if stored is not None:
+        if stored.digest == header.digest and misbehaviour.has_granted(node, stored):
             return None
         # Compare stamps, not ranks: any stamp up to the current one may have been promised before.
-        if stamp <= held.stamp:
-            if stamp == held.stamp and held.digest != header.digest:
-                misbehaviour.accuse_with_entry(node, held, wanted)
-            return m.Refusal(position, m.STALE, 0, held.entry(with_value=slot == base_slot))
+        if stamp <= stored.stamp:
+            if stamp == stored.stamp and stored.digest != header.digest:
+                misbehaviour.accuse_with_entry(node, stored, wanted)
+            return m.Refusal(position, m.STALE, 0, stored.entry(with_value=slot == base_slot))
     here = slots.open.get(slot, ())
     for promise in here:
         if promise.header.stamp == stamp:
@@ -121,7 +124,7 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
     is_current = key is not None and generation == key.generation
     fault = kind.fault_beside(
         header,
-        held.header if is_current and held is not None else None,
+        stored.header if is_current and stored is not None else None,
         # Promises of a future generation count too, because they will be stored once it begins.
         [p.header for p in here if p.header.metadata[:GENERATION_BYTES] == generation] if here else (),
     )
@@ -133,35 +136,35 @@ def refusal_of(node: NodeState, kind: FieldType, wanted: Promise, now_us: int) -
         return m.Refusal(position, m.BUSY, 0, None, checkpoints.UNSURE)
     if checkpoints.is_void(kind, key, header.raw) or checkpoints.is_doomed(kind, key, header):
         return m.Refusal(position, m.DENIED, 0, None, FIELD_ENDED)
-    if not (fault := _lack_of_room(kind, key, header, held, now_us)):
+    if not (fault := _lack_of_room(kind, key, header, stored, now_us)):
         return None
     fields = (each.header for each in islice(reversed(key.fields.values()), SAMPLE_MAX))
     is_too_large = key.size + len(header.raw) + header.size > KEY_SIZE_MAX
     return m.Refusal(position, m.DENIED, 0, None, with_blame(fault, fields, node.configuration, by_size=is_too_large))
 
 
-def _lack_of_room(kind: FieldType, key: Key, header: Header, held: StoredEntry | None, now_us: int) -> str:
+def _lack_of_room(kind: FieldType, key: Key, header: Header, stored: StoredEntry | None, now_us: int) -> str:
     """Return why a field does not fit into its key, or an empty string. An entry that frees room always fits.
 
     Tombstones count only towards limits that are twice as high, so that writes need not wait for a checkpoint.
     """
     size = len(header.raw) + header.size
-    if header.kind != DELETE and (fault := _excess_of_put(kind, key, header, held, size)):
+    if header.kind != DELETE and (fault := _excess_of_put(kind, key, header, stored, size)):
         does_room_come = key.removed_count if kind.replaces else key.has_expired_fields(now_us)
         return KEY_IS_FULL + fault + (ROOM_COMES if does_room_come else "")
     if not key.removed_count:
         return ""
-    growth = size - (0 if held is None else held.size)
-    has_too_many = held is None and len(key.fields) >= 2 * kind.fields_max
+    growth = size - (0 if stored is None else stored.size)
+    has_too_many = stored is None and len(key.fields) >= 2 * kind.fields_max
     grows_too_large = growth > 0 and key.size + growth > 2 * KEY_SIZE_MAX
     if has_too_many or grows_too_large:
         return KEY_IS_FULL + "the key has too many removed fields" + ROOM_COMES
     return ""
 
 
-def _excess_of_put(kind: FieldType, key: Key, header: Header, held: StoredEntry | None, size: int) -> str:
+def _excess_of_put(kind: FieldType, key: Key, header: Header, stored: StoredEntry | None, size: int) -> str:
     """Return which limit the key's fields would exceed with a put of `size` bytes, apart from tombstones."""
-    present = None if held is None or header_is_delete(key.one_as_read(held.header)) else held
+    present = None if stored is None or header_is_delete(key.one_as_read(stored.header)) else stored
     if present is None:
         count = len(key.fields) - key.removed_count
         if not (kind.fits(header, list(key.headers())) if kind.replaces else count < kind.fields_max):
@@ -278,7 +281,7 @@ def _is_live(key: Key, now_us: int) -> bool:
     return not key.is_deleted and not 0 < expires_at_us <= now_us
 
 
-def store(node: NodeState, kind: FieldType, header: Header, held: StoredEntry, now_us: int) -> int:
+def store(node: NodeState, kind: FieldType, header: Header, stored: StoredEntry, now_us: int) -> int:
     """Continue `commit.store` for a base or a field, and return a commit code."""
     slots = node.slots
     slot, stamp = header.slot, header.stamp
@@ -292,7 +295,7 @@ def store(node: NodeState, kind: FieldType, header: Header, held: StoredEntry, n
         if stamp_time(generation) <= slots.floor_of(slot) and not (
             slot == base_slot
             and generation == stamp
-            and any(p.header.digest == held.digest for p in slots.open.get(slot, ()))
+            and any(p.header.digest == stored.digest for p in slots.open.get(slot, ()))
         ):
             # A dropped generation stays dropped. If the node took it back, it would lack fields that it once confirmed.
             if slots.frozen and slot in slots.open:
@@ -311,15 +314,15 @@ def store(node: NodeState, kind: FieldType, header: Header, held: StoredEntry, n
             return m.NO_BASE
         if generation < key.generation or key.is_deleted:
             return m.OTHER
-        if (code := _code_if_outdated(node, kind, key, header, held, now_us)) is not None:
+        if (code := _code_if_outdated(node, kind, key, header, stored, now_us)) is not None:
             return code
         if slots.outlives_end(header.time_us, generation, key.base.header) and not is_checkpoint_slot(slot):
             return m.NO_BASE  # Such fields would keep the node from ever reaping an expiry that only it has.
-    if not slots.store(slot, held, now_us):
+    if not slots.store(slot, stored, now_us):
         return m.COMMIT_FULL
     here = slots.open.get(slot)
-    if here is not None and here[0].header.digest != held.digest:
-        misbehaviour.check_against_promises(node, header, held, here)
+    if here is not None and here[0].header.digest != stored.digest:
+        misbehaviour.check_against_promises(node, header, stored, here)
     slots.settle_promises(slot, stamp, rank)
     if is_checkpoint_slot(slot):
         checkpoints.stored(node, base_slot)
@@ -338,7 +341,7 @@ def store(node: NodeState, kind: FieldType, header: Header, held: StoredEntry, n
 
 
 def _code_if_outdated(
-    node: NodeState, kind: FieldType, key: Key, header: Header, held: StoredEntry, now_us: int
+    node: NodeState, kind: FieldType, key: Key, header: Header, stored: StoredEntry, now_us: int
 ) -> int | None:
     """Return the commit code for a field of the key's generation that is void or replaced. Otherwise None."""
     slots, slot, stamp = node.slots, header.slot, header.stamp
@@ -349,7 +352,7 @@ def _code_if_outdated(
         return m.OK if is_dead(header.raw, key.checkpoint.cut_us) else m.VOID
     if before is not None and stamp <= before.stamp:
         if stamp == before.stamp:
-            misbehaviour.accuse_both_certified(node, before, held)
+            misbehaviour.accuse_both_certified(node, before, stored)
         _note_replaced(node, key, header.raw, before.time_us)
         return m.OTHER if may_be_void_elsewhere(node, kind, header, now_us) else m.OK
     if kind.replaces and kind.replaced(header.raw, key.headers()):
@@ -384,10 +387,10 @@ def outline(node: NodeState, request: m.Outline, now_us: int, client: bytes | No
     base = node.slots.entry_of(key.base)
     proof_bytes = m.OUTLINE_BYTES_MAX
     if len(key.fields) <= 512:
-        held_of = key.fields.values()
+        as_stored = key.fields.values()
         # Add a cost for large batches, because making a path can mean hashing the whole batch.
-        batches = {id(held.batch): len(held.batch.leaves) for held in held_of}
-        proof_bytes = sum(map(proof_cost, held_of)) + sum(batches.values()) // 8
+        batches = {id(stored.batch): len(stored.batch.leaves) for stored in as_stored}
+        proof_bytes = sum(map(proof_cost, as_stored)) + sum(batches.values()) // 8
     if key.size + proof_bytes < m.OUTLINE_BYTES_MAX:
         entries = [node.slots.entry_of(key.fields[slot]) for slot in sorted(key.fields)]
         return m.OutlineReply(request.id, now_us, base, floor_us, entries, b"")
@@ -418,16 +421,16 @@ def fields(node: NodeState, request: m.Fields, now_us: int, client: bytes | None
         for slot in sorted(bucket):
             if (number, slot) <= after:
                 continue
-            held = key.fields[slot]
-            if held.digest[:8] not in known:
-                size += held.size + proof_cost(held)
-                if id(held.batch) not in batches:
-                    batches.add(id(held.batch))
-                    size += len(held.batch.leaves)  # The leaves are hashed to make the path.
+            stored = key.fields[slot]
+            if stored.digest[:8] not in known:
+                size += stored.size + proof_cost(stored)
+                if id(stored.batch) not in batches:
+                    batches.add(id(stored.batch))
+                    size += len(stored.batch.leaves)  # The leaves are hashed to make the path.
                 if entries and size > m.REPLY_VALUES_BYTES_MAX:
                     return m.FieldsReply(request.id, now_us, version, b"".join(digests), entries, True)
-                entries.append(node.slots.entry_of(held))
-            digests.append(held.digest)
+                entries.append(node.slots.entry_of(stored))
+            digests.append(stored.digest)
             if len(digests) == KEY_FIELDS_MAX:
                 return m.FieldsReply(request.id, now_us, version, b"".join(digests), entries, True)
     return m.FieldsReply(request.id, now_us, version, b"".join(digests), entries, False)
@@ -447,9 +450,9 @@ def known_digests(known: bytes) -> set[bytes]:
     return {known[at : at + 8] for at in range(0, len(known), 8)}
 
 
-def proof_cost(held: StoredEntry) -> int:
+def proof_cost(stored: StoredEntry) -> int:
     """Return about how many bytes an entry's certificate and path take in a reply."""
-    return 512 + 96 * held.batch.origin.grants_count
+    return 512 + 96 * stored.batch.origin.grants_count
 
 
 def read_keys(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
@@ -479,8 +482,8 @@ def read_keys(node: NodeState, request: m.Read, now_us: int) -> m.Reply:
 
 def _value_at(slots: Slots, slot: bytes) -> tuple[bytes, bytes]:
     if slots.type_of(slot) is None:
-        held = slots.current.get(slot)
-        return (b"", b"") if held is None else (held.header, slots.value_of(held))
+        stored = slots.current.get(slot)
+        return (b"", b"") if stored is None else (stored.header, slots.value_of(stored))
     key = slots.keys.get(base_slot_of(slot))
     if key is None:
         return b"", b""
@@ -492,5 +495,5 @@ def _value_at(slots: Slots, slot: bytes) -> tuple[bytes, bytes]:
     if here is not None:
         value = value_of_range(key, here, slots.value_of, m.REPLY_VALUES_BYTES_MAX)
         return (key.base.header, value) if value else (b"", b"")
-    held = key.fields.get(slot)
-    return key.base.header, b"" if held is None else pack([(held.header, slots.value_of(held))])
+    stored = key.fields.get(slot)
+    return key.base.header, b"" if stored is None else pack([(stored.header, slots.value_of(stored))])

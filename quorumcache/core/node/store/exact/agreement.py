@@ -1,6 +1,8 @@
-"""Remembers up to which time a node and each peer have the same exact entries (§17, obsolete entries, rule 7).
+"""Keeps a node from forgetting a deletion that its peers have not seen yet.
 
-A node forgets only what is older than its agreement with its peers. upkeep/exact/repair.py finds these times.
+A peer that missed the deletion of a compare-and-set (*exact*) key would keep the old value. So for each peer and
+partition of the keys (*shard*), the node remembers up to which time both have the same exact entries. It forgets only
+entries that are older than this *agreement*. upkeep/exact/repair.py finds these times (§17, obsolete entries, rule 7).
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Remembers which entries a node's peers refuse, as anti-entropy has found out (§17, obsolete entries).
+"""Lets a node tell a returning peer that an old entry is obsolete, without remembering each deleted key.
 
-A peer's fence covers only the slots that are empty there. A comparison shows that these include all slots that are
-empty at this node, with a few exceptions. So this node need not remember any deleted key.
+Each peer names a *fence*: a time up to which it refuses writes of the compare-and-set keys that it lacks. Background
+repair then compares the keys of the two nodes. It shows that the peer also lacks all keys that this node lacks, with a
+few exceptions. This module keeps that fence and those exceptions for each peer and partition (§17, obsolete entries).
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
-"""Holds a node's votes and locks of compare-and-set, and forgets old ones (§17).
+"""Remembers a node's part in unfinished compare-and-sets, so that it never supports two conflicting writes.
 
-Each slot with a recent vote, a lock or a lapsed lock has one `Instance`. The rules are in node/handlers/exact/rules.py.
+The node first *votes* for a proposed write, and *locks* it once a quorum has voted. Each key with a recent vote, a lock
+or the trace of a forgotten lock has one `Instance`. This module bounds their memory, and forgets old ones. It also
+knows the keys in which the node must not vote, because it may have lost earlier votes. The rules are in
+node/handlers/exact/rules.py (§17).
 """
 
 from __future__ import annotations
@@ -94,7 +97,7 @@ class Instances:
         self.named_fences_us: dict[int, int] = {}
         self.agreement = Agreement(has_quotas=slots.memory.has_quotas)
         self.isolation = Isolation(configuration.op_time_us, self.gap_us + self.life_us)
-        self.kept_ends = RetainedTombstones()
+        self.retained_tombstones = RetainedTombstones()
         # In the order of their last change, the oldest first.
         self._table: OrderedDict[bytes, Instance] = OrderedDict()
         self._nearly_full_until_us = 0
@@ -342,8 +345,8 @@ class Instances:
         return max(due_us, stamp_time(promised) + self.life_us if promised else 0)
 
     def _latest_ballot_us(self, slot: bytes) -> int:
-        held = self._slots.current.get(slot)
-        ballot = max(self.get(slot).lock_ballot, b"" if held is None else held.ballot)
+        stored = self._slots.current.get(slot)
+        ballot = max(self.get(slot).lock_ballot, b"" if stored is None else stored.ballot)
         return stamp_time(ballot) if ballot else 0
 
     def may_forget(self, slot: bytes, now_us: int) -> bool:
@@ -367,14 +370,14 @@ class Instances:
         return self.agreement.reached_us(number, len(self._slots.configuration.shard_groups[number].members) - 1)
 
     def _has_room_to_spare(self, slot: bytes, now_us: int) -> bool:
-        """Return whether the ended entry of `slot` may stay. In a full cache, that gives it a place in `kept_ends`."""
+        """Return whether the ended entry of `slot` may stay. A full cache then adds it to `retained_tombstones`."""
         if self.is_short_of_room(now_us) or self.is_at_quota(self._slots.memory.pool_of(slot), now_us):
             return False
         slots = self._slots
         if _is_roomy(slots.uses_of_room(slot)):
             return True
         may_evict_for_it = _is_roomy(slots.uses_of_room(slot, only_exact=True))
-        return may_evict_for_it and self.kept_ends.admit(slot, slots.current[slot].size, slots.room_bytes)
+        return may_evict_for_it and self.retained_tombstones.admit(slot, slots.current[slot].size, slots.room_bytes)
 
     def ended_at_us(self, header: bytes) -> int:
         """Return when an entry was deleted or expires, or TIME_US_MAX. A revoked exact entry is like a deletion."""
@@ -388,13 +391,13 @@ class Instances:
         A node keeps an ended entry for its peers until it has caught up. But clients need q equal answers, so all nodes
         stop showing the entry at the same time.
         """
-        held = self._slots.current.get(slot)
-        if held is None or (end_us := self.ended_at_us(held.header)) > now_us:
+        stored = self._slots.current.get(slot)
+        if stored is None or (end_us := self.ended_at_us(stored.header)) > now_us:
             return 0
         locked = self.get(slot).locked
         if locked is not None and header_metadata(locked.header) != FIRST:
             return 0
-        due_us = self._end_due_us(held.ballot, end_us)
+        due_us = self._end_due_us(stored.ballot, end_us)
         return due_us - self.life_us if due_us < now_us else 0
 
     def _end_due_us(self, ballot: bytes, end_us: int) -> int:
@@ -438,20 +441,20 @@ class Instances:
 
     def forget(self, slot: bytes, now_us: int) -> None:
         """Forget the slot's votes, let its lock lapse, and raise the floors over both. Drop the entry afterwards."""
-        shard, held = self._slots.shard(slot), self._slots.current.get(slot)
-        if held is not None:
-            self.comparisons.forgotten(shard.number, slot, held.time_us)
-            self._note_end(slot, held, now_us)
+        shard, stored = self._slots.shard(slot), self._slots.current.get(slot)
+        if stored is not None:
+            self.comparisons.forgotten(shard.number, slot, stored.time_us)
+            self._note_end(slot, stored, now_us)
         self.raise_floor_of(slot, self._latest_ballot_us(slot))
         self.put(slot, self._lapsed_lock(slot))
         self.forgotten_count += 1
         self._slots.floors.raise_promises(shard, now_us - self.life_us)
 
-    def _note_end(self, slot: bytes, held: StoredEntry, now_us: int) -> None:
-        is_over = self.ended_at_us(held.header) + 2 * self._slots.configuration.max_skew_us < now_us
+    def _note_end(self, slot: bytes, stored: StoredEntry, now_us: int) -> None:
+        is_over = self.ended_at_us(stored.header) + 2 * self._slots.configuration.max_skew_us < now_us
         # Even a peer that agrees may need the note: its slot may be empty, and take an earlier entry later.
-        if (is_over and self.isolation.has_peers) or held.time_us <= self.ended_us(slot, now_us):
-            self._ends_us[digest_of(slot)] = held.time_us
+        if (is_over and self.isolation.has_peers) or stored.time_us <= self.ended_us(slot, now_us):
+            self._ends_us[digest_of(slot)] = stored.time_us
             if len(self._ends_us) > ENDS_MAX:
                 self._ends_us.popitem(last=False)
 
@@ -461,11 +464,11 @@ class Instances:
 
     def _lapsed_lock(self, slot: bytes) -> Instance:
         """Return what remains of the slot's lock. A peer may have its entry, so the slot has to stay open for it."""
-        locked, held = self.get(slot).locked, self._slots.current.get(slot)
+        locked, stored = self.get(slot).locked, self._slots.current.get(slot)
         if locked is None or not self.isolation.has_peers:
             return NONE
         time_us, named_us = header_time(locked.header), self.named_fences_us.get(self._slots.shard(slot).number, 0)
-        if held is not None and time_us <= max(held.time_us, named_us):
+        if stored is not None and time_us <= max(stored.time_us, named_us):
             return NONE  # A peer that finds the slot empty relies on that fence.
         return Instance(lapsed_us=time_us)
 
@@ -490,9 +493,9 @@ class Instances:
                 table.move_to_end(slot)
             elif instance.locked is None:
                 self.put(slot, NONE)  # Ballots up to this one are too old to be voted for.
-            elif (held := current.get(slot)) is not None and header_stamp(instance.locked.header) <= held.stamp:
-                self.stored(slot, held.stamp, held.ballot)  # The data of older versions may have such a lock.
-            elif held is None and self.may_forget(slot, now_us):
+            elif (stored := current.get(slot)) is not None and header_stamp(instance.locked.header) <= stored.stamp:
+                self.stored(slot, stored.stamp, stored.ballot)  # The data of older versions may have such a lock.
+            elif stored is None and self.may_forget(slot, now_us):
                 self.forget(slot, now_us)
             else:
                 table.move_to_end(slot)  # The lock is too young, or its slot still has an entry.

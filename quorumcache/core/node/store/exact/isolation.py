@@ -1,7 +1,8 @@
-"""Decides when a node that was cut off from its group may forget exact entries and locks again (§17).
+"""Keeps a node from forgetting old compare-and-set entries and locks during a network partition, and just after it.
 
-The node first gives anti-entropy time to pass on the writes that the cut interrupted. This rule only avoids blocked
-slots: no invariant depends on it.
+The partition may have interrupted writes that only this node can pass on. So the node first gives background repair
+time to do that, unless it is short of room. The rule only avoids keys that nobody can write any longer. No safety
+guarantee depends on it (§17).
 """
 
 from __future__ import annotations

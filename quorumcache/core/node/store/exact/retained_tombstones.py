@@ -1,6 +1,8 @@
-"""The share of a full node for exact tombstones and expired entries that a peer may have missed (§17, repair 7).
+"""Lets a full node keep some records of deleted and expired keys for a peer that is down.
 
-A cache is normally full, so without this share it would never wait for an absent peer.
+A peer that misses the end of a compare-and-set key returns with the old value. Nodes with free room keep the deletion
+marker (*tombstone*) or the expired entry until that peer has it. But a cache is normally full, so it would never wait.
+This module gives such entries a bounded share of the node's room (§17, repair 7).
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ from typing import Final
 
 #: The share is this part of the node's room. A faulty peer can make the node evict that much, by never agreeing.
 SHARE_PART: Final = 8
-#: The memory of an entry without a grave, beside its header and value. This includes its place in the share.
+#: The memory of an entry outside a batch, beside its header and value. This includes its place in the share.
 _ENTRY_BYTES: Final = 1600
 
 

@@ -1,10 +1,9 @@
-"""Keeps the exact tombstones of one batch together, in a quarter of the memory (§17, "Signed together").
+"""Stores the deletion markers (*tombstones*) of one signed batch together, in a quarter of the memory.
 
-A node keeps each exact tombstone for 19 s, and a full cache deletes a key for each one that it takes. Most bytes of a
-tombstone are its proofs. In one batch they have the same signatures, and their paths follow from the headers. So a
-*grave* has only the parts that differ, and builds a tombstone again when somebody asks for it.
-
-This changes no answer of the node, and nothing in its storage.
+A node keeps the tombstone of a compare-and-set key for 19 s, and a full cache deletes a key for each one that it takes.
+Most bytes of a tombstone are its proofs. In one batch they have the same signatures, and their Merkle paths follow from
+the headers. So a `TombstoneBatch` has only the parts that differ, and rebuilds a tombstone on demand. This changes no
+answer of the node, and nothing in its storage (§17, "Signed together").
 """
 
 from __future__ import annotations
@@ -43,15 +42,15 @@ _ROW: Final = struct.Struct(">Q")
 _TAIL: Final = struct.Struct(">HH")
 #: The paths of this many neighbouring places are computed together. More would save memory, and cost time.
 _BLOCK_PLACES: Final = 16
-#: Fewer tombstones take less memory without a grave.
-_BURIED_MIN: Final = 3
-#: The line's first name repeats the start of the metadata, so a grave leaves it out.
+#: Fewer tombstones take less memory without a tombstone batch.
+_BATCHED_MIN: Final = 3
+#: The line's first name repeats the start of the metadata, so a tombstone batch leaves it out.
 _NAME_AT: Final = HASH_BYTES + 1
-#: The cost of a grave beside its bytes, and the cost of each of its slots beside the slot's bytes.
-_GRAVE_OVERHEAD_BYTES: Final = 900
+#: The cost of a tombstone batch beside its bytes, and of each of its slots beside the slot's bytes.
+_BATCH_OVERHEAD_BYTES: Final = 900
 _SLOT_OVERHEAD_BYTES: Final = 49
 #: The cost of a `BatchedTombstone`, with its places in the node's tables.
-BURIED_BYTES: Final = 190
+BATCHED_BYTES: Final = 190
 
 
 class TombstoneBatch(msgspec.Struct, eq=False, gc=False):
@@ -74,9 +73,9 @@ class TombstoneBatch(msgspec.Struct, eq=False, gc=False):
 
     @property
     def cost(self) -> int:
-        """The memory that the grave takes for as long as one of its tombstones is current."""
+        """The memory that this batch takes for as long as one of its tombstones is current."""
         parts = (self.signatures, self.records, self.lines, self.rows, *self.siblings, *self.slots)
-        return _GRAVE_OVERHEAD_BYTES + _SLOT_OVERHEAD_BYTES * len(self.slots) + sum(map(len, parts))
+        return _BATCH_OVERHEAD_BYTES + _SLOT_OVERHEAD_BYTES * len(self.slots) + sum(map(len, parts))
 
     def paths_in(self, block: int) -> dict[int, tuple[bytes, bytes]]:
         """Return the paths of the intent and of the grants for each tombstone in a block, by place."""
@@ -93,9 +92,9 @@ class TombstoneBatch(msgspec.Struct, eq=False, gc=False):
 
 
 class BatchedTombstone(msgspec.Struct, eq=False, gc=False):
-    """Tombstone number `index` of a grave. It stands for a `StoredEntry`, and has the same attributes."""
+    """Tombstone number `index` of a tombstone batch. It stands for a `StoredEntry`, and has the same attributes."""
 
-    grave: TombstoneBatch
+    tombstone_batch: TombstoneBatch
     index: int
 
     position = 0
@@ -104,17 +103,17 @@ class BatchedTombstone(msgspec.Struct, eq=False, gc=False):
     def digest(self) -> bytes:
         """See `StoredEntry`."""
         at = self.index * _RECORD.size
-        return self.grave.records[at : at + HASH_BYTES]
+        return self.tombstone_batch.records[at : at + HASH_BYTES]
 
     @property
     def header(self) -> bytes:
         """See `StoredEntry`."""
-        grave, index = self.grave, self.index
+        batch, index = self.tombstone_batch, self.index
         _, time, nonce, salt, _, end = self._record(index)
-        line = grave.lines[self._record(index - 1)[-1] if index else 0 : end]
+        line = batch.lines[self._record(index - 1)[-1] if index else 0 : end]
         if len(line) > _NAME_AT:
             line = line[:_NAME_AT] + line[:NAME_BYTES] + line[_NAME_AT:]
-        return encode_header(grave.slots[index], time + grave.writer + nonce, DELETE, value_hash_of(salt), 0, 0, line)
+        return encode_header(batch.slots[index], time + batch.writer + nonce, DELETE, value_hash_of(salt), 0, 0, line)
 
     @property
     def salted(self) -> bytes:
@@ -124,26 +123,26 @@ class BatchedTombstone(msgspec.Struct, eq=False, gc=False):
     @property
     def batch(self) -> Batch:
         """See `StoredEntry`."""
-        return self.grave.batch
+        return self.tombstone_batch.batch
 
     @property
     def path(self) -> bytes:
         """See `StoredEntry`."""
-        grave, place = self.grave, self._record(self.index)[4]
-        intent_path, grant_path = grave.paths_in(place // _BLOCK_PLACES)[place]
-        signed, start = Proofs.of(grave.signatures), _TAIL.pack(grave.count, place)
+        batch, place = self.tombstone_batch, self._record(self.index)[4]
+        intent_path, grant_path = batch.paths_in(place // _BLOCK_PLACES)[place]
+        signed, start = Proofs.of(batch.signatures), _TAIL.pack(batch.count, place)
         return Proofs(signed.intent + start + intent_path, signed.grants, start + grant_path).packed()
 
     @property
     def row(self) -> int:
         """See `StoredEntry`."""
-        return int.from_bytes(self.grave.rows[self.index * _ROW.size : (self.index + 1) * _ROW.size], "big")
+        return int.from_bytes(self.tombstone_batch.rows[self.index * _ROW.size : (self.index + 1) * _ROW.size], "big")
 
     @property
     def stamp(self) -> bytes:
         """See `StoredEntry`."""
         _, time, nonce, *_ = self._record(self.index)
-        return time + self.grave.writer + nonce
+        return time + self.tombstone_batch.writer + nonce
 
     ballot = stamp
 
@@ -151,7 +150,7 @@ class BatchedTombstone(msgspec.Struct, eq=False, gc=False):
     def time_us(self) -> int:
         """See `StoredEntry`."""
         at = self.index * _RECORD.size + HASH_BYTES
-        return int.from_bytes(self.grave.records[at : at + 8], "big")
+        return int.from_bytes(self.tombstone_batch.records[at : at + 8], "big")
 
     @property
     def size(self) -> int:
@@ -163,24 +162,24 @@ class BatchedTombstone(msgspec.Struct, eq=False, gc=False):
         return StoredEntry(self.digest, self.header, self.salted, self.batch, 0, self.path).entry(with_value=with_value)
 
     def _record(self, index: int) -> tuple[bytes, bytes, bytes, bytes, int, int]:
-        return _RECORD.unpack_from(self.grave.records, index * _RECORD.size)
+        return _RECORD.unpack_from(self.tombstone_batch.records, index * _RECORD.size)
 
 
 class _Tombstone(msgspec.Struct, gc=False):
     slot: bytes
-    held: StoredEntry
+    stored: StoredEntry
     place: int
     intent_path: bytes
     grant_path: bytes
 
 
-def graves_of(tombstones: Iterable[tuple[bytes, StoredEntry]]) -> Iterator[TombstoneBatch]:
-    """Yield graves for packed tombstones, given with their slots. Some tombstones may be in none."""
+def tombstone_batches_of(tombstones: Iterable[tuple[bytes, StoredEntry]]) -> Iterator[TombstoneBatch]:
+    """Yield tombstone batches for packed tombstones, given with their slots. Some tombstones may be in none."""
     groups: dict[tuple[Batch, bytes, bytes, tuple[Grant, ...], int, bytes], dict[int, _Tombstone]] = {}
-    for slot, held in tombstones:
-        if held.position or not held.path:
+    for slot, stored in tombstones:
+        if stored.position or not stored.path:
             continue  # Its ballot is not its stamp.
-        proofs = Proofs.of(held.path)
+        proofs = Proofs.of(stored.path)
         intent, tail = proofs.intent, proofs.tail
         if (
             tail
@@ -188,29 +187,33 @@ def graves_of(tombstones: Iterable[tuple[bytes, StoredEntry]]) -> Iterator[Tombs
             and intent.startswith(tail[: _TAIL.size], SIGNATURE_BYTES)
         ):
             count, place = _TAIL.unpack_from(tail)
-            namespace = slot[: 1 + slot[0]]  # Its quota pays for the grave.
-            common = (held.batch, held.header[WRITER_AT], intent[:SIGNATURE_BYTES], proofs.grants, count, namespace)
+            namespace = slot[: 1 + slot[0]]  # Its quota pays for the tombstone batch.
+            common = (stored.batch, stored.header[WRITER_AT], intent[:SIGNATURE_BYTES], proofs.grants, count, namespace)
             paths = intent[SIGNATURE_BYTES + _TAIL.size :], tail[_TAIL.size :]
-            groups.setdefault(common, {})[place] = _Tombstone(slot, held, place, *paths)
+            groups.setdefault(common, {})[place] = _Tombstone(slot, stored, place, *paths)
     for (batch, writer, intent, grants, count, _), by_place in groups.items():
-        if len(by_place) >= _BURIED_MIN:
+        if len(by_place) >= _BATCHED_MIN:
             members = [by_place[place] for place in sorted(by_place)]
-            grave = _grave(batch, writer, Proofs(intent, grants, b"").packed(), count, members)
-            if _gives_back(grave, members):
-                yield grave
+            tombstone_batch = _batch_of(batch, writer, Proofs(intent, grants, b"").packed(), count, members)
+            if _gives_back(tombstone_batch, members):
+                yield tombstone_batch
 
 
-def _grave(batch: Batch, writer: bytes, signatures: bytes, count: int, members: Sequence[_Tombstone]) -> TombstoneBatch:
+def _batch_of(
+    batch: Batch, writer: bytes, signatures: bytes, count: int, members: Sequence[_Tombstone]
+) -> TombstoneBatch:
     records, lines = list[bytes](), b""
     blocks: list[list[_Tombstone]] = [[] for _ in range(0, count, _BLOCK_PLACES)]
     for each in members:
-        held, header = each.held, each.held.header
+        stored, header = each.stored, each.stored.header
         metadata = header[SLOT_AT + len(each.slot) + 2 :]
         lines += metadata[:_NAME_AT] + metadata[_NAME_AT + NAME_BYTES :]
         nonce = header[WRITER_AT.stop : STAMP_AT.stop]
-        records.append(_RECORD.pack(held.digest, header[TIME_AT], nonce, held.salted, each.place, len(lines)))
+        records.append(_RECORD.pack(stored.digest, header[TIME_AT], nonce, stored.salted, each.place, len(lines)))
         blocks[each.place // _BLOCK_PLACES].append(each)
-    rows = b"".join([_ROW.pack(each.held.row) for each in members]) if any(each.held.row for each in members) else b""
+    rows = (
+        b"".join([_ROW.pack(each.stored.row) for each in members]) if any(each.stored.row for each in members) else b""
+    )
     siblings = tuple(
         merkle.siblings_of({each.place: each.intent_path for each in block}, count)
         + merkle.siblings_of({each.place: each.grant_path for each in block}, count)
@@ -220,7 +223,7 @@ def _grave(batch: Batch, writer: bytes, signatures: bytes, count: int, members: 
     return TombstoneBatch(batch, writer, signatures, count, slots, b"".join(records), lines, rows, siblings)
 
 
-def _gives_back(grave: TombstoneBatch, members: Sequence[_Tombstone]) -> bool:
-    """Return whether the grave builds the same proofs. It does not if an intent is of an earlier epoch."""
-    built = [paths for block in range(len(grave.siblings)) for paths in grave.paths_in(block).values()]
+def _gives_back(batch: TombstoneBatch, members: Sequence[_Tombstone]) -> bool:
+    """Return whether the tombstone batch builds the same proofs. It does not if an intent is of an earlier epoch."""
+    built = [paths for block in range(len(batch.siblings)) for paths in batch.paths_in(block).values()]
     return built == [(each.intent_path, each.grant_path) for each in members]

@@ -1,4 +1,9 @@
-"""Knows a node's graves (tombstone_batch.py): their memory, when they are due, and how fast clients may add to them."""
+"""Tracks the memory that recent deletions take, so that they do not fill a node.
+
+A deleted compare-and-set key leaves a marker (*tombstone*) for some seconds, and tombstone_batch.py packs those into
+batches. This module knows all such batches of a node: their memory, and when each may be forgotten. It also computes
+how fast clients may delete further keys.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +13,7 @@ from itertools import islice
 from typing import Final
 
 from quorumcache.core.model import header_is_delete
-from quorumcache.core.node.store.exact.tombstone_batch import BURIED_BYTES, BatchedTombstone, TombstoneBatch
+from quorumcache.core.node.store.exact.tombstone_batch import BATCHED_BYTES, BatchedTombstone, TombstoneBatch
 from quorumcache.core.node.store.memory import Pool
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.records import PACKED, StoredEntry
@@ -18,14 +23,14 @@ _TOMBSTONES_SHARE: Final = 0.75
 #: Clients may make up for slow deleting, or get ahead of the pace, by these parts of a tombstone's lifetime.
 _SAVED_PART: Final = 16
 _AHEAD_PART: Final = 32
-#: The usual cost of a tombstone in a grave.
+#: The usual cost of a tombstone in a batch.
 _USUAL_BYTES: Final = 400
-#: A tombstone without a grave costs about this much more.
+#: A tombstone without a batch costs about this much more.
 _SAVED_BYTES: Final = 3 * _USUAL_BYTES
 
 
 class TombstoneBatches:
-    """The graves of one node. `waiting` has the slots of new packed tombstones."""
+    """The tombstone batches of one node. `waiting` has the slots of new packed tombstones."""
 
     __slots__ = ("_counts", "_due", "_kept_us", "_paced_us", "_slots", "saved_bytes", "waiting")
 
@@ -35,17 +40,17 @@ class TombstoneBatches:
         #: The lifetime of a tombstone: `gap + life`.
         self._kept_us = 3 * configuration.op_time_us + 4 * configuration.max_skew_us
         self.waiting: dict[bytes, None] = {}
-        #: Grave -> how many of its tombstones are current.
+        #: Batch -> how many of its tombstones are current.
         self._counts: dict[TombstoneBatch, int] = {}
-        #: A heap with the time of each grave's oldest tombstone, and its slots.
+        #: A heap with the time of each batch's oldest tombstone, and its slots.
         self._due: list[tuple[int, tuple[bytes, ...]]] = []
         #: For each pool: when the deletions so far would be over, if they had come at the right pace.
         self._paced_us = [0] * len(slots.memory.pools)
-        #: For each pool: about how much more its tombstones would cost without graves.
+        #: For each pool: about how much more its tombstones would cost without batches.
         self.saved_bytes = [0] * len(slots.memory.pools)
 
     def take_over(self, old: TombstoneBatches, *, is_counted: bool) -> None:
-        """Take the graves of `old`, which is given up. Without `is_counted`, the caller has to `count` them again."""
+        """Take the batches of `old`, which is given up. Without `is_counted`, the caller has to `count` them again."""
         self.waiting, self._due = old.waiting, old._due
         if is_counted:
             self._counts, self._paced_us, self.saved_bytes = old._counts, old._paced_us, old.saved_bytes
@@ -55,42 +60,42 @@ class TombstoneBatches:
         return {slot for _, slots in self._due for slot in slots}.union(self.waiting)
 
     def take_waiting(self, count_max: int) -> dict[bytes, StoredEntry]:
-        """Return at most `count_max` tombstones that wait for a grave, by slot."""
+        """Return at most `count_max` tombstones that wait for a batch, by slot."""
         current, journal = self._slots.current, self._slots.journal
         tombstones: dict[bytes, StoredEntry] = {}
         for slot in list(islice(self.waiting, count_max)):
             if journal is not None and slot in journal.entries:
                 continue  # It has no row in storage yet.
             del self.waiting[slot]
-            held = current.get(slot)
-            if type(held) is StoredEntry and held.batch.origin.ballot == PACKED and header_is_delete(held.header):
-                tombstones[slot] = held
+            stored = current.get(slot)
+            if type(stored) is StoredEntry and stored.batch.origin.ballot == PACKED and header_is_delete(stored.header):
+                tombstones[slot] = stored
         return tombstones
 
-    def add(self, grave: TombstoneBatch, now_us: int) -> None:
-        """Count a new grave, all of whose tombstones are current."""
-        count = len(grave.slots)
-        self.note_deletion(grave.slots[0], self.count(grave, count), now_us)
-        heapq.heappush(self._due, (min(BatchedTombstone(grave, index).time_us for index in range(count)), grave.slots))
+    def add(self, batch: TombstoneBatch, now_us: int) -> None:
+        """Count a new batch, all of whose tombstones are current."""
+        count = len(batch.slots)
+        self.note_deletion(batch.slots[0], self.count(batch, count), now_us)
+        heapq.heappush(self._due, (min(BatchedTombstone(batch, index).time_us for index in range(count)), batch.slots))
 
     def due(self, now_us: int, count_max: int) -> Iterator[bytes]:
-        """Yield about `count_max` slots of graves that may be old enough to be forgotten. Each grave comes once."""
+        """Yield about `count_max` slots of batches that may be old enough to be forgotten. Each batch comes once."""
         current = self._slots.current
         while count_max > 0 and self._due and self._due[0][0] + self._kept_us < now_us:
             _, slots = heapq.heappop(self._due)
             count_max -= len(slots)
             yield from (slot for slot in slots if isinstance(current.get(slot), BatchedTombstone))
 
-    def count(self, grave: TombstoneBatch, change: int) -> int:
-        """Note that `change` more tombstones of the grave are current, or fewer. Return the change of its memory."""
-        before = self._counts.get(grave, 0)
+    def count(self, batch: TombstoneBatch, change: int) -> int:
+        """Note that `change` more tombstones of the batch are current, or fewer. Return the change of its memory."""
+        before = self._counts.get(batch, 0)
         if after := before + change:
-            self._counts[grave] = after
+            self._counts[batch] = after
         else:
-            del self._counts[grave]
-        cost = change * BURIED_BYTES + (0 if before and after else grave.cost if after else -grave.cost)
-        self._slots.memory.charge_exact(grave.slots[0], cost)
-        self.saved_bytes[self._slots.memory.pool_of(grave.slots[0]).number] += change * _SAVED_BYTES
+            del self._counts[batch]
+        cost = change * BATCHED_BYTES + (0 if before and after else batch.cost if after else -batch.cost)
+        self._slots.memory.charge_exact(batch.slots[0], cost)
+        self.saved_bytes[self._slots.memory.pool_of(batch.slots[0]).number] += change * _SAVED_BYTES
         return cost
 
     # --- the pace ---

@@ -1,6 +1,8 @@
-"""A key with fields as a node holds it: its base, its fields, and their digests (§6).
+"""Holds a set, map, counter or other key with many parts in a node's memory, and hashes it for readers.
 
-core/types/ says what fields mean. node/handlers/fields/rules.py has the rules of prepare and commit.
+Such a key has a main entry (*base*), and a separate entry for each member or share (*field*). Readers compare the
+answers of nodes by hashes (*digests*), so `Key` provides those for the whole key, a range or one field. core/types/
+says what fields mean. node/handlers/fields/rules.py has the rules for writes (§6).
 """
 
 from __future__ import annotations
@@ -66,7 +68,7 @@ class Key:
         "barrier_us",
         "base",
         "checkpoint",
-        "checkpoint_held",
+        "checkpoint_entry",
         "counts",
         "expiries",
         "expiring_count",
@@ -94,7 +96,7 @@ class Key:
         self.expiring_count = 0
         #: The checkpoint, and its entry. Only a counter has that among its `fields` too.
         self.checkpoint: Checkpoint | None = None
-        self.checkpoint_held: StoredEntry | None = None
+        self.checkpoint_entry: StoredEntry | None = None
         self.wear: CheckpointState | None = None
         self.barrier_us = 0
         #: True if the generation is a leftover (§8, rule 11), so that a new one may begin. A later entry ends that.
@@ -129,7 +131,7 @@ class Key:
     @property
     def shown_checkpoint(self) -> StoredEntry | None:
         """Return the checkpoint's entry if readers get it as a field, because it has totals."""
-        return self.checkpoint_held if self.checkpoint is not None and self.checkpoint.details else None
+        return self.checkpoint_entry if self.checkpoint is not None and self.checkpoint.details else None
 
     @property
     def has_revoked_data(self) -> bool:
@@ -138,9 +140,9 @@ class Key:
         has_share = shown is not None and not self.revoked.isdisjoint(writers_of(shown.header, shown.salted))
         return has_share or bool(self.revoked_count)
 
-    def is_revoked(self, held: StoredEntry) -> bool:
+    def is_revoked(self, stored: StoredEntry) -> bool:
         """Return whether a revoked writer has signed an entry."""
-        return held.header[WRITER_AT] in self.revoked
+        return stored.header[WRITER_AT] in self.revoked
 
     def as_read(self, headers: Iterable[bytes]) -> Iterable[bytes]:
         """Return `headers` with tombstones in place of the revoked ones."""
@@ -155,12 +157,12 @@ class Key:
         changed, self.revoked = revoked ^ self.revoked, revoked
         if self.wear is not None:
             self.wear.drafts.clear()
-        if changed.isdisjoint([held.header[WRITER_AT] for held in self.fields.values()]):
+        if changed.isdisjoint([stored.header[WRITER_AT] for stored in self.fields.values()]):
             return
         self._drop_buckets()
         self.size = self.removed_count = self.removed_size = self.expiring_count = self.revoked_count = 0
-        for held in self.fields.values():
-            self._count(held, 1)
+        for stored in self.fields.values():
+            self._count(stored, 1)
 
     def has_expired_fields(self, now_us: int) -> bool:
         """Return whether any field has expired."""
@@ -171,14 +173,14 @@ class Key:
 
     def entries(self) -> dict[bytes, StoredEntry]:
         """Return the fields and the checkpoint, by slot."""
-        held = self.checkpoint_held
-        return self.fields if held is None else {**self.fields, header_slot(held.header): held}
+        stored = self.checkpoint_entry
+        return self.fields if stored is None else {**self.fields, header_slot(stored.header): stored}
 
     def headers(self) -> Iterator[bytes]:
         """Yield the headers of the fields, without the checkpoint."""
-        if self.checkpoint_held is None:
+        if self.checkpoint_entry is None:
             return map(_header_of, self.fields.values())
-        return (held.header for held in self.fields.values() if held is not self.checkpoint_held)
+        return (stored.header for stored in self.fields.values() if stored is not self.checkpoint_entry)
 
     def raise_barrier(self, time_us: int) -> None:
         """Refuse stamps up to `time_us`, because the node may have promised and forgotten them."""
@@ -190,11 +192,11 @@ class Key:
         generation = generation_of(base.header)
         if generation != self.generation or base.header[KIND_AT] == DELETE:
             gone = list(self.entries().values())
-            for held in (self.base, *gone):
-                self.raise_barrier(held.time_us)
+            for stored in (self.base, *gone):
+                self.raise_barrier(stored.time_us)
             self.fields = {}
             self.size = self.removed_count = self.removed_size = self.expiring_count = self.revoked_count = 0
-            self.checkpoint = self.checkpoint_held = self.wear = None
+            self.checkpoint = self.checkpoint_entry = self.wear = None
             self.generation = generation
             self.newest_us = 0
             self._drop_buckets()
@@ -203,39 +205,39 @@ class Key:
         self._digest = b""
         return gone
 
-    def put(self, slot: bytes, held: StoredEntry) -> None:
-        """Make `held` a field's entry, or the checkpoint."""
-        if (time_us := held.time_us) > self.newest_us:
+    def put(self, slot: bytes, stored: StoredEntry) -> None:
+        """Make `stored` a field's entry, or the checkpoint."""
+        if (time_us := stored.time_us) > self.newest_us:
             self.newest_us, self.is_given_up = time_us, False
         if self.wear is not None:
-            self.wear.note_stored(held.header)
+            self.wear.note_stored(stored.header)
         if is_checkpoint_slot(slot):
-            self.checkpoint = Checkpoint(held.salted, metadata_of(held.header)[GENERATION_BYTES:])
-            self.checkpoint_held = held
+            self.checkpoint = Checkpoint(stored.salted, metadata_of(stored.header)[GENERATION_BYTES:])
+            self.checkpoint_entry = stored
             self.raise_barrier(self.checkpoint.cut_us)
             if self.shown_checkpoint is None:
                 return
         before = self.fields.get(slot)
         if before is not None:
             self._count(before, -1)
-        self.fields[slot] = held
-        self._count(held, 1)
-        self._changed(slot, before, held)
+        self.fields[slot] = stored
+        self._count(stored, 1)
+        self._changed(slot, before, stored)
 
     def remove(self, slot: bytes) -> StoredEntry:
         """Remove a field, and return its entry."""
         if self.wear is not None:
             self.wear.note_removed(slot)
-        if is_checkpoint_slot(slot) and (held := self.checkpoint_held) is not None:
-            self.checkpoint = self.checkpoint_held = None
+        if is_checkpoint_slot(slot) and (stored := self.checkpoint_entry) is not None:
+            self.checkpoint = self.checkpoint_entry = None
             if slot not in self.fields:
-                return held
-        held = self.fields.pop(slot)
-        self._count(held, -1)
+                return stored
+        stored = self.fields.pop(slot)
+        self._count(stored, -1)
         # The field's stamp must not be promised again.
-        self.raise_barrier(held.time_us)
-        self._changed(slot, held, None)
-        return held
+        self.raise_barrier(stored.time_us)
+        self._changed(slot, stored, None)
+        return stored
 
     def shrink(self) -> None:
         """Free the room of many removed fields. A dict keeps it otherwise, and each pass over it stays slow."""
@@ -243,14 +245,14 @@ class Key:
         if is_flat(len(self.fields)):
             self._drop_buckets()
 
-    def _count(self, held: StoredEntry, sign: int) -> None:
-        self.size += sign * held.size
-        is_revoked = held.header[WRITER_AT] in self.revoked
+    def _count(self, stored: StoredEntry, sign: int) -> None:
+        self.size += sign * stored.size
+        is_revoked = stored.header[WRITER_AT] in self.revoked
         self.revoked_count += sign * is_revoked
-        if is_revoked or held.header[KIND_AT] == DELETE:
+        if is_revoked or stored.header[KIND_AT] == DELETE:
             self.removed_count += sign
-            self.removed_size += sign * held.size
-        self.expiring_count += sign * (not is_revoked and held.header[EXPIRY_AT] != NO_EXPIRY)
+            self.removed_size += sign * stored.size
+        self.expiring_count += sign * (not is_revoked and stored.header[EXPIRY_AT] != NO_EXPIRY)
 
     def _changed(self, slot: bytes, before: StoredEntry | None, after: StoredEntry | None) -> None:
         self._digest = b""
@@ -273,8 +275,8 @@ class Key:
         """Return the buckets. A small key has them only on demand."""
         if self._buckets is None:
             self._buckets = defaultdict(Bucket)
-            for slot, held in self.fields.items():
-                self._buckets[bucket_of(slot)].add(slot, self.one_as_read(held.header), held.digest)
+            for slot, stored in self.fields.items():
+                self._buckets[bucket_of(slot)].add(slot, self.one_as_read(stored.header), stored.digest)
             self._known, self.counts, self.expiries = {}, {}, {}
             self._dirty = dict.fromkeys(self._buckets)
         return self._buckets
@@ -300,15 +302,15 @@ class Key:
         if not self._digest:
             if is_flat(len(self.fields)):
                 self._drop_buckets()
-                self._digest = digest_of_key(self.base.digest, {s: held.digest for s, held in self.fields.items()})
+                self._digest = digest_of_key(self.base.digest, {s: stored.digest for s, stored in self.fields.items()})
             else:
                 self._digest = digest_of_buckets(self.base.digest, self.buckets())
         return self._digest
 
     def digest_of(self, slot: bytes) -> bytes:
         """Return the digest that a read of one field reports."""
-        held = self.fields.get(slot)
-        return digest_of_field(self.base.digest, ABSENT_DIGEST if held is None else held.digest)
+        stored = self.fields.get(slot)
+        return digest_of_field(self.base.digest, ABSENT_DIGEST if stored is None else stored.digest)
 
     def in_bucket(self, number: int) -> dict[bytes, bytes]:
         """Return the digests of the fields in one bucket, by slot."""
@@ -335,9 +337,9 @@ def value_of_range(key: Key, here: Range, value_of: Callable[[StoredEntry], byte
         count, sums = _sums_at(key, here)
         return count.to_bytes(4, "big") + sums
     fields = [key.fields[slot] for number in here.buckets for slot in key.in_bucket(number)]
-    if sum([held.size for held in fields]) > bytes_max:
+    if sum([stored.size for stored in fields]) > bytes_max:
         return b""
-    return pack((held.header, value_of(held)) for held in fields)
+    return pack((stored.header, value_of(stored)) for stored in fields)
 
 
 def _sums_at(key: Key, here: Range) -> tuple[int, bytes]:

@@ -1,6 +1,8 @@
-"""Computes and applies the checkpoint of a large set or map in pieces (§6, checkpoints, rule 12).
+"""Compacts a large set or map in small steps, so that the node can answer requests in between.
 
-The key may change between two pieces. node/handlers/fields/checkpoints.py has the rules.
+Compaction uses a *checkpoint*: a summary of the members that were live at a past time. `CheckpointDraft` computes the
+summary, and `Sweep` finds the entries that it makes unnecessary. The key may change between two steps.
+node/handlers/fields/checkpoints.py has the rules (§6, checkpoints, rule 12).
 """
 
 from __future__ import annotations
@@ -64,8 +66,8 @@ class CheckpointDraft:
     def step(self) -> bool:
         """Do one piece of the work. Return whether `result` is ready."""
         if self._fields:
-            for held in take_piece(self._fields):
-                self.add(held.header)
+            for stored in take_piece(self._fields):
+                self.add(stored.header)
         elif self._past:
             for raw in take_piece(self._past):
                 if self._before is None or not self._kind.is_void(self._before, raw):
@@ -106,8 +108,8 @@ class Sweep:
         void, work = list[bytes](), 0
         while self.slots and work < PIECE_FIELDS:
             work += 1
-            held = fields.get(slot := self.slots.pop())
-            is_unlisted = held is not None and kind.item_of(held.header, checkpoint.cut_us)[0] not in self._listed
+            stored = fields.get(slot := self.slots.pop())
+            is_unlisted = stored is not None and kind.item_of(stored.header, checkpoint.cut_us)[0] not in self._listed
             if is_unlisted and kind.is_void(checkpoint, fields[slot].header):
                 void.append(slot)
                 work += _DROP_WORK

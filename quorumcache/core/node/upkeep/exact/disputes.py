@@ -1,8 +1,9 @@
-"""Settles exact slots that are empty at some nodes, whose floors are above the entry of others (§17).
+"""Settles a compare-and-set key that some nodes have, while others lack it and refuse its entry as too old.
 
-The entry may be obsolete, or the empty nodes may have missed it. One peer cannot tell which, so the node asks its whole
-group. Depending on the answers, it drops its entry, takes the others' entry below its floor, or ends its doubt.
-node/handlers/exact/fences.py has the peers' side.
+The key may have been deleted long ago, or the other nodes may have missed the write. One peer cannot tell which, so the
+node asks all replicas. Depending on the answers, it drops its entry, or takes the others' entry despite its age. A
+recovering node may also learn that it can vote on the key again. node/handlers/exact/fences.py has the peers' side
+(§17).
 """
 
 from __future__ import annotations
@@ -116,14 +117,14 @@ class Disputes(Question):
 
     def _drop_if_obsolete(self, slot: bytes, answers: list[m.SlotFence], now_us: int) -> None:
         slots, instances = self.node.slots, self._instances
-        held = slots.current[slot]
-        if held.time_us > max(obsolete_until_us(answers, self._f), instances.ended_us(slot, now_us)):
-            if held.time_us > refused_until_us(answers, self._f):
+        stored = slots.current[slot]
+        if stored.time_us > max(obsolete_until_us(answers, self._f), instances.ended_us(slot, now_us)):
+            if stored.time_us > refused_until_us(answers, self._f):
                 return
-            instances.note_split(slot, held.digest)
-            if instances.given_up.get(slot) != held.digest:
+            instances.note_split(slot, stored.digest)
+            if instances.given_up.get(slot) != stored.digest:
                 return  # A liar and a node that missed the entry would give the same answers.
-        if is_live := instances.ended_at_us(held.header) > now_us:
+        if is_live := instances.ended_at_us(stored.header) > now_us:
             slots.note_exact_lack(now_us)  # It lacks the deletion.
         is_due = instances.due_us(slot) < now_us and instances.has_caught_up(slot, now_us)
         keeps_all = slots.frozen or slots.shard(slot).recovering

@@ -1,7 +1,8 @@
-"""Takes a missed exact entry below the floor, although peers have locked a successor (§17, obsolete entries, rule 6).
+"""Fetches an old compare-and-set entry that this node has missed, while its peers are in the middle of replacing it.
 
-The successor may be decided, so the node takes its lock too. Only an `ExactReport` shows locks. A page of it is large,
-so the node asks about few slots.
+A peer that has accepted (*locked*) a replacement does not vouch for its entry in the usual way (disputes.py). The
+replacement may already be decided, so the node takes the lock together with the entry. Only an `ExactReport` shows
+locks. A page of it is large, so the node asks about few keys (§17, obsolete entries, rule 6).
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.records import Instance
 from quorumcache.core.node.upkeep.adoption import is_vouched_lock
 from quorumcache.core.node.upkeep.question import Question
-from quorumcache.core.node.upkeep.received_entries import check_entry, held_of
+from quorumcache.core.node.upkeep.received_entries import as_stored, check_entry
 from quorumcache.core.proofs.lineage import successor_of
 from quorumcache.core.types.revoked import is_dropped
 
@@ -39,7 +40,7 @@ def take_below_floor(node: Node, header: Header, entry: Entry, lock: m.Locked | 
         return
     node.slots.note_exact_lack(now_us)  # Room may be short, and the queue may have refused further slots.
     has_room = lock is None or instances.make_room(slot, now_us, lock)
-    if has_room and exact.put_entry(node, instances, header, held_of(node, header, entry), now_us):
+    if has_room and exact.put_entry(node, instances, header, as_stored(node, header, entry), now_us):
         instances.settled_count += 1
         node.slots.note_exact_repair(now_us)
         if lock is not None:

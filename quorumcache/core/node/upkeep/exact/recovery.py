@@ -1,8 +1,9 @@
-"""Recovers the entries and locks of exact namespaces, so that a node can vote again (§17).
+"""Rebuilds a node's compare-and-set entries and locks from its peers, so that it can safely vote on writes again.
 
-A node that lost its state first waits until every ballot older than its start has expired. It then asks its group,
-shard by shard. A node that joined asks the previous epoch's group at once. Both stay silent in a shard until q other
-nodes have reported. Administrators can end the wait by accepting a loss (docs/operate/lost-memory.md).
+A node that lost its state could contradict its earlier votes. So it first waits until every attempt older than its
+start has expired, and then asks the other replicas, one partition (*shard*) after another. A node that has just joined
+asks the previous replicas at once. Neither votes in a shard until a quorum of other nodes has reported. Administrators
+can end the wait by accepting a loss (docs/operate/lost-memory.md; §17).
 """
 
 from __future__ import annotations
@@ -248,10 +249,10 @@ class ExactRecovery(ReportCollector[_PeerReport, m.ExactReportReply]):
         if best is not None:
             header, entry = best
             batch = node.verifier.batch_of(entry)
-            held = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
-            if not node.slots.store_reported(slot, held, now_us):
+            stored = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
+            if not node.slots.store_reported(slot, stored, now_us):
                 return False
-            instances.stored(slot, header.stamp, held.ballot)
+            instances.stored(slot, header.stamp, stored.ballot)
             self.recovered_count += 1
         own = instances.get(slot)  # A node that restarts with doubtful slots recovers whole shards, but has its locks.
         if lock is not None and lock[1].ballot > own.lock_ballot:

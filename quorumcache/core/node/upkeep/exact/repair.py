@@ -1,7 +1,9 @@
-"""The part of anti-entropy that concerns exact namespaces (§17, obsolete entries).
+"""Extends the background comparison between nodes (*anti-entropy*) to keys that are written by compare-and-set.
 
-It watches the rounds of `AntiEntropy`, records each finished shard as a comparison, and passes slots that the commit
-rules cannot repair to `Disputes`. It also pings all peers, so that the node knows when it is isolated.
+Copying the newer entry is not enough for these keys, because nodes soon forget deletions. So this module follows the
+rounds of `AntiEntropy`, and records how far each peer agrees with this node. It passes keys that an ordinary commit
+cannot repair to `Disputes`. It also pings all peers, so that the node notices a network partition (§17, obsolete
+entries).
 """
 
 from __future__ import annotations
@@ -141,11 +143,12 @@ class ExactRepair:
         for item in reply.items:
             if not instances.of(item.slot):
                 continue
-            if (held := current.get(item.slot)) is not None:
+            if (stored := current.get(item.slot)) is not None:
                 shared.add(item.slot)
-                if not held.time_us < item.time_us < instances.get(item.slot).open_from_us:  # The lock may keep it out.
-                    self._compare(number, held, item.time_us)
-                if held.time_us <= instances.ended_us(item.slot, self._round_us):
+                # The lock may keep it out.
+                if not stored.time_us < item.time_us < instances.get(item.slot).open_from_us:
+                    self._compare(number, stored, item.time_us)
+                if stored.time_us <= instances.ended_us(item.slot, self._round_us):
                     self._node.suspects.add("dispute", item.slot, self._peer)
                 continue
             instances.comparisons.only_at_peer(number, self._peer, item.slot)
@@ -162,11 +165,11 @@ class ExactRepair:
             if slot not in shared and instances.of(slot) and current[slot].time_us <= old_us:
                 self._node.suspects.add("dispute", slot, self._peer)
 
-    def _compare(self, shard: int, held: StoredEntry, listed_us: int) -> None:
+    def _compare(self, shard: int, stored: StoredEntry, listed_us: int) -> None:
         """End the agreement before the peer's later entry, or before a deletion or expiry that the peer has missed."""
-        peer_lacks_end = listed_us < held.time_us and self._node.slots.will_reap(held.header)
-        if listed_us > held.time_us or peer_lacks_end:
-            self._differ(shard, header_slot(held.header), max(listed_us, held.time_us))
+        peer_lacks_end = listed_us < stored.time_us and self._node.slots.will_reap(stored.header)
+        if listed_us > stored.time_us or peer_lacks_end:
+            self._differ(shard, header_slot(stored.header), max(listed_us, stored.time_us))
 
     def _differ(self, shard: int, slot: bytes, time_us: int) -> None:
         is_at_quota = self._instances.is_at_quota(self._node.slots.memory.pool_of(slot), self._round_us)

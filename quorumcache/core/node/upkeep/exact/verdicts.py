@@ -1,4 +1,9 @@
-"""Decides which entry and lock the reports of peers prove for an exact slot (§17, start). It changes nothing."""
+"""Decides which state a recovering node may adopt for a compare-and-set key, if its peers report different ones.
+
+Peers may lag, lie, or have forgotten a deletion. From their reports, this module picks the entry and the accepted
+replacement (*lock*) that are safe to store. If a peer may know something newer, the key stays *doubtful*, and the node
+does not vote on it. The functions change nothing: upkeep/exact/recovery.py applies the result (§17, start).
+"""
 
 from __future__ import annotations
 

@@ -105,9 +105,9 @@ def test_entries_locked_together_get_their_own_certificates() -> None:
     verifier = cluster.client(None).core.verifier
     for i in range(FEW):
         for node in cluster.nodes.values():
-            held = node.slots.current[lock_slot(f"k{i}")]
-            assert verifier.check_entry(held.entry()).slot == lock_slot(f"k{i}")
-            assert held.salted[16:] == b"%d" % i
+            stored = node.slots.current[lock_slot(f"k{i}")]
+            assert verifier.check_entry(stored.entry()).slot == lock_slot(f"k{i}")
+            assert stored.salted[16:] == b"%d" % i
 
 
 def commit_all(cluster: Cluster, proposals: list[Hand], ballots: list[bytes]) -> m.CommitAll:
@@ -132,10 +132,10 @@ def test_entries_that_share_a_batch_keep_their_own_writer_and_ballot(count: int)
     assert isinstance(reply, m.CommitReply)
     assert reply.codes == bytes(count)
     for each, ballot in zip(proposals, ballots, strict=True):
-        held = slots.current[header_slot(each.header)]
-        assert Verifier(verify, [configuration]).check_entry(held.entry()).writer == each.writer
-        assert held.ballot == held.entry().certificate.ballot == ballot
-    assert len({held.batch for held in slots.current.values()}) == 1
+        stored = slots.current[header_slot(each.header)]
+        assert Verifier(verify, [configuration]).check_entry(stored.entry()).writer == each.writer
+        assert stored.ballot == stored.entry().certificate.ballot == ballot
+    assert len({stored.batch for stored in slots.current.values()}) == 1
 
 
 def test_a_commit_that_names_a_slot_twice_is_rejected() -> None:
@@ -155,7 +155,7 @@ def test_entries_that_share_a_batch_leave_room_to_be_changed_one_by_one(change: 
     for i in range(32):
         ask(client, put(b"v"), f"k{i}")
     client.run()
-    assert len({held.batch for _, held in slots}) == 1
+    assert len({stored.batch for _, stored in slots}) == 1
     for i in range(32):
         before_bytes, token = slots.memory.bytes_used, ask(client, change, f"k{i}")
         client.run()
@@ -172,8 +172,8 @@ def test_the_common_certificate_of_a_shared_batch_proves_nothing() -> None:
     for i in range(FEW):
         ask(client, put(b"v"), f"k{i}")
     client.run()
-    held = cluster.nodes[0].slots.current[lock_slot("k0")]
-    entry = Entry(held.header, held.salted, held.batch.certificate, 0, b"")
+    stored = cluster.nodes[0].slots.current[lock_slot("k0")]
+    entry = Entry(stored.header, stored.salted, stored.batch.certificate, 0, b"")
     with pytest.raises(Malformed):
         Verifier(verify, [cluster.configuration]).check_entry(entry)
 

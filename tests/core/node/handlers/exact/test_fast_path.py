@@ -14,7 +14,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config.parts import Limits
 from quorumcache.core.messages.turns import FOR_CHANGE
 from quorumcache.core.model import DELETE, Grant, header_slot
-from quorumcache.core.node.handlers.exact import fast_path as exact_bulk
+from quorumcache.core.node.handlers.exact import fast_path
 from quorumcache.core.node.handlers.exact.rules import instances_of
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
@@ -44,8 +44,8 @@ def node_of(seed: int) -> Node:
 
 
 def hand_of(draw: random.Random, node: Node, key: str, name: str, now_us: int) -> Hand:
-    held = node.slots.current.get(lock_slot(key))
-    after = held.header if held and draw.random() < 0.95 else b""
+    stored = node.slots.current.get(lock_slot(key))
+    after = stored.header if stored and draw.random() < 0.95 else b""
     at_us = now_us + draw.choice([0] * 40 + [-3000, -3000, 500, -6_000_000, 1_500_000])
     usual: dict[str, Any] = {"value": bytes(draw.randrange(100))}
     content = draw.choice([usual] * 5 + [{"value": b"", "kind": DELETE}, {"expires_at_us": now_us + 5000}])
@@ -85,10 +85,10 @@ def state_after(node: Node, request: m.Request, trouble: int, now_us: int) -> li
         slots.bury(now_us, 10)
     return [
         node.handle(request, now_us, key_of("w2").public if trouble == 7 else None),
-        (instances.items(), instances.turns._lines, some, journal.instances),
-        ({slot: held and held.digest for slot, held in journal.entries.items()}, len(journal.released)),
-        [(held.entry(), held.path, held.batch.held_count) for held in slots.current.values()],
-        (slots.shards[0].sum, list(slots.shards[0].slots), list(slots._reap), list(slots.graveyard.waiting)),
+        (instances.items(), instances.turns._queues, some, journal.instances),
+        ({slot: stored and stored.digest for slot, stored in journal.entries.items()}, len(journal.released)),
+        [(stored.entry(), stored.path, stored.batch.held_count) for stored in slots.current.values()],
+        (slots.shards[0].sum, list(slots.shards[0].slots), list(slots._reap), list(slots.tombstone_batches.waiting)),
         (slots.feed.since(slots.feed.tail), slots.feed.slots_head, slots.values and slots.values.stored_bytes),
         (slots.memory.bytes_used, slots.memory.promises_bytes, slots.memory.pools[0].exact_bytes),
     ]
@@ -103,7 +103,7 @@ def test_the_fast_path_does_what_the_rules_do(count: int, monkeypatch: pytest.Mo
         return is_taken
 
     for name in ("vote", "lock", "store"):
-        monkeypatch.setattr(exact_bulk, name, partial(only_if_quick, getattr(exact_bulk, name)))
+        monkeypatch.setattr(fast_path, name, partial(only_if_quick, getattr(fast_path, name)))
     for seed in range(count):
         draw, quick, careful = random.Random(seed), node_of(seed), node_of(seed)
         for now_us in range(START_US, START_US + 12_000, 1000):

@@ -17,7 +17,7 @@ from tests.support.fields import base_slot, cluster_of, put, remove, slot_at, va
 from tests.support.steps import S, finish
 
 
-class Worn:
+class WastefulKey:
     """A set with the member "stays" and 16 tombstones, or a counter with 16 fields of 1 that have no lease."""
 
     def __init__(self, kind, f=1):
@@ -74,20 +74,20 @@ class Worn:
 
 @pytest.mark.parametrize("f", [0, 1, 2])
 def test_q_nodes_make_a_checkpoint(f):
-    worn = Worn("set", f)
-    worn.send(worn.propose(0, range(1, 2 * f + 1)), 0)
-    assert (len(worn.key(0).fields), worn.value()) == (1, {b"stays"})
+    case = WastefulKey("set", f)
+    case.send(case.propose(0, range(1, 2 * f + 1)), 0)
+    assert (len(case.key(0).fields), case.value()) == (1, {b"stays"})
 
 
 def test_a_proposer_gets_few_checkpoints_without_waste():
-    worn = Worn("set")
+    case = WastefulKey("set")
 
     def is_granted(proposer, name, after_us=20 * S):
-        finish(worn.client, put(worn.client, "set", b"member", key=name))
-        worn.base, slots = base_slot("set", name), worn.cluster.nodes[proposer].slots
-        slots.worn.clear()
-        slots.follow_wear(worn.base).is_unsure = True
-        return worn.propose(proposer, [0, 1], after_us) is not None
+        finish(case.client, put(case.client, "set", b"member", key=name))
+        case.base, slots = base_slot("set", name), case.cluster.nodes[proposer].slots
+        slots.tracked_keys.clear()
+        slots.follow_wear(case.base).is_unsure = True
+        return case.propose(proposer, [0, 1], after_us) is not None
 
     assert [is_granted(3, f"k{number}") for number in range(NEEDLESS_MAX + 1)] == [True] * NEEDLESS_MAX + [False]
     assert is_granted(2, "of another proposer")
@@ -95,112 +95,112 @@ def test_a_proposer_gets_few_checkpoints_without_waste():
 
 
 def test_a_node_refuses_a_checkpoint_that_lacks_an_acknowledged_field():
-    worn = Worn("counter")
-    worn.without(3, worn.count(99, 5))
-    assert worn.propose(3, [0, 1, 2]) is None
+    case = WastefulKey("counter")
+    case.without(3, case.count(99, 5))
+    assert case.propose(3, [0, 1, 2]) is None
 
 
 def test_an_unfinished_overwrite_does_not_make_its_field_void():
-    worn = Worn("set")
-    worn.cluster.now_us += 20 * S
-    put(worn.client, "set", b"stays")
-    worn.send(worn.withheld(), 0, 1, 3)
-    worn.send(worn.propose(3, [0, 1], 0), 2)
-    assert list(worn.key(2).fields) == [slot_at("set", b"stays")]
+    case = WastefulKey("set")
+    case.cluster.now_us += 20 * S
+    put(case.client, "set", b"stays")
+    case.send(case.withheld(), 0, 1, 3)
+    case.send(case.propose(3, [0, 1], 0), 2)
+    assert list(case.key(2).fields) == [slot_at("set", b"stays")]
 
 
 def test_a_removed_member_does_not_return_from_a_node_that_lags():
-    worn = Worn("set")
-    stale = commit_of(1, worn.cluster.configuration.digest, worn.key(0).fields[slot_at("set", b"stays")].entry())
-    worn.without(2, remove(worn.client, "set", b"stays"))
-    worn.send(worn.propose(3, [0, 1]), 0)
-    assert worn.send(stale, 0, 1) == [m.REVOKED, m.OTHER]
-    assert worn.value(down=[1]) == set()
+    case = WastefulKey("set")
+    stale = commit_of(1, case.cluster.configuration.digest, case.key(0).fields[slot_at("set", b"stays")].entry())
+    case.without(2, remove(case.client, "set", b"stays"))
+    case.send(case.propose(3, [0, 1]), 0)
+    assert case.send(stale, 0, 1) == [m.REVOKED, m.OTHER]
+    assert case.value(down=[1]) == set()
 
 
-def put_briefly(worn, name, value=b""):
-    worn.client.core.write(slot_at(worn.kind, name), PUT, value, worn.cluster.now_us + 2 * S, token := object())
+def put_briefly(case, name, value=b""):
+    case.client.core.write(slot_at(case.kind, name), PUT, value, case.cluster.now_us + 2 * S, token := object())
     return token
 
 
 def test_an_older_entry_does_not_return_after_its_successor_has_expired():
-    worn = Worn("set")
-    older = commit_of(1, worn.cluster.configuration.digest, worn.key(0).fields[slot_at("set", b"stays")].entry())
-    worn.without(2, put_briefly(worn, b"stays"))
-    worn.send(worn.propose(3, [0, 1]), 0)
-    assert (worn.send(older, 0, 1), worn.key(0).fields) == ([m.REVOKED, m.OTHER], {})
-    assert worn.value(down=[1]) == set()
+    case = WastefulKey("set")
+    older = commit_of(1, case.cluster.configuration.digest, case.key(0).fields[slot_at("set", b"stays")].entry())
+    case.without(2, put_briefly(case, b"stays"))
+    case.send(case.propose(3, [0, 1]), 0)
+    assert (case.send(older, 0, 1), case.key(0).fields) == ([m.REVOKED, m.OTHER], {})
+    assert case.value(down=[1]) == set()
 
 
 def test_a_late_expired_member_is_confirmed_like_a_tombstone():
-    worn = Worn("set")
-    put_briefly(worn, b"late")
-    late = worn.withheld()
-    worn.send(worn.propose(3, [0, 1]), 0)
-    assert (worn.send(late, 0, 1), worn.key(1).is_unsure) == ([m.OK, m.OK], False)
+    case = WastefulKey("set")
+    put_briefly(case, b"late")
+    late = case.withheld()
+    case.send(case.propose(3, [0, 1]), 0)
+    assert (case.send(late, 0, 1), case.key(1).is_unsure) == ([m.OK, m.OK], False)
 
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_no_read_shows_a_late_write_that_a_held_back_checkpoint_would_undo(restarts):
-    worn = Worn("counter")
-    worn.count(0, 101)
-    late, held = worn.withheld(), worn.propose(3, [0, 1])
-    worn.cluster.now_us += 3600 * S
-    for node in worn.cluster.nodes.values():
-        node.tick(worn.cluster.now_us)
+    case = WastefulKey("counter")
+    case.count(0, 101)
+    late, held = case.withheld(), case.propose(3, [0, 1])
+    case.cluster.now_us += 3600 * S
+    for node in case.cluster.nodes.values():
+        node.tick(case.cluster.now_us)
         if restarts:
-            node.slots.keys[worn.base].wear = None
-            node.slots.resume(worn.cluster.now_us)
-    assert m.OK not in worn.send(late, 0, 1)
-    worn.send(late, 2, 3)
-    worn.client.core.read(worn.base, token := object())
-    assert not hasattr(finish(worn.client, token), "fields")
-    worn.send(worn.propose(0, [1, 2]), 0, 1, 2)
-    worn.send(held, 0, 1, 2, 3)
-    assert worn.value() == 116
+            node.slots.keys[case.base].wear = None
+            node.slots.resume(case.cluster.now_us)
+    assert m.OK not in case.send(late, 0, 1)
+    case.send(late, 2, 3)
+    case.client.core.read(case.base, token := object())
+    assert not hasattr(finish(case.client, token), "fields")
+    case.send(case.propose(0, [1, 2]), 0, 1, 2)
+    case.send(held, 0, 1, 2, 3)
+    assert case.value() == 116
 
 
 @pytest.mark.parametrize("outline_bytes", [m.OUTLINE_BYTES_MAX, 100])
 def test_a_reader_does_not_add_a_checkpoint_to_the_fields_that_it_replaces(monkeypatch, outline_bytes):
     monkeypatch.setattr(m, "OUTLINE_BYTES_MAX", outline_bytes)
-    worn = Worn("counter")
-    worn.send(worn.propose(3, [0, 1]), 0)
-    assert worn.value(down=[3]) == 16
+    case = WastefulKey("counter")
+    case.send(case.propose(3, [0, 1]), 0)
+    assert case.value(down=[3]) == 16
 
 
 def test_a_field_without_a_lease_cannot_go_on_after_its_checkpoint():
-    worn = Worn("counter")
-    worn.send(worn.propose(0, [1, 2]), 0, 1, 2, 3)
-    assert finish(worn.client, worn.count(0, 2)).kind == NO_PERMISSION
-    assert isinstance(finish(worn.client, worn.count(99, 1)), Written)
-    assert worn.value() == 17
+    case = WastefulKey("counter")
+    case.send(case.propose(0, [1, 2]), 0, 1, 2, 3)
+    assert finish(case.client, case.count(0, 2)).kind == NO_PERMISSION
+    assert isinstance(finish(case.client, case.count(99, 1)), Written)
+    assert case.value() == 17
 
 
 def test_nodes_leave_small_keys_alone_while_earlier_versions_are_connected():
-    worn = Worn("counter")
-    worn.cluster.nodes[0].has_outdated_sessions = True
-    assert worn.propose(0, [1, 2]) is None
+    case = WastefulKey("counter")
+    case.cluster.nodes[0].has_outdated_sessions = True
+    assert case.propose(0, [1, 2]) is None
 
 
 def test_neither_old_clients_nor_a_full_table_of_promises_keep_nodes_unsure():
-    worn = Worn("counter")
-    worn.propose(3, [0, 1, 2])
-    for node in worn.cluster.nodes.values():
+    case = WastefulKey("counter")
+    case.propose(3, [0, 1, 2])
+    for node in case.cluster.nodes.values():
         node.has_outdated_sessions = True
-        node.slots.resume(worn.cluster.now_us)
-    finish(worn.client, worn.count(99, 1))
-    for node in worn.cluster.nodes.values():
+        node.slots.resume(case.cluster.now_us)
+    finish(case.client, case.count(99, 1))
+    for node in case.cluster.nodes.values():
         node.slots.promises_max = 1
-    worn.send(worn.propose(0, [1, 2], 0), 0, 1, 2)
-    assert worn.value() == 16
+    case.send(case.propose(0, [1, 2], 0), 0, 1, 2)
+    assert case.value() == 16
 
 
 def test_a_full_node_takes_the_checkpoint_that_frees_room():
-    worn = Worn("set")
-    commit, memory = worn.propose(0, [1, 2]), worn.cluster.nodes[1].slots.memory
+    case = WastefulKey("set")
+    commit, memory = case.propose(0, [1, 2]), case.cluster.nodes[1].slots.memory
     memory.bytes_max = memory.bytes_used + 500
-    worn.send(commit, 1)
-    assert len(worn.key(1).fields) == 1
+    case.send(commit, 1)
+    assert len(case.key(1).fields) == 1
 
 
 def test_an_orphaned_checkpoint_of_siblings_is_judged_by_its_own_form():
@@ -214,22 +214,22 @@ def test_an_orphaned_checkpoint_of_siblings_is_judged_by_its_own_form():
 
 
 def test_a_writer_cannot_propose_a_checkpoint():
-    worn = Worn("set")
-    worn.client.core.write(checkpoint_slot(worn.base), PUT, bytes(8), 0, token := object())
-    assert finish(worn.client, token).kind == NO_PERMISSION
+    case = WastefulKey("set")
+    case.client.core.write(checkpoint_slot(case.base), PUT, bytes(8), 0, token := object())
+    assert finish(case.client, token).kind == NO_PERMISSION
 
 
 def test_a_checkpoint_names_the_writers_of_its_totals():
-    worn = Worn("counter")
-    item = worn.propose(0, [1, 2]).bundles[0].items[0]
-    assert writers_of(item.header, item.salted) == [worn.client.core.writer]
+    case = WastefulKey("counter")
+    item = case.propose(0, [1, 2]).bundles[0].items[0]
+    assert writers_of(item.header, item.salted) == [case.client.core.writer]
 
 
 @pytest.mark.parametrize("kind", ["set", "counter"])
 def test_a_recovery_takes_the_checkpoint_and_no_void_entry(kind):
-    worn = Worn(kind)
-    cluster = worn.cluster
-    worn.send(worn.propose(0, [1, 2]), 0)
+    case = WastefulKey(kind)
+    cluster = case.cluster
+    case.send(case.propose(0, [1, 2]), 0)
     recovery = Recovery(cluster.start(2), cluster.now_us, first_id=0)
     while not recovery.finished:
         cluster.now_us = max(cluster.now_us, recovery.deadline_us)
@@ -238,14 +238,22 @@ def test_a_recovery_takes_the_checkpoint_and_no_void_entry(kind):
             peers, request = recovery.outbox.pop()
             for peer in peers:
                 recovery.receive(peer, cluster.answer(peer, request), cluster.now_us)
-    assert worn.key(2).entries().keys() == worn.key(0).entries().keys()
+    assert case.key(2).entries().keys() == case.key(0).entries().keys()
 
 
 @pytest.mark.parametrize(
     ("rule", "bug", "test"),
     [
-        ("store.wear.Rounds.spend_needless", lambda *_: True, test_a_proposer_gets_few_checkpoints_without_waste),
-        ("store.wear.Wear.note_replaced", lambda *_: None, test_an_unfinished_overwrite_does_not_make_its_field_void),
+        (
+            "store.fields.checkpoint_state.Rounds.spend_needless",
+            lambda *_: True,
+            test_a_proposer_gets_few_checkpoints_without_waste,
+        ),
+        (
+            "store.fields.checkpoint_state.CheckpointState.note_replaced",
+            lambda *_: None,
+            test_an_unfinished_overwrite_does_not_make_its_field_void,
+        ),
         (
             "upkeep.entry_verdicts._without_void",
             lambda _, x: x,

@@ -1,4 +1,4 @@
-"""Packed exact entries and graves take little memory, and change no answer of a node (§17, "Room")."""
+"""Packed exact entries and tombstone batches take little memory, and change no answer of a node (§17, "Room")."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from quorumcache.core.client.outcome import Decided
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE, Entry
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.exact.tombstone_batch import BatchedTombstone, graves_of
+from quorumcache.core.node.store.exact.tombstone_batch import BatchedTombstone, tombstone_batches_of
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.records import Proofs, StoredEntry
 from quorumcache.core.node.store.slots import Slots
@@ -40,11 +40,11 @@ def change(client: Client, changer: Changer, numbers: Iterable[int]) -> None:
 
 
 def entries_of(node: Node) -> dict[bytes, Entry]:
-    return {slot: held.entry() for slot, held in node.slots.current.items()}
+    return {slot: stored.entry() for slot, stored in node.slots.current.items()}
 
 
-def buried_count(slots: Slots) -> int:
-    return sum(isinstance(held, BatchedTombstone) for held in slots.current.values())
+def batched_count(slots: Slots) -> int:
+    return sum(isinstance(stored, BatchedTombstone) for stored in slots.current.values())
 
 
 def tick(cluster: Cluster, by_us: int = 0) -> None:
@@ -65,7 +65,7 @@ def test_some_leaves_and_their_siblings_give_the_same_paths(count: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_grave_gives_back_each_tombstone_as_it_came(seed: int) -> None:
+def test_a_tombstone_batch_gives_back_each_tombstone_as_it_came(seed: int) -> None:
     """The batch has other writes between its tombstones, and their lines have any length."""
     draw, client = random.Random(seed), new_client()
     cluster, count = client.cluster, draw.randint(12, 64)
@@ -76,31 +76,31 @@ def test_a_grave_gives_back_each_tombstone_as_it_came(seed: int) -> None:
     for number in range(count):
         ask(client, (lambda *_: Replacement(DELETE)) if number in deleted else put(b"w"), f"key:{number:012}")
     client.run()
-    before, held, bytes_before = entries_of(node), dict(node.slots.current), node.slots.memory.bytes_used
+    before, stored, bytes_before = entries_of(node), dict(node.slots.current), node.slots.memory.bytes_used
     tick(cluster)
-    assert buried_count(node.slots) == len(deleted)
+    assert batched_count(node.slots) == len(deleted)
     assert node.slots.memory.bytes_used < bytes_before
     assert entries_of(node) == before
     for slot, now in node.slots.current.items():
         for name in (*StoredEntry.__struct_fields__, "stamp", "time_us", "ballot", "size"):
-            assert getattr(now, name) == getattr(held[slot], name)
+            assert getattr(now, name) == getattr(stored[slot], name)
         Verifier(verify, [cluster.configuration]).check_entry(now.entry())
 
 
-def test_tombstones_whose_proofs_do_not_follow_from_their_headers_get_no_grave() -> None:
-    """An intent of an earlier epoch has another leaf. A grave would turn its neighbours' proofs into forgeries."""
+def test_tombstones_whose_proofs_do_not_follow_from_their_headers_get_no_batch() -> None:
+    """An intent of an earlier epoch has another leaf. Batching would turn its neighbours' proofs into forgeries."""
     client = new_client()
     change(client, lambda *_: Replacement(DELETE), range(4))
     tombstones = list(client.cluster.nodes[0].slots.current.items())
-    assert len(list(graves_of(tombstones))) == 1
-    held = tombstones[0][1]
-    proofs = Proofs.of(held.path or b"")
+    assert len(list(tombstone_batches_of(tombstones))) == 1
+    stored = tombstones[0][1]
+    proofs = Proofs.of(stored.path or b"")
     proofs.intent = proofs.intent[:68] + bytes(32) + proofs.intent[100:]
-    held.path = proofs.packed()
-    assert not list(graves_of(tombstones))
+    stored.path = proofs.packed()
+    assert not list(tombstone_batches_of(tombstones))
 
 
-def test_buried_tombstones_are_replaced_and_forgotten_like_others() -> None:
+def test_batched_tombstones_are_replaced_and_forgotten_like_others() -> None:
     client = new_client()
     cluster, slots = client.cluster, client.cluster.nodes[0].slots
     change(client, put(b"v"), range(40))
@@ -108,7 +108,7 @@ def test_buried_tombstones_are_replaced_and_forgotten_like_others() -> None:
     tick(cluster)
     change(client, put(b"again"), [7])
     tick(cluster, GAP_US + LIFE_US - 1_000_000)
-    assert buried_count(slots) == 39
+    assert batched_count(slots) == 39
     tick(cluster, 1_100_000)
     assert list(slots.current) == [lock_slot("key:000000000007")]
     assert slots.shards[0].floor_us == cluster.now_us - LIFE_US
@@ -117,27 +117,27 @@ def test_buried_tombstones_are_replaced_and_forgotten_like_others() -> None:
     )
 
 
-def test_a_tombstone_waits_for_its_row_and_returns_to_its_grave_if_storage_fails() -> None:
+def test_a_tombstone_waits_for_its_row_and_returns_to_its_batch_if_storage_fails() -> None:
     client = new_client()
     cluster, slots = client.cluster, client.cluster.nodes[0].slots
     journal = slots.journal = Journal()
     change(client, lambda *_: Replacement(DELETE), range(3))
     tick(cluster)
-    assert not buried_count(slots)
-    for row, held in enumerate(slots.current.values(), 1):
-        held.row = row
+    assert not batched_count(slots)
+    for row, stored in enumerate(slots.current.values(), 1):
+        stored.row = row
     journal.clear()
     tick(cluster)
     bytes_before = slots.memory.bytes_used
     change(client, put(b"v"), range(3))
     slots.undo(journal)
-    assert [held.row for held in slots.current.values()] == [1, 2, 3]
-    assert (buried_count(slots), slots.memory.bytes_used) == (3, bytes_before)
+    assert [stored.row for stored in slots.current.values()] == [1, 2, 3]
+    assert (batched_count(slots), slots.memory.bytes_used) == (3, bytes_before)
     tick(cluster, GAP_US + LIFE_US + 1_000_000)
     assert slots.memory.bytes_used == 0
 
 
-def test_graves_count_against_a_new_quota() -> None:
+def test_tombstone_batches_count_against_a_new_quota() -> None:
     client = new_client()
     change(client, put(b"v"), range(9))
     change(client, delete(), range(5))

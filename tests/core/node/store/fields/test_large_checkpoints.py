@@ -9,7 +9,7 @@ from quorumcache.core.model import DELETE, PUT, header_slot
 from quorumcache.core.node.handlers.fields import checkpoints
 from quorumcache.core.node.invariants import check_state
 from quorumcache.core.node.split_requests import cut
-from quorumcache.core.node.store.fields import large_checkpoints as large_keys
+from quorumcache.core.node.store.fields import large_checkpoints
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.upkeep import anti_entropy
 from quorumcache.core.node.upkeep.compaction import Compaction
@@ -28,7 +28,7 @@ PIECE = 8
 
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch):
-    monkeypatch.setattr(large_keys, "PIECE_FIELDS", PIECE)
+    monkeypatch.setattr(large_checkpoints, "PIECE_FIELDS", PIECE)
 
 
 class Large:
@@ -183,7 +183,7 @@ def test_the_server_splits_the_proposal_of_a_checkpoint():
 
 def test_buckets_follow_the_changes_of_their_key():
     key = Large().key(0)
-    digests = {header_slot(held.header): held.digest for held in key.fields.values()}
+    digests = {header_slot(stored.header): stored.digest for stored in key.fields.values()}
     assert key.digest() == digest_of_key(key.base.digest, digests)
     assert sum(key.counts.values()) == 40
     for number in key.buckets():

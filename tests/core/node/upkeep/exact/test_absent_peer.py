@@ -89,7 +89,7 @@ def test_kept_entries_take_only_their_share_of_a_full_cache_until_the_peer_retur
     group.down = set()
     group.live(60)
     assert not slots.memory.pools[0].exact_bytes
-    assert not group.instances(B).kept_ends.costs
+    assert not group.instances(B).retained_tombstones.costs
 
 
 def test_mutant_without_a_share_blocks_the_key(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,7 +121,7 @@ def test_kept_entries_do_not_use_up_the_limit_of_their_writer() -> None:
     assert 0 < len(group.nodes[B].slots.current) <= 2
 
 
-def test_tombstones_in_graves_count_as_the_absent_peer_would_get_them() -> None:
+def test_batched_tombstones_count_as_the_absent_peer_would_get_them() -> None:
     group, keys = Group(), [f"key {number}" for number in range(32)]
     group.down = {A}
     for change in (put(b"v"), delete()):
