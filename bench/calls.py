@@ -81,7 +81,7 @@ async def library_call(kind: str, signed: SignedConfiguration, seed: bytes, stac
 
 
 class _RedisPipeline(asyncio.Protocol):
-    """Sends `SET` without waiting for earlier replies. The commands of one turn of the event loop leave together."""
+    """Sends `SET` without waiting for earlier replies. The commands of one loop iteration leave together."""
 
     transport: asyncio.Transport
 

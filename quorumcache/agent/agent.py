@@ -106,7 +106,7 @@ class Agent:
         if cut_count := await drained(lambda: sum(session.owes_answers for session in self._sessions), op_time_s):
             _log.warning("the agent stops although %d worker(s) have not got or read all answers", cut_count)
         self._close_sessions()
-        await asyncio.sleep(0)  # Their places in lines are given up in the loop's next turn.
+        await asyncio.sleep(0)  # Their places in queues are given up in the next loop iteration.
 
     def _close_sessions(self) -> None:
         for session in list(self._sessions):

@@ -1,4 +1,10 @@
-"""Decides when a worker's operation may begin: workers take the window's places in turn, one at a time."""
+"""Keeps one busy worker process from starving the others that share its agent.
+
+The *agent* is one client that talks to the nodes for all worker processes of a machine. It limits its operations in
+flight, and that limit is its *window*. If the window is full, each worker's operations wait in a queue of their own,
+and free places go to the workers in rotation. To the nodes, all workers are the same client. So a key that keeps
+concurrent values side by side (*siblings*) gets only one write at a time (§6).
+"""
 
 from __future__ import annotations
 
@@ -59,7 +65,7 @@ _NOT_MADE = ReadEntry(b"")
 class RoundRobin:
     """The one `Waiter` in the agent's window. It refuses nothing, because each worker sends only its `share`."""
 
-    patience_s = math.inf
+    overload_wait_s = math.inf
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -91,7 +97,7 @@ class RoundRobin:
         """Let the backlog of `owner` go on."""
         was_done, self._owners[owner] = self.done(), None
         if was_done:
-            self._engine.window.line_up(self)
+            self._engine.window.enqueue(self)
 
     def done(self) -> bool:
         return not self._owners
@@ -143,12 +149,12 @@ class RoundRobin:
 class _Sibling:
     """The token of a sibling's write. The next one has to wait for its end, even if its worker has left."""
 
-    def __init__(self, rota: RoundRobin, job: WorkerJob) -> None:
-        self._rota, self._job = rota, job
+    def __init__(self, round_robin: RoundRobin, job: WorkerJob) -> None:
+        self._round_robin, self._job = round_robin, job
 
     def done(self) -> bool:
         return False
 
     def set_result(self, outcome: Outcome, /) -> None:
         self._job.set_result(outcome)
-        self._rota.next_sibling(self._job.sibling_of)
+        self._round_robin.next_sibling(self._job.sibling_of)

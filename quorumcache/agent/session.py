@@ -107,7 +107,7 @@ class WorkerSession(asyncio.Protocol):
             self._transport.resume_reading()
             if self._answers:
                 self._loop.call_soon(self._flush)
-            self.shared.rota.resume(self)
+            self.shared.round_robin.resume(self)
 
     def connection_lost(self, error: Exception | None) -> None:
         self._is_over = True
@@ -231,7 +231,7 @@ class WorkerSession(asyncio.Protocol):
             if isinstance(ordered := self._turns.in_order(request), Unchanged | Conflict):
                 return ordered
             job.request = ordered
-        shared.rota.add(job)
+        shared.round_robin.add(job)
         return None
 
     def _key_of_sibling(self, slot: bytes) -> bytes:
@@ -251,7 +251,7 @@ class WorkerSession(asyncio.Protocol):
             job.request = self._watch_of(message)
         else:
             job.request = r.AskChanges(FeedRelay(engine.configuration, message, partial(self._feed, -1)), now_us())
-            self.shared.rota.add(job)
+            self.shared.round_robin.add(job)
             return None
         engine.submit(job.request, job)
         engine.kick()
@@ -299,7 +299,7 @@ class WorkerSession(asyncio.Protocol):
             self._engine.submit(r.EndWait(job.request))
         elif (stamp_range := _range_of(job)) is not None:
             stamp_range.is_moving = False
-        self.shared.rota.remove(job)
+        self.shared.round_robin.remove(job)
         self.end_job(job, NOT_BEGUN if job.is_queued else _WITHDRAWN)
 
     # --- answers ---
@@ -342,7 +342,7 @@ class WorkerSession(asyncio.Protocol):
         if self._state_frame is not shared.state_frame:
             frames.append(shared.state_frame)
         self._epoch_frame, self._state_frame, self._version = shared.epoch_frame, shared.state_frame, shared.version
-        at_us, share = now_us(), shared.rota.share
+        at_us, share = now_us(), shared.round_robin.share
         has_fresh_beat = at_us - self._beat_us < _BEAT_US_MIN and share == self._share
         if frames or not answers or not has_fresh_beat:
             beat = w.Beat(engine.knowledge.cluster_us_at(at_us), share, engine.window.delay_s)

@@ -27,7 +27,7 @@ class Shared:
     def __init__(self, engine: Engine, keyring: Keyring | None, problem: Failed | None, events: Counter[str]) -> None:
         self.engine, self.problem, self.events = engine, problem, events
         self._keyring = keyring
-        self.rota = RoundRobin(engine)
+        self.round_robin = RoundRobin(engine)
         #: All connections together hold at most so many bytes. It only grows, until they are counted again.
         self.held_bytes = 0
         #: The tickets for work, by slot.

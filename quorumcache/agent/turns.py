@@ -78,7 +78,7 @@ class WorkerTurns:
             self.leave(name)
 
     def meets_others(self, slot: bytes) -> bool:
-        """Return whether the worker should line up before its next change of `slot`. A call tells it too."""
+        """Return whether the worker should queue before its next change of `slot`. A call tells it too."""
         return slot not in self._by_slot and self._engine.knowledge.is_crowded(slot)
 
     def in_order(self, request: r.Request) -> r.Request | Unchanged | Conflict:

@@ -65,13 +65,13 @@ def backup(
         names = names_in(namespaces) or [space.name for space in signed.configuration.namespaces]
         reader = secret.public if secret else b""
         _check_rights(names, signed.configuration, reader)
-        names += (homes := _homes_of(names, signed.configuration, reader))
+        names += (root_namespaces := _root_namespaces_of(names, signed.configuration, reader))
         contents = run_loop(
             back_up(signed, secret, names, writer, timeout_s=timeout, wait_s=wait, directory=file.parent, show=show)
         )
     say(f"Wrote {file}, {bytes_text(file.stat().st_size)}. {_counts_text(contents)}")
-    for home in homes:
-        say(f"The backup includes {home}, because Redis gateways move maps and sets there.")
+    for root_namespace in root_namespaces:
+        say(f"The backup includes {root_namespace}, because Redis gateways move maps and sets there.")
     advice = "Keys changed too fast, or too many nodes restarted. Repeat with a longer --wait, or at a quieter time"
     _fail_for(_faults_of(contents), "backup", advice if contents.uncut else "The cluster lacks these pages too")
 
@@ -108,7 +108,7 @@ def restore(
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.client import Client
     from quorumcache.ops.backup_file import open_backup
-    from quorumcache.ops.restore import Restorer, check_fit, homes_in, revoked_in
+    from quorumcache.ops.restore import Restorer, check_fit, revoked_in, root_namespaces_in
 
     path = options.cluster_path(cluster)
     writer, secrets = options.read_key(options.key_path(path, key)), options.read_data(data_keys)
@@ -124,12 +124,12 @@ def restore(
         contents = opened.verify(show)
         names = names_in(namespaces) or [name for name in contents.counts if contents.has_keys(name)]
         check_fit(opened, names, epochs[0].configuration)
-        check_fit(opened, homes := homes_in(opened, names), epochs[0].configuration)
+        check_fit(opened, root_namespaces := root_namespaces_in(opened, names), epochs[0].configuration)
 
         async def write() -> tuple[Counter[Result], set[bytes]]:
             async with Client(epochs[0], key=writer, namespace=names[0], data_keys=secrets, timeout=timeout) as client:
                 restorer = Restorer(opened, client, distrusted, secrets, overwrite=overwrite)
-                return await restorer.run(names, show, homes), restorer.excluded
+                return await restorer.run(names, show, root_namespaces), restorer.excluded
 
         if not names:
             say("The backup has no keys.")
@@ -139,7 +139,7 @@ def restore(
     for result, reason in _SKIP_REASONS.items():
         if results[result]:
             say(f"Keys left out because {reason}: {results[result]:,}")
-    faults = _faults_of(contents, [*names, *homes])
+    faults = _faults_of(contents, [*names, *root_namespaces])
     if results["crowded"]:
         faults.append("keys with too many siblings were left out")
     if excluded:
@@ -182,24 +182,26 @@ def _check_rights(names: list[str], configuration: Configuration, reader: bytes)
             )
 
 
-def _homes_of(names: list[str], configuration: Configuration, reader: bytes) -> list[str]:
+def _root_namespaces_of(names: list[str], configuration: Configuration, reader: bytes) -> list[str]:
     """Return the further namespaces to which keys of `names` may have moved. Raises Misuse if `reader` is barred."""
     from quorumcache.core.config.rights import READ, WRITE
     from quorumcache.redis_store.location import moves_to
 
-    may, homes = configuration.rights_table.may, set()
+    may, root_namespaces = configuration.rights_table.may, set()
     for name in names:
-        if (home := moves_to(configuration, name)) is None or home in names:
+        if (root_namespace := moves_to(configuration, name)) is None or root_namespace in names:
             continue
-        if may(reader, READ, home.encode(), b""):
-            homes.add(home)
+        if may(reader, READ, root_namespace.encode(), b""):
+            root_namespaces.add(root_namespace)
         # Keys stay if one of their writers may not read the exact namespace.
         elif not any(
-            may(each.key, WRITE, name.encode(), b"") and not may(each.key, READ, home.encode(), b"")
+            may(each.key, WRITE, name.encode(), b"") and not may(each.key, READ, root_namespace.encode(), b"")
             for each in configuration.writers
         ):
-            raise Misuse(f"Redis gateways move keys of {name} to {home}. Give the --key of a writer who may read both")
-    return sorted(homes)
+            raise Misuse(
+                f"Redis gateways move keys of {name} to {root_namespace}. Give the --key of a writer who may read both"
+            )
+    return sorted(root_namespaces)
 
 
 def _without(revoked: dict[bytes, str], trusted: list[str]) -> dict[bytes, str]:

@@ -85,7 +85,7 @@ class Client(Generic[V]):
 
     `async with` connects it at once and closes it at the end. `await cache.close()` closes it, too.
 
-    All calls of one turn of the event loop are sent together. You can cancel a call, or put a timeout around it.
+    All calls of one loop iteration are sent together. You can cancel a call, or put a timeout around it.
     A cancelled write may or may not take effect.
 
     Type checkers know the values of "bytes", "str" and types. Name others: `Client[int](..., serializer="json")`.

@@ -1,4 +1,10 @@
-"""The process and event loop in which a store or a database class works (docs/python/client.md has the rule)."""
+"""Keeps objects that talk to a user's database from using their connections in the wrong process or event loop.
+
+Connections and tasks belong to the loop that made them, and a forked child shares its parent's sockets. So such an
+object remembers a `LoopBinding`, and starts afresh if it is called from another process or loop. It refuses to move
+while its earlier loop still runs in this process. The functions here drop the old tasks, and keep a child from closing
+its parent's connections. docs/python/client.md has the rule for users.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +26,7 @@ class LoopBinding(NamedTuple):
 
     @classmethod
     def here(cls) -> LoopBinding:
-        """Return the home of the caller. Raises RuntimeError outside an event loop."""
+        """Return the binding of the caller. Raises RuntimeError outside an event loop."""
         return cls(this_process(), asyncio.get_running_loop())
 
     @property
@@ -29,7 +35,7 @@ class LoopBinding(NamedTuple):
         return self.process != this_process()
 
     def check_left(self, owner: object) -> None:
-        """Raise Misuse unless `owner` may move from here to the caller's home."""
+        """Raise Misuse unless `owner` may move from here to the caller's binding."""
         if not self.is_copied and self.loop.is_running():
             raise Misuse(
                 f"this {type(owner).__name__} works in another event loop, which still runs: make one for each loop"

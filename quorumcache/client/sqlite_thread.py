@@ -67,14 +67,14 @@ class SqliteThread:
         # Under gevent the thread is a greenlet, and a fork copies it with its jobs.
         if self.process != this_process() or future.cancelled():
             return
-        result, fault = None, None
+        result, failure = None, None
         try:
             with self.busy:
                 result = work()
         except Exception as error:  # noqa: BLE001 - the caller gets it
-            fault = error
+            failure = error
         with contextlib.suppress(RuntimeError):  # The loop is closed, so nobody waits.
-            future.get_loop().call_soon_threadsafe(_settle, future, result, fault)
+            future.get_loop().call_soon_threadsafe(_settle, future, result, failure)
 
 
 def _serve(jobs: queue.SimpleQueue[Callable[[], None] | None]) -> None:

@@ -39,8 +39,8 @@ def begin_pipeline(space: Operations, parts: Sequence[Operation], receiver: Rece
     return begin_many(space.connection.engine, parts, receiver)
 
 
-def line_up_pipeline(space: Operations, parts: Sequence[Operation], receiver: Receiver) -> list[Outcome | None] | None:
-    """Do the same as `begin_pipeline`, but let operations wait in line if the window lacks room. This needs no task."""
+def enqueue_pipeline(space: Operations, parts: Sequence[Operation], receiver: Receiver) -> list[Outcome | None] | None:
+    """Do the same as `begin_pipeline`, but let operations queue if the window lacks room. This needs no task."""
     return begin_many(space.connection.engine, parts, receiver, may_wait=True)
 
 

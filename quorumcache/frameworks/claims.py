@@ -35,8 +35,8 @@ from quorumcache.driver.runtime.requests import (
 )
 from quorumcache.errors import DeadlineExceeded, OutcomeUnknown, QueueFull, QuorumCacheError, Unavailable
 
-#: So many callers of one process may line up for one key.
-LINE_CALLERS_MAX: Final = 4096
+#: So many callers of one process may queue for one key.
+QUEUED_CALLERS_MAX: Final = 4096
 #: A claim that has done its work is deleted after this time, together with others. If its change took longer, it stays
 #: for that long, within the second limit. Meanwhile the process's next change of the key can build on it.
 SPENT_CLAIMS_S: Final = 0.25
@@ -200,7 +200,7 @@ def _is_of_other_delete(held: bytes, own: tuple[bytes, ...]) -> bool:
     return held.startswith(_DELETE_MARK) and not held.startswith(own)
 
 
-class _Line:
+class _KeyQueue:
     """The callers of one process that change one key. They take turns, so that only one of them asks the nodes."""
 
     def __init__(self) -> None:
@@ -214,7 +214,7 @@ class Claims:
     def __init__(self, space: Operations) -> None:
         self._space = space
         self.engine = space.engine
-        self._lines: WeakValueDictionary[bytes, _Line] = WeakValueDictionary()
+        self._queues: WeakValueDictionary[bytes, _KeyQueue] = WeakValueDictionary()
         #: The claims that wait for their deletion, and the holders of those that are being deleted, by slot.
         self._spent: dict[bytes, _Spent] = {}
         self._deleting: dict[bytes, tuple[bytes, ...]] = {}
@@ -228,17 +228,17 @@ class Claims:
         Raises QueueFull, or DeadlineExceeded after `wait_s`.
         """
         slot = self._space.slot(name_for(_CLAIM_PREFIX, key_slot))
-        line = self._lines.setdefault(slot, _Line())
-        if line.count >= LINE_CALLERS_MAX:
-            raise QueueFull(f"{line.count} calls wait to change this key: keep busy keys in an exact namespace")
-        line.count += 1
+        queue = self._queues.setdefault(slot, _KeyQueue())
+        if queue.count >= QUEUED_CALLERS_MAX:
+            raise QueueFull(f"{queue.count} calls wait to change this key: keep busy keys in an exact namespace")
+        queue.count += 1
         try:
             async with asyncio.timeout(wait_s):
-                await line.first.acquire()
+                await queue.first.acquire()
         except TimeoutError:
             raise too_busy(wait_s) from None
         finally:
-            line.count -= 1
+            queue.count -= 1
         spent, began_s = self._spent.get(slot, _Spent(self._deleting.get(slot, ()))), time.monotonic()
         if deletes and spent.written:
             del self._spent[slot]  # The delete replaces that claim at once.
@@ -248,7 +248,7 @@ class Claims:
         try:
             yield claim
         finally:
-            line.first.release()
+            queue.first.release()
             if claim.was_tried and not claim.is_writing and not self.engine.closed:
                 self._note_spent(claim, spent, began_s)
         if claim.was_tried and (self.is_exiting or not claim.has_written):

@@ -77,9 +77,9 @@ class HttpGateway:
         self._sealed: dict[str, errors.Misuse] = {}  # Namespace -> why the client cannot decrypt its values.
         self._epoch: int | None = None
         self._follow_epoch()
-        for fault in self._sealed.values():
-            if isinstance(fault, errors.KeyFileError):
-                raise fault
+        for problem in self._sealed.values():
+            if isinstance(problem, errors.KeyFileError):
+                raise problem
         self._receipts = IdempotencyReceipts()
         self._any_name = any_name
         self._uploads = Uploads()
@@ -261,7 +261,7 @@ class HttpGateway:
 
     @contextmanager
     def _operation(self, name: str, size: int = 0) -> Iterator[None]:
-        """Count one operation of the client while the block runs. Raises Refused if too many are running."""
+        """Count one operation of the client while the block runs. Raises RefusedRequest if too many are running."""
         if self._under_way >= OPERATIONS_MAX:
             raise RefusedRequest(503, "busy", f"the gateway is overloaded with {OPERATIONS_MAX} requests: try again")
         if self._writing_bytes + size > WRITING_BYTES_MAX:

@@ -35,7 +35,7 @@ class IdempotencyReceipts:
     async def once(
         self, request: web.Request, body: bytes, write: Callable[[], Awaitable[object]], *, adds: bool
     ) -> None:
-        """Run `write`, unless an earlier request with the same key has done that. Raises Refused.
+        """Run `write`, unless an earlier request with the same key has done that. Raises RefusedRequest.
 
         `adds`: a repetition would count twice, so a write with an unknown outcome is never repeated.
         """
@@ -71,7 +71,7 @@ class IdempotencyReceipts:
 
 
 def _needs_repeat(earlier: _Receipt, asked: bytes, adds: bool) -> bool:
-    """Return whether a request with a known key has to be run again. Raises Refused and OutcomeUnknown."""
+    """Return whether a request with a known key has to be run again. Raises RefusedRequest and OutcomeUnknown."""
     if earlier.request != asked:
         raise RefusedRequest(
             422, "key_reused", "another request has used this Idempotency-Key: give each write its own"

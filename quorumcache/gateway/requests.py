@@ -105,7 +105,7 @@ class Uploads:
         )
 
     async def read(self, request: web.Request, bytes_max: int) -> bytes:
-        """Return the decoded body. Raises Refused if it has more than `bytes_max` bytes or does not arrive."""
+        """Return the decoded body. Raises RefusedRequest if it has more than `bytes_max` bytes or does not arrive."""
         encoding = ",".join(request.headers.getall("Content-Encoding", [])).strip().lower()
         if encoding in ("", "identity"):
             return bytes(await self._read(request, bytes_max, bytes_max))

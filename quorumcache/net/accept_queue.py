@@ -1,9 +1,9 @@
-"""Accepts a node's TLS connections, and decides whose handshake begins next.
+"""Keeps a node reachable when many clients connect at once, by choosing whose TLS handshake begins next.
 
-A handshake takes milliseconds of processor time, so a crowd of clients needs seconds. In the order of arrival, the node
-would reach each connection after its client has given up, and nobody would get a session. Instead:
+A handshake takes milliseconds of CPU time, so a crowd of clients needs seconds. In the order of arrival, the node would
+reach each connection after its client has given up, and nobody would get a session. Instead:
 
-1. One handshake begins in each turn of the event loop. So open sessions and begun handshakes go on.
+1. One handshake begins in each iteration of the event loop. So open sessions and begun handshakes go on.
 2. The newest connection is first. Its client has the most time left, and a health check passes the waiting crowd.
 3. A connection gets no handshake if its client has left.
 """
@@ -50,7 +50,7 @@ class AcceptQueue:
         #: Connections with the times at which their waits end, the oldest first.
         self._waiting: deque[tuple[socket.socket, float]] = deque()
         self._handshakes: set[asyncio.Task[None]] = set()
-        self._turn: asyncio.Handle | None = None
+        self._next_start: asyncio.Handle | None = None
         self._retries: dict[socket.socket, asyncio.TimerHandle] = {}
         for each in listening:
             each.setblocking(False)
@@ -58,7 +58,7 @@ class AcceptQueue:
 
     async def stop(self) -> None:
         """Stop listening, and close all connections that have not finished their handshakes."""
-        for handle in (self._turn, *self._retries.values()):
+        for handle in (self._next_start, *self._retries.values()):
             if handle is not None:
                 handle.cancel()
         for each in self._listening:
@@ -90,11 +90,11 @@ class AcceptQueue:
                 connection.close()
             else:
                 self._waiting.append((connection, self._loop.time() + WAIT_S_MAX))
-        if self._turn is None:
+        if self._next_start is None:
             self._begin_next()
 
     def _begin_next(self) -> None:
-        waiting, self._turn = self._waiting, None
+        waiting, self._next_start = self._waiting, None
         while waiting and self._is_stale(*waiting[0]):
             waiting.popleft()[0].close()
         while waiting and self._is_stale(*waiting[-1]):
@@ -103,7 +103,7 @@ class AcceptQueue:
             handshake = self._loop.create_task(self._open(waiting.pop()[0]), name="TLS handshake")
             self._handshakes.add(handshake)
             handshake.add_done_callback(self._handshakes.discard)
-            self._turn = self._loop.call_soon(self._begin_next)
+            self._next_start = self._loop.call_soon(self._begin_next)
 
     def _is_stale(self, connection: socket.socket, until_s: float) -> bool:
         return self._loop.time() >= until_s or _has_left(connection)

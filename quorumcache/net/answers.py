@@ -1,6 +1,6 @@
 """Sends the answers of one session: has them signed and stored, and lets other sessions take turns.
 
-server.py reads the requests, and fair_scheduler.py decides whose turn it is.
+server.py reads the requests, and fair_scheduler.py decides which session runs next.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from quorumcache.wire import handshake as h
 
 #: A client that reads nothing for this time loses its session.
 SEND_S_MAX: Final = 30.0
-#: The target size of a frame of replies. Other sessions have their turn between two frames.
+#: The target size of a frame of replies. Other sessions get a time slice between two frames.
 REPLIES_BYTES_GOAL: Final = 256 << 10
 #: To save time, answers faster than this are only sampled for the histograms: one in `_QUICK_WEIGHT`.
 _QUICK_NS: Final = 1_000_000
@@ -85,11 +85,11 @@ class Answers:
         "_late",
         "_may_hold",
         "_parts",
+        "_scheduler",
         "_send_bytes",
         "_size",
         "_timings",
         "_to_sign",
-        "_turns",
         "_unsigned",
         "_wrap",
     )
@@ -97,7 +97,7 @@ class Answers:
     def __init__(
         self,
         handler: Responder,
-        turns: FairScheduler,
+        scheduler: FairScheduler,
         timings: Timings,
         channel: h.Channel,
         send_bytes: Callable[[bytes], Awaitable[None]],
@@ -108,7 +108,7 @@ class Answers:
     ) -> None:
         self._encode: Callable[[Reply], bytes] = codec.encode if protocol >= FLOORS_PROTOCOL else _encode_with_one_floor
         self._handler = handler
-        self._turns = turns
+        self._scheduler = scheduler
         self._timings = timings
         self._channel = channel
         self._send_bytes = send_bytes
@@ -123,7 +123,7 @@ class Answers:
         self._size = self._began_ns = 0
 
     def begin(self) -> None:
-        """Start a group of answers. Call this only when it is the session's turn."""
+        """Start a group of answers. Call this only when the session has a time slice."""
         if self._handled:  # The previous group has broken off.
             self._forget()
         self._began_ns = time.perf_counter_ns()
@@ -152,20 +152,20 @@ class Answers:
             self._size += len(part)
 
     def is_long(self) -> bool:
-        """Return whether other sessions should have their turn now."""
+        """Return whether other sessions should get a time slice now."""
         return self._size > REPLIES_BYTES_GOAL or time.perf_counter_ns() - self._began_ns > SLICE_NS
 
     async def pause(self) -> bool:
         """Send the answers so far, let other sessions run, and begin again. Return False if storage refuses writes."""
         is_stored = await self.send()
         await asyncio.sleep(0)
-        await self.begin_in_turn()
+        await self.begin_when_scheduled()
         return is_stored
 
-    async def begin_in_turn(self) -> None:
-        """Wait for the session's turn, then call `begin`."""
-        if (turn := self._turns.wait(self._channel.client)) is not None:
-            await turn
+    async def begin_when_scheduled(self) -> None:
+        """Wait for the session's time slice, then call `begin`."""
+        if (time_slice := self._scheduler.wait(self._channel.client)) is not None:
+            await time_slice
         self.begin()
 
     async def send(self, frame_bytes: int = 0) -> bool:
@@ -180,8 +180,8 @@ class Answers:
             parts[place] = self._encode(reply)
         if self._late:
             parts = self._completed(parts, self._late)
-        self._turns.used(client, time.perf_counter_ns() - self._began_ns)
-        written = self._join_group(frame_bytes) if frame_bytes and self._turns.has_waiting(client) else None
+        self._scheduler.used(client, time.perf_counter_ns() - self._began_ns)
+        written = self._join_group(frame_bytes) if frame_bytes and self._scheduler.has_waiting(client) else None
         stored = self._handler.stored(self._handled) if written is None else await written
         # There may be no replies yet, for example during a `pause` in the middle of a large request. Then do not wait
         # for storage: the next `send` that has replies will wait.

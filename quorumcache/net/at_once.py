@@ -1,7 +1,7 @@
 """Answers a small message as soon as its bytes arrive, without waking the session's task.
 
-Waking the task takes a turn of the event loop, and costs about as much as the read itself. The same coroutine answers
-on both ways. If it has to wait, for its turn or for storage, the task finishes it.
+Waking the task takes a loop iteration, and costs about as much as the read itself. The same coroutine answers
+on both ways. If it has to wait, for a time slice or for storage, the task finishes it.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class AtOnce:
         self._messages: Any = getattr(self._queue, "_buffer", None)
         self._is_stopped = self._messages is None
         self._woken: asyncio.Future[None] | None = None
-        #: An answer that has begun, and the future that it waits for. None stands for one turn of the loop.
+        #: An answer that has begun, and the future that it waits for. None stands for one loop iteration.
         self._begun: tuple[Answering, asyncio.Future[Any] | None] | None = None
 
     async def wait(self) -> None:
@@ -63,7 +63,7 @@ class AtOnce:
 
     def _on_event(self) -> None:
         messages = self._messages
-        if self._woken is None or self._woken.done():  # It is the task's turn.
+        if self._woken is None or self._woken.done():  # The task answers next.
             return
         if len(messages) == 1 and messages[0][0].type is _BINARY and messages[0][1] <= AT_ONCE_BYTES_MAX:
             try:

@@ -1,8 +1,8 @@
 """Keeps a background job from taking more than half of an event loop's time.
 
-In each turn of the loop, a client gets one millisecond (fair_scheduler.py), and one step of a recovery takes much
-longer. If the recovery took a step in every turn, the client's writes would wait for seconds. They could then be older
-than the node's floor, and the node would refuse them.
+In each loop iteration, a client gets one millisecond (fair_scheduler.py), and one step of a recovery takes much
+longer. If the recovery took a step in every iteration, the client's writes would wait for seconds. They could then be
+older than the node's floor, and the node would refuse them.
 """
 
 from __future__ import annotations

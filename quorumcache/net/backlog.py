@@ -1,4 +1,4 @@
-"""Watches the sessions that wait for their turn at a node: sends them signs of life, and tells if it is overloaded.
+"""Watches the sessions that wait for a time slice at a node: sends them signs of life, and tells if it is overloaded.
 
 A waiting session's pings are not read. Without a pong its client would dial again, and the handshake would add load.
 """
@@ -38,7 +38,7 @@ class Backlog:
 
     @property
     def delay_s(self) -> float:
-        """How long requests have waited in the last seconds: for their turn, or for the event loop."""
+        """How long requests have waited in the last seconds: for a time slice, or for the event loop."""
         return statistics.median(self._delays_s)
 
     async def run(self) -> None:

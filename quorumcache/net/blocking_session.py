@@ -35,7 +35,7 @@ from quorumcache.wire.versions import EXTRA_HEADER, OWN_PROTOCOLS, PROTOCOLS_HEA
 #: The most that one call of `receive` reads, so that a node that sends without end cannot keep the caller.
 RECEIVE_BYTES_MAX: Final = 64 << 10
 #: The errors that a network or a node can cause. The session is of no use after one of them.
-SESSION_FAULTS: Final = (OSError, Unreadable, WrongNodeKey, WrongKey)
+SESSION_ERRORS: Final = (OSError, Unreadable, WrongNodeKey, WrongKey)
 _BINARY_FRAME: Final = Opcode.BINARY
 #: The library would log values, and errors that its caller gets anyway.
 _SILENT: Final = logging.Logger("quorumcache websocket", logging.CRITICAL)
@@ -66,7 +66,7 @@ class BlockingSession:
         self.socket.setblocking(False)
 
     async def open(self, key: SigningKey | None, *, compress: bool) -> None:
-        """Connect, check the node's key, and prove `key`. Raises one of `SESSION_FAULTS`. It has no time limit."""
+        """Connect, check the node's key, and prove `key`. Raises one of `SESSION_ERRORS`. It has no time limit."""
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         await asyncio.get_running_loop().sock_connect(self.socket, self._address)
         binding = b""
@@ -105,7 +105,7 @@ class BlockingSession:
             del self.unsent[: self.socket.send(self.unsent)]
 
     def receive(self) -> list[bytes]:
-        """Return the payloads that have arrived, without waiting. Raises one of `SESSION_FAULTS`."""
+        """Return the payloads that have arrived, without waiting. Raises one of `SESSION_ERRORS`."""
         try:
             self._feed(self.socket.recv(RECEIVE_BYTES_MAX))
         except BlockingIOError:
@@ -207,9 +207,9 @@ class BlockingSession:
                 self._answer_ping()
             else:
                 raise Unreadable("the node closed the session, or sent something that nobody asked for")
-        if (fault := self._websocket.parser_exc) is not None:
-            if not isinstance(fault, WebSocketException | EOFError | UnicodeDecodeError):
-                raise fault  # The parser catches everything, also the exception of a signal's handler.
+        if (error := self._websocket.parser_exc) is not None:
+            if not isinstance(error, WebSocketException | EOFError | UnicodeDecodeError):
+                raise error  # The parser catches everything, also the exception of a signal's handler.
             raise Unreadable("the node broke the rules of WebSocket")
         return messages
 

@@ -1,7 +1,9 @@
-"""Lets the links of one event loop take turns when they dial the same address.
+"""Keeps the clients of one event loop from all connecting to the same node at the same moment.
 
-Hundreds of handshakes that begin together share the processor, and all miss their time limit together. And while a node
-is away, the attempts of hundreds of links would keep the loop busy.
+Hundreds of TLS handshakes that begin together share the CPU, and all miss their time limit together. And while a node
+is down, hundreds of attempts to reconnect would keep the loop busy. So each `Link`, which keeps one client connected to
+one node, first queues for a permit to dial the node's address. The next link gets its permit when the attempt ends, or
+after `PERMIT_S` at the latest.
 """
 
 from __future__ import annotations
@@ -11,8 +13,8 @@ from collections import OrderedDict
 from typing import Final
 from weakref import WeakValueDictionary
 
-#: A turn lasts this long, unless its session opens sooner. The attempt goes on, so a silent node blocks no line.
-TURN_S: Final = 0.025
+#: A permit lasts this long, unless its session opens sooner. The attempt goes on, so a silent node blocks no queue.
+PERMIT_S: Final = 0.025
 
 
 class DialQueue:
@@ -24,33 +26,33 @@ class DialQueue:
         self._current: tuple[asyncio.Future[None], asyncio.TimerHandle] | None = None
 
     def join(self) -> asyncio.Future[None]:
-        """Return a turn: a future that is done when the caller may dial."""
-        turn = self._loop.create_future()
-        self._waiting[turn] = None
+        """Return a permit: a future that is done when the caller may dial."""
+        permit = self._loop.create_future()
+        self._waiting[permit] = None
         if self._current is None:
             self._advance()
-        return turn
+        return permit
 
-    def leave(self, turn: asyncio.Future[None]) -> None:
-        """End `turn`, or the wait for it."""
-        self._waiting.pop(turn, None)
-        if self._current is not None and self._current[0] is turn:
+    def leave(self, permit: asyncio.Future[None]) -> None:
+        """End `permit`, or the wait for it."""
+        self._waiting.pop(permit, None)
+        if self._current is not None and self._current[0] is permit:
             self._current[1].cancel()
             self._advance()
 
     def _advance(self) -> None:
         self._current = None
         if self._waiting:
-            turn, _ = self._waiting.popitem(last=False)
-            turn.set_result(None)
-            self._current = turn, self._loop.call_later(TURN_S, self._advance)
+            permit, _ = self._waiting.popitem(last=False)
+            permit.set_result(None)
+            self._current = permit, self._loop.call_later(PERMIT_S, self._advance)
 
 
-# A line keeps its loop alive, so no other loop can have the same id.
-_lines: Final[WeakValueDictionary[tuple[int, str], DialQueue]] = WeakValueDictionary()
+# A queue keeps its loop alive, so no other loop can have the same id.
+_queues: Final[WeakValueDictionary[tuple[int, str], DialQueue]] = WeakValueDictionary()
 
 
-def line_to(address: str) -> DialQueue:
-    """Return the running event loop's line for `address`."""
+def queue_for(address: str) -> DialQueue:
+    """Return the running event loop's queue for `address`."""
     loop = asyncio.get_running_loop()
-    return _lines.setdefault((id(loop), address), DialQueue(loop))
+    return _queues.setdefault((id(loop), address), DialQueue(loop))

@@ -1,8 +1,8 @@
-"""Decides whose requests a node handles next, so that each key gets a fair share of its time.
+"""Keeps one busy client from starving the others at a node, by deciding whose requests the node handles next.
 
-Here a *key* is a client's public key. All sessions with the same key share a time limit in each turn of the event loop.
-So do all clients without a key. When the limit is used up, their next requests wait for a later turn, and other keys
-are served first.
+Here a *key* is a client's public key. All sessions with the same key share one time slice in each iteration of the
+event loop. So do all clients without a key. When the slice is used up, their next requests wait, and other keys are
+served first.
 
 A key is *heavy* if it uses much time, and *light* otherwise. While light keys have requests, heavy keys rest after each
 piece of work. So light keys seldom have to wait.
@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-#: The time that all sessions of one key may use in one turn of the event loop.
+#: The time that all sessions of one key may use in one loop iteration.
 QUANTUM_NS: Final = 1_000_000
 #: After this time a session lets others run, even in the middle of a large request.
 SLICE_NS: Final = 250_000
@@ -89,7 +89,7 @@ class Shares:
 
 
 class FairScheduler:
-    """Counts the time that each key uses. A key waits when its limit for the turn is used up, or while it has to rest.
+    """Counts the time that each key uses. A key waits when its time slice is used up, or while it has to rest.
 
     `is_exempt(key)` returns whether a key never rests, and never makes others rest.
     """
@@ -113,7 +113,7 @@ class FairScheduler:
         self.waited_counts: dict[bytes, int] = {}
 
     def wait(self, key: bytes) -> asyncio.Future[None] | None:
-        """Return None if the key's sessions may run now, or a future that ends when it is their turn."""
+        """Return None if the key's sessions may run now, or a future that ends when their time slice begins."""
         now_ns = self._clock_ns()
         if not self._is_exempt(key):
             self._shares.asks(key, now_ns)
@@ -123,15 +123,15 @@ class FairScheduler:
             and not self._shares.rest_ns(key, now_ns)
         ):
             return None
-        turn = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(key, deque()).append((now_ns, turn))
+        time_slice = asyncio.get_running_loop().create_future()
+        self._waiting.setdefault(key, deque()).append((now_ns, time_slice))
         if key in self.waited_counts or len(self.waited_counts) < 1000:
             self.waited_counts[key] = self.waited_counts.get(key, 0) + 1
         self._schedule()
-        return turn
+        return time_slice
 
     def has_waiting(self, key: bytes) -> bool:
-        """Return whether a session of the key waits for its turn."""
+        """Return whether a session of the key waits for a time slice."""
         return key in self._waiting
 
     def used(self, key: bytes, time_ns: int) -> None:
@@ -139,7 +139,7 @@ class FairScheduler:
         used_ns = self._used_ns[key] = self._used_ns.get(key, 0) + time_ns
         if not self._is_exempt(key):
             self._shares.used(key, time_ns, self._clock_ns())
-        # Starting a turn takes a pass of the event loop. So start one only if a key has reached its limit, or waits.
+        # Renewing the time slices takes a loop iteration. So renew them only if a key has reached its limit, or waits.
         if used_ns >= self._quantum_ns or self._waiting:
             self._schedule()
 
@@ -154,7 +154,7 @@ class FairScheduler:
             asyncio.get_running_loop().call_soon(self._next)
 
     def _next(self) -> None:
-        """Start another turn: let one session of each waiting key run, unless the key has to rest.
+        """Renew the time slices: let one session of each waiting key run, unless the key has to rest.
 
         Of all heavy keys, only one session runs. The time that it uses decides how long the others rest.
         """
@@ -170,9 +170,9 @@ class FairScheduler:
                 continue
             queue = self._waiting.pop(key)
             while queue:
-                _, turn = queue.popleft()
-                if not turn.done():
-                    turn.set_result(None)
+                _, time_slice = queue.popleft()
+                if not time_slice.done():
+                    time_slice.set_result(None)
                     heavy_went = heavy_went or is_heavy
                     break
             if queue:

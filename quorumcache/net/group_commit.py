@@ -1,4 +1,4 @@
-"""Lets sessions that queue for their turn share one transaction of storage.
+"""Lets sessions that queue for a time slice share one transaction of storage.
 
 A session leaves its changes unwritten only while another session of its key waits. The last one writes for all, so a
 lone caller is never delayed. Reads join a group too, because their replies may show its changes.

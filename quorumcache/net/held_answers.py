@@ -55,7 +55,7 @@ class HeldAnswers:
             while self._requests:
                 part = self._requests[:MESSAGES_PER_FRAME_MAX]
                 del self._requests[: len(part)]
-                await answers.begin_in_turn()
+                await answers.begin_when_scheduled()
                 for number, request in enumerate(part, 1):
                     answers.add(request, self._handle(request))
                     if number < len(part) and answers.is_long():

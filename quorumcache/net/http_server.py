@@ -52,8 +52,8 @@ def _is_ours(record: logging.LogRecord) -> bool:
 
     Otherwise clients could fill the disk with log lines.
     """
-    fault = record.exc_info[1] if record.exc_info else None
-    return not isinstance(fault, HttpProcessingError | web.RequestPayloadError)
+    error = record.exc_info[1] if record.exc_info else None
+    return not isinstance(error, HttpProcessingError | web.RequestPayloadError)
 
 
 _log.addFilter(_is_ours)
@@ -363,15 +363,21 @@ class Listener:
         if self._context is not None:
             # aiohttp's own site classes cannot limit the time that TLS takes to begin and to end.
             options.update(ssl_handshake_timeout=tls.HANDSHAKE_S_MAX, ssl_shutdown_timeout=tls.SHUTDOWN_S_MAX)
-        has_line = self._for_sessions and self._context is not None and accept_queue.IS_SUPPORTED
+        has_accept_queue = self._for_sessions and self._context is not None and accept_queue.IS_SUPPORTED
         server = await loop.create_server(
-            accepts, self.host, self.port, backlog=BACKLOG, reuse_address=True, start_serving=not has_line, **options
+            accepts,
+            self.host,
+            self.port,
+            backlog=BACKLOG,
+            reuse_address=True,
+            start_serving=not has_accept_queue,
+            **options,
         )
         self.port = server.sockets[0].getsockname()[1]
         self.bound = [each.getsockname()[0] for each in server.sockets]
-        if not has_line:
+        if not has_accept_queue:
             return server
-        # The server has only bound the addresses of the host. The line takes them over.
+        # The server has only bound the addresses of the host. The accept queue takes them over.
         with contextlib.closing(server), contextlib.ExitStack() as on_failure:
             listening = [on_failure.enter_context(bound.dup()) for bound in server.sockets]
             for each in listening:

@@ -1,6 +1,6 @@
 """A client's session with one node: it connects, proves its key, sends requests, and reconnects after a failure.
 
-All requests that `send` gets in one turn of the event loop travel in one frame. If a session breaks, unanswered
+All requests that `send` gets in one loop iteration travel in one frame. If a session breaks, unanswered
 requests are sent again over the next one, with the same ids. liveness.py says when a silent session is replaced.
 
 The node limits how many bytes of requests may be unanswered. Further requests wait in a backlog of limited size. If the
@@ -28,7 +28,7 @@ from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.core.messages import AnyReply
 from quorumcache.errors import printable
 from quorumcache.net import liveness
-from quorumcache.net.dial_queue import line_to
+from quorumcache.net.dial_queue import queue_for
 from quorumcache.net.pings import Pings, cut
 from quorumcache.net.tls import NodePin, WrongNodeKey, binding_to, pinned
 from quorumcache.wire import codec
@@ -232,15 +232,15 @@ class Link:
 
     async def _dial(self, redial: liveness.Redial) -> None:
         """Return when `_spares` has a session."""
-        line, is_first = line_to(self.node.address), True
+        queue, is_first = queue_for(self.node.address), True
         while not self._spares:
-            turn = line.join()
+            permit = queue.join()
             try:
-                await self._wait_for(turn)
+                await self._wait_for(permit)
                 if not self._spares:
                     await self._dial_once(redial, is_first)
             finally:
-                line.leave(turn)
+                queue.leave(permit)
             is_first = False
 
     async def _dial_once(self, redial: liveness.Redial, is_first: bool) -> None:
@@ -445,9 +445,9 @@ class Link:
             # Do not `await writer` and suppress its cancellation. If `stop` cancels this task at the same moment, that
             # cancellation would be lost, and the link would live on.
             await asyncio.wait([writer, pinger])
-            fault = None if writer.cancelled() else writer.exception()
-            if fault is not None and not isinstance(fault, aiohttp.ClientError | OSError):
-                raise fault
+            error = None if writer.cancelled() else writer.exception()
+            if error is not None and not isinstance(error, aiohttp.ClientError | OSError):
+                raise error
 
     async def _read(self, websocket: aiohttp.ClientWebSocketResponse, channel: Channel) -> None:
         opener, under_way, pings = channel.opener, self._under_way, Pings()

@@ -24,7 +24,7 @@ LOOK_EVERY_S: Final = 0.25
 PING_LOOKS: Final = 2
 #: After this many such looks the session is stalled.
 STALLED_LOOKS: Final = 4
-#: A ping waits behind the requests on a slow line. So each `BYTES_PER_LOOK` of them add a look, up to `SLOW_LOOKS_MAX`.
+#: A ping waits behind requests on a slow network. So each `BYTES_PER_LOOK` of them add a look, up to `SLOW_LOOKS_MAX`.
 BYTES_PER_LOOK: Final = 64 << 10
 SLOW_LOOKS_MAX: Final = 8
 
@@ -56,7 +56,7 @@ class Liveness:
         self.is_stalled = False
         #: True if the driver should end the session, even without a second one.
         self.is_dead = False
-        self._patience_looks = STALLED_LOOKS
+        self._allowed_looks = STALLED_LOOKS
         self._heard = self._asked_at_ping = -1
         self._idle_looks = self._owing_looks = 0
         self._is_pinged = False
@@ -76,14 +76,14 @@ class Liveness:
         if heard != self._heard:
             self._heard = heard
             self._end_silence()
-            self._patience_looks = max(STALLED_LOOKS, self._patience_looks - 1)
+            self._allowed_looks = max(STALLED_LOOKS, self._allowed_looks - 1)
             return False
         self._idle_looks += 1
         # A node may hold a request, as it does for a watch. One pong is enough for all requests before the ping.
         if self._is_pinged or self._owing_looks or (unanswered_bytes and asked != self._asked_at_ping):
             self._owing_looks += 1
         slow_looks = min(unanswered_bytes // BYTES_PER_LOOK, SLOW_LOOKS_MAX)
-        self.is_stalled = self._owing_looks >= self._patience_looks + slow_looks
+        self.is_stalled = self._owing_looks >= self._allowed_looks + slow_looks
         self.is_dead = self._owing_looks * LOOK_EVERY_S >= pings.PONG_S_MAX
         if self._is_pinged or (self._owing_looks < PING_LOOKS and self._idle_looks * LOOK_EVERY_S < pings.IDLE_S):
             return False
@@ -103,10 +103,11 @@ class Liveness:
         """Note that a session has opened.
 
         `is_doubtful`: it replaces a stalled one, and the first attempt opened it. So the network may have worked all
-        the time, and the node or the line may be slow. The next session gets twice the time, or it might never finish.
+        the time, and the node or the network may be slow. The next session gets twice the time, or it might never
+        finish.
         """
         if is_doubtful:
-            self._patience_looks = min(2 * self._patience_looks, int(pings.PONG_S_MAX / LOOK_EVERY_S))
+            self._allowed_looks = min(2 * self._allowed_looks, int(pings.PONG_S_MAX / LOOK_EVERY_S))
         self._asked_at_ping = -1
         self._end_silence()
 

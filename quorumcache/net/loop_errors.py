@@ -14,10 +14,10 @@ def ignore_closed_connections(loop: asyncio.AbstractEventLoop, context: dict[str
     connections in this way when an epoch begins. It also reports a TLS handshake that was reset after nobody waited
     for it any longer. That happens after a process was paused.
     """
-    fault = context.get("exception")
-    is_late_write = isinstance(fault, RuntimeError) and "the handler is closed" in str(fault)
-    is_late_reset = isinstance(fault, ConnectionResetError) and any(
-        frame.f_code.co_name.endswith("_on_handshake_complete") for frame, _ in walk_tb(fault.__traceback__)
+    error = context.get("exception")
+    is_late_write = isinstance(error, RuntimeError) and "the handler is closed" in str(error)
+    is_late_reset = isinstance(error, ConnectionResetError) and any(
+        frame.f_code.co_name.endswith("_on_handshake_complete") for frame, _ in walk_tb(error.__traceback__)
     )
     if not (is_late_write or is_late_reset):
         loop.default_exception_handler(context)

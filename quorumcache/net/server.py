@@ -56,7 +56,7 @@ HELLO_S_MAX: Final = 5.0
 #: The proposal of a checkpoint is longer.
 SMALL_BYTES_MAX: Final = 1024
 SESSION_PATH: Final = "/v1/session"
-#: HTTP requests outside sessions take their turns together, as if they came from one client with the key `PLAIN`.
+#: HTTP requests outside sessions share their time slices, as if they came from one client with the key `PLAIN`.
 #: Each is charged `PLAIN_NS` extra, for the time that aiohttp needs to parse it and to send the answer.
 PLAIN: Final = b"plain"
 PLAIN_NS: Final = 200_000
@@ -168,7 +168,7 @@ class NodeServer:
         self._compress = compress
         self._admission = Admission(sessions_max, frozenset(node.key for node in configuration.nodes))
         #: Decides which key's requests are next. Nodes are exempt, because they forward what clients wrote.
-        self.turns = FairScheduler(is_exempt=lambda client: client in self._admission.nodes)
+        self.scheduler = FairScheduler(is_exempt=lambda client: client in self._admission.nodes)
         self._wrap = wrap
         self._timings = Timings()
         self._backlog = Backlog()
@@ -192,7 +192,7 @@ class NodeServer:
 
     async def start(self, routes: Iterable[web.RouteDef] = ()) -> None:
         """Start to listen, and serve `routes` too. Raises OSError if the address is not available."""
-        app = web.Application(client_max_size=1 << 16, middlewares=[self._in_turn])
+        app = web.Application(client_max_size=1 << 16, middlewares=[self._when_scheduled])
         app.router.add_get(SESSION_PATH, self._session)
         app.router.add_get("/v1/status", self._status)
         app.router.add_get("/healthz", self._health)
@@ -246,23 +246,23 @@ class NodeServer:
         await self._listener.stop()
 
     @web.middleware
-    async def _in_turn(self, request: web.Request, handler: HttpHandler) -> web.StreamResponse:
+    async def _when_scheduled(self, request: web.Request, handler: HttpHandler) -> web.StreamResponse:
         """Let plain HTTP requests take turns like sessions, because anybody may send them."""
         if request.path == SESSION_PATH:
             try:
                 return await handler(request)
             except web.HTTPException as refusal:
-                # Requests to this path do not wait for a turn. Close the connection after a refusal, so that the
+                # Requests to this path do not wait for a time slice. Close the connection after a refusal, so that the
                 # client cannot flood the node with more of them.
                 refusal.force_close()
                 raise
-        if (turn := self.turns.wait(PLAIN)) is not None:
-            await turn
+        if (time_slice := self.scheduler.wait(PLAIN)) is not None:
+            await time_slice
         began_ns = time.perf_counter_ns()
         try:
             return await handler(request)
         finally:
-            self.turns.used(PLAIN, time.perf_counter_ns() - began_ns + PLAIN_NS)
+            self.scheduler.used(PLAIN, time.perf_counter_ns() - began_ns + PLAIN_NS)
 
     async def _health(self, _request: web.Request) -> web.Response:
         return web.json_response({"ok": True})
@@ -464,7 +464,7 @@ class NodeServer:
         handler, client = self._handler, channel.client
         if protocol < REVOKED_FIELDS_PROTOCOL and client not in self._admission.nodes:
             handler = cast(Handler, _Filtered(handler, self.for_earlier_client))
-        sends = handler, self.turns, self._timings, channel, websocket.send_bytes, self._wrap
+        sends = handler, self.scheduler, self._timings, channel, websocket.send_bytes, self._wrap
         late = HeldAnswers(Answers(*sends), lambda request: handler.handle(request, client))
 
         def may_hold(request: Request, reply: Reply) -> bool:
@@ -493,7 +493,7 @@ class NodeServer:
         """Answer the session's requests until it ends."""
         handle, cut, go_on = handler.handle, handler.cut, handler.go_on
         open_, receive, binary = channel.opener.open, websocket.receive, aiohttp.WSMsgType.BINARY
-        client, turns, large, pings = channel.client, self.turns, self._large, Pings()
+        client, scheduler, large, pings = channel.client, self.scheduler, self._large, Pings()
         add, is_long = answers.add, answers.is_long
         waiting, now_s = self._backlog.since_s, asyncio.get_running_loop().time
 
@@ -510,10 +510,10 @@ class NodeServer:
             connection.unread_bytes = 0
             if large:
                 large.discard(connection)
-            if (turn := turns.wait(client)) is not None or len(frame) > SMALL_BYTES_MAX:
+            if (time_slice := scheduler.wait(client)) is not None or len(frame) > SMALL_BYTES_MAX:
                 waiting[websocket] = now_s()
-            if turn is not None:
-                await turn
+            if time_slice is not None:
+                await time_slice
             answers.begin()
             payload = open_(frame)
             may_be_large = len(payload) > SMALL_BYTES_MAX
@@ -530,7 +530,7 @@ class NodeServer:
                         # stored. Handle the whole request again, so that the client gets the usual refusal.
                         piecewise = None
                 add(request, handle(request, client) if piecewise is None else reply)
-                # After the last request, the session has to wait for its turn anyway.
+                # After the last request, the session has to wait for a time slice anyway.
                 if number < last and is_long():
                     await answers.pause()
             if waiting:

@@ -296,7 +296,9 @@ class RunningNode:
             self._convictions.load(self.node)
             await self.server.start(routes_of(self._accusations.take, self._accusations.held))
             if self._record is not None:
-                self._outdate_databases(self._record)  # No session is open yet: a handshake takes several turns.
+                self._outdate_databases(
+                    self._record
+                )  # No session is open yet: a handshake takes several loop iterations.
         except BaseException:
             self.storage.close()
             self._locks.close()

@@ -64,14 +64,16 @@ def check_fit(backup: Backup, namespaces: Collection[str], target: Configuration
                 )
 
 
-def homes_in(backup: Backup, namespaces: Collection[str]) -> list[str]:
+def root_namespaces_in(backup: Backup, namespaces: Collection[str]) -> list[str]:
     """Return the further namespaces of the backup that have maps or sets of `namespaces`."""
-    homes = {moves_to(backup.configuration, name) for name in namespaces}.difference(namespaces)
-    return [name for name in backup.namespaces if name in homes and any(_moved_keys(backup, name, namespaces))]
+    root_namespaces = {moves_to(backup.configuration, name) for name in namespaces}.difference(namespaces)
+    return [
+        name for name in backup.namespaces if name in root_namespaces and any(_moved_keys(backup, name, namespaces))
+    ]
 
 
-def _moved_keys(backup: Backup, home: str, namespaces: Collection[str]) -> Iterator[BackupKey]:
-    for key in backup.keys(home):
+def _moved_keys(backup: Backup, root_namespace: str, namespaces: Collection[str]) -> Iterator[BackupKey]:
+    for key in backup.keys(root_namespace):
         fields = fields_slot(backup.configuration, key.slot, key.value)
         if fields is not None and slot_parts(fields)[0].decode() in namespaces:
             yield key
@@ -109,17 +111,20 @@ class Restorer:
         self.excluded: set[bytes] = set()
 
     async def run(
-        self, namespaces: Collection[str], show: Callable[[str], None] = lambda text: None, homes: Collection[str] = ()
+        self,
+        namespaces: Collection[str],
+        show: Callable[[str], None] = lambda text: None,
+        root_namespaces: Collection[str] = (),
     ) -> Counter[Result]:
         """Restore `namespaces`, and return how many keys had each result. Stop at the first error.
 
-        Of the exact namespaces `homes`, restore only the hashes and sets that programs see in `namespaces`.
+        Of the exact namespaces `root_namespaces`, restore only the hashes and sets that programs see in `namespaces`.
         """
-        for name in (*namespaces, *homes):
+        for name in (*namespaces, *root_namespaces):
             self._client_of(name)  # Missing data keys should fail before the first write.
         results: Counter[Result] = Counter()
         self._show_pages = lambda: show(f"went through {results.total():,} keys and {self._pages_count:,} pages")
-        for keys in self._rounds(namespaces, homes):
+        for keys in self._rounds(namespaces, root_namespaces):
             ends = await asyncio.gather(*(self._restore(*each) for each in keys), return_exceptions=True)
             results.update(end for end in ends if not isinstance(end, BaseException))
             for (key, _), end in zip(keys, ends, strict=True):
@@ -151,12 +156,14 @@ class Restorer:
         except PagesMissing:
             return key, None
 
-    def _rounds(self, namespaces: Collection[str], homes: Collection[str]) -> Iterator[list[_Whole]]:
+    def _rounds(self, namespaces: Collection[str], root_namespaces: Collection[str]) -> Iterator[list[_Whole]]:
         # Exact namespaces come last. A map whose name has a hash there would count as existing.
-        for name in sorted((*namespaces, *homes), key=lambda name: self._backup.namespaces[name].type == EXACT):
+        for name in sorted(
+            (*namespaces, *root_namespaces), key=lambda name: self._backup.namespaces[name].type == EXACT
+        ):
             keys: list[_Whole] = []
             count = size = 0
-            wanted = _moved_keys(self._backup, name, namespaces) if name in homes else self._backup.keys(name)
+            wanted = _moved_keys(self._backup, name, namespaces) if name in root_namespaces else self._backup.keys(name)
             for key, pages in map(self._with_pages, wanted):
                 keys.append((key, pages))
                 count += len(key.entries) + len(pages or ())

@@ -27,7 +27,7 @@ from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.driver.values.envelope import MAGIC, Kind, present
 from quorumcache.errors import Misuse, QuorumCacheError
-from quorumcache.redis_store.errors import WRONG_TYPE, ErrorReply, fault_of
+from quorumcache.redis_store.errors import WRONG_TYPE, ErrorReply, error_reply_of
 from quorumcache.redis_store.records import HIDDEN, OWNER, kind_in, page_key
 from quorumcache.redis_store.records import STRING as STRING
 from quorumcache.redis_store.structures.long_string import STRING_BYTES_MAX
@@ -305,7 +305,7 @@ class Database:
         try:
             self.strings.check_miss(outcome, strict)
         except QuorumCacheError as error:
-            raise fault_of(error) from None
+            raise error_reply_of(error) from None
 
     def names_in(self, outcome: Outcome) -> dict[bytes, Entry]:
         """Return the fields or members in the outcome of a hash's or set's read, by name.
@@ -347,7 +347,7 @@ class Database:
         try:
             self.strings.lifetime_us(max(left_s, 0.001))
         except QuorumCacheError as error:
-            raise fault_of(error) from None
+            raise error_reply_of(error) from None
         return at_ms * 1000
 
     def check_expiry(self, expiry: Expiry) -> None:
@@ -364,7 +364,7 @@ class Database:
         try:
             return self.strings.expires_at(None)
         except QuorumCacheError as error:
-            raise fault_of(error) from None
+            raise error_reply_of(error) from None
 
     def latest_expiry_us(self) -> int:
         """Return the latest expiry time that the nodes take from this client, or 0 if a key may live for ever."""
@@ -381,7 +381,7 @@ class Database:
         try:
             data = self.strings.encode(value)
         except QuorumCacheError as error:
-            raise fault_of(error) from None
+            raise error_reply_of(error) from None
         return self.strings.write_request(self.string_slot(key), PUT, data, expiry)
 
     def put_name(self, kind: str, key: bytes, name: bytes, value: bytes) -> Operation:
@@ -391,7 +391,7 @@ class Database:
             data = space.serialize(value)
             begins = space.expires_at(None)
         except QuorumCacheError as error:
-            raise fault_of(error) from None
+            raise error_reply_of(error) from None
         return space.write_request(self.name_slot(kind, key, name), PUT, data, 0, begins)
 
     # --- the type of a key ---
@@ -526,10 +526,13 @@ def check_written(outcomes: Iterable[Outcome]) -> None:
     outcomes = list(outcomes)
     failed = [error_of(outcome) for outcome in outcomes if type(outcome) is not Written]
     if failed:
-        fault = min((fault_of(error) for error in failed), key=lambda fault: not str(fault).startswith(_PERHAPS))
+        error_reply = min(
+            (error_reply_of(error) for error in failed),
+            key=lambda error_reply: not str(error_reply).startswith(_PERHAPS),
+        )
         if len(outcomes) == 1:
-            raise fault
-        word, _, text = str(fault).partition(" ")
+            raise error_reply
+        word, _, text = str(error_reply).partition(" ")
         if len(failed) < len(outcomes):
             word = "OUTCOMEUNKNOWN"
         raise ErrorReply(f"{word} {len(failed)} of {len(outcomes)} writes failed. One of the errors: {text}")

@@ -64,7 +64,7 @@ _FULL: Final = re.compile("(the node is full|is at its quota), and ")
 _NO_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 
 
-def fault_of(error: QuorumCacheError) -> ErrorReply:
+def error_reply_of(error: QuorumCacheError) -> ErrorReply:
     """Return the error reply for an exception of the client library."""
     if _FULL.search(str(error)):
         return ErrorReply(

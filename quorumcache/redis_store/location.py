@@ -1,14 +1,16 @@
-"""Answers where a hash or set is, and builds the roots of a move (docs/internals/redis-storage.md).
+"""Finds a Redis hash or set, which may be in one of two locations, or on its way from the first to the second.
 
-A key has one of two homes: its fields in a namespace of type map or set, or a root in the exact namespace. A move from
-the first to the second has four steps, and any writer may take the next one (executor/moves.py):
+The key is either separate fields in a namespace of type map or set, or one *root* entry in the *exact* namespace. Only
+that namespace has compare-and-set, which atomic commands need. This module builds the roots for the four steps of a
+move. Any writer may take the next step (executor/moves.py), so a crash leaves no key stuck:
 
     claim    store an empty root, so that writers of fields look for the root
-    merge    store the fields in a root that names their generation
-    end      end that generation
+    merge    store the fields in a root that names their *generation*: the key from its creation to its deletion
+    end      end that generation, which deletes the separate fields
     release  store the root without the generation
 
 A root that a command has just created counts as a claim too, because a map of that name may have begun meanwhile.
+docs/internals/redis-storage.md has the details.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from quorumcache.redis_store.records import BODY_AT, Head, Record, head_of, pack
 from quorumcache.redis_store.salts import MERGED, NEW, SETTLED, root_salt, stage_of
 from quorumcache.redis_store.whole_values import HASH, SET
 
-#: The types that have two homes.
+#: The types that have two locations.
 MOVING_KINDS: Final = (HASH, SET)
 
 

@@ -1,7 +1,7 @@
 """Locks a node's data directory, records how the node ended, and sets damaged files aside.
 
-`state.json`, the *mark*, says whether the node is running or has stopped cleanly. It also has the machine's boot id and
-the node's `--durability` (docs/operate/storage.md). It is synced before anything that depends on it.
+`state.json`, the *run marker*, says whether the node is running or has stopped cleanly. It also has the machine's boot
+id and the node's `--durability` (docs/operate/storage.md). It is synced before anything that depends on it.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from quorumcache.files.disk import lock, replace_file, sync_directory
 from quorumcache.storage.room import free_and_reserve
 
 DATABASE_NAME: Final = "entries.sqlite"
-_MARK_FILE: Final = "state.json"
-_MARK_BYTES_MAX: Final = 4096
+_MARKER_FILE: Final = "state.json"
+_MARKER_BYTES_MAX: Final = 4096
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 #: At most this many databases are kept aside.
 ASIDE_MAX: Final = 3
@@ -75,14 +75,14 @@ class Directory:
         """Release the lock on the directory."""
         os.close(self._lock)
 
-    # --- the mark ---
+    # --- the run marker ---
 
     def distrust(self) -> str:
         """Return why the files may lack the last writes, or an empty string if they have all (§7)."""
         try:
-            with (self.path / _MARK_FILE).open("rb") as file:
-                mark = json.loads(file.read(_MARK_BYTES_MAX))
-            state, durability, boot = mark["state"], mark["durability"], mark["boot"]
+            with (self.path / _MARKER_FILE).open("rb") as file:
+                marker = json.loads(file.read(_MARKER_BYTES_MAX))
+            state, durability, boot = marker["state"], marker["durability"], marker["boot"]
         except PermissionError:
             raise  # The node runs as the wrong user. That says nothing about the data.
         except (OSError, ValueError, KeyError, TypeError):
@@ -97,9 +97,9 @@ class Directory:
         return "the machine went down while the node ran, and its durability is 'process'"
 
     def mark(self, state: str, durability: str) -> None:
-        """Write the mark, durably. Raises OSError."""
-        mark = {"state": state, "durability": durability, "boot": self._boot}
-        replace_file(self.path / _MARK_FILE, json.dumps(mark) + "\n")
+        """Write the run marker, durably. Raises OSError."""
+        marker = {"state": state, "durability": durability, "boot": self._boot}
+        replace_file(self.path / _MARKER_FILE, json.dumps(marker) + "\n")
 
     # --- the files ---
 
@@ -110,8 +110,8 @@ class Directory:
     def set_aside(self, why: str) -> Path:
         """Rename the database to NAME.`why`-N, and return its new path. Raises OSError."""
         # Several files cannot be renamed at once. After a crash in between, the next start must not trust the rest.
-        # Removing the mark works on a full disk too.
-        (self.path / _MARK_FILE).unlink(missing_ok=True)
+        # Removing the run marker works on a full disk too.
+        (self.path / _MARKER_FILE).unlink(missing_ok=True)
         sync_directory(self.path)
         kept = self.kept_aside()
         for old in kept[: max(0, len(kept) - ASIDE_MAX + 1)]:

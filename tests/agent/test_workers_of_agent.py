@@ -52,10 +52,10 @@ def write(slot: bytes, kind: int = PUT, value: bytes = b"", expiry: int = 0) -> 
 
 
 def connected(agent: LocalAgent, data: bytes) -> socket.socket:
-    line = socket.socket(socket.AF_UNIX)
-    line.connect(str(agent.path))
-    line.sendall(data)
-    return line
+    connection = socket.socket(socket.AF_UNIX)
+    connection.connect(str(agent.path))
+    connection.sendall(data)
+    return connection
 
 
 async def test_workers_lose_no_sibling_and_no_update(agent: LocalAgent) -> None:
@@ -271,12 +271,12 @@ async def test_damaged_requests_fail_no_call_of_another_worker(
         frames = [bytearray(frame_of(each, 1, now_us())) for each in requests * 4]
         for frame in frames:
             frame[draw.randrange(21, len(frame))] = draw.choice((0, 1, 0xFF, 0xC0, 0xC3, draw.randrange(256)))
-        lines = [connected(agent, hello_of(agent) + frame) for frame in frames]
+        connections = [connected(agent, hello_of(agent) + frame) for frame in frames]
         try:
             await use("honest")
         finally:
-            for line in lines:
-                line.close()
+            for connection in connections:
+                connection.close()
     assert 0 < agent.running._events["dropped"] < 100 * len(requests)
 
 

@@ -17,7 +17,7 @@ from tests.support.backups import options_for, run_beside
 from tests.support.redis_parties import Party, stop_in_move
 
 BOTH_TYPES = pytest.mark.parametrize("space", ["sets", "maps"])
-BOTH_HOMES = pytest.mark.parametrize("moves", [False, True])
+BOTH_LOCATIONS = pytest.mark.parametrize("moves", [False, True])
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ class Named:
 
 
 @BOTH_TYPES
-@BOTH_HOMES
+@BOTH_LOCATIONS
 async def test_each_name_lives_as_long_as_its_last_write_says(cluster, space, moves):
     key = Named(await cluster.client(), space)
     await key.add("stays", "shortened")
@@ -71,7 +71,7 @@ async def test_each_name_lives_as_long_as_its_last_write_says(cluster, space, mo
 
 
 @BOTH_TYPES
-@BOTH_HOMES
+@BOTH_LOCATIONS
 async def test_for_redis_a_key_and_its_copy_end_with_their_last_name(cluster, space, moves):
     key = Named(await cluster.client(), space)
     await key.add("leaves", ttl=1)

@@ -173,7 +173,7 @@ async def test_a_flood_of_plain_requests_gets_only_its_share() -> None:
         reader, writer = await asyncio.open_connection(host, int(port))
         writer.write((b"GET /v1/status" + head) * 3000)
         async with asyncio.timeout(20):
-            while PLAIN not in cluster.node(0).server.turns.waited_counts:
+            while PLAIN not in cluster.node(0).server.scheduler.waited_counts:
                 await works(cluster)
         writer.close()
         reader, writer = await asyncio.open_connection(host, int(port))
@@ -536,7 +536,7 @@ async def test_a_flooding_writer_waits_and_others_do_not() -> None:
         stop.set()
         await asyncio.gather(*tasks)
         evil, good = cluster.writers["evil"].public, cluster.writers["default"].public
-        waited = [cluster.node(index).server.turns.waited_counts for index in range(4)]
+        waited = [cluster.node(index).server.scheduler.waited_counts for index in range(4)]
         assert any(counts.get(evil) for counts in waited)
         assert 10 * sum(counts.get(good, 0) for counts in waited) < sum(counts.get(evil, 0) for counts in waited)
 

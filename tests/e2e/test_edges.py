@@ -100,7 +100,7 @@ async def test_cancellation_leaves_no_task_and_no_stuck_key() -> None:
         await client.set("k", b"0")
         tasks = _kinds_of_tasks()
         for turns in range(12):
-            # Cancel after 0, 1, 2, ... turns of the loop: before anything is sent, between prepare and commit, and
+            # Cancel after 0, 1, 2, ... loop iterations: before anything is sent, between prepare and commit, and
             # later.
             work = [asyncio.create_task(client.set("k", b"%d" % turns)), asyncio.create_task(client.get("k"))]
             for _ in range(turns):

@@ -1,4 +1,4 @@
-"""After a revocation, each door shows a writer's exact keys as deleted, although the nodes still have them."""
+"""After a revocation, each interface shows a writer's exact keys as deleted, although the nodes still have them."""
 
 import asyncio
 from pathlib import Path

@@ -6,7 +6,7 @@ import pytest
 
 from quorumcache import QuorumCacheError
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.redis_store.errors import fault_of
+from quorumcache.redis_store.errors import error_reply_of
 from quorumcache.storage import NotStored, SqliteStorage
 from quorumcache.testing import LocalCluster
 
@@ -39,4 +39,4 @@ async def test_a_full_disk_is_not_called_full_memory(namespace: str, monkeypatch
         monkeypatch.setattr(SqliteStorage, "probe", refuse)
         with pytest.raises(QuorumCacheError, match="disk") as caught:
             await client.set("key", b"value")
-    assert "memory" not in str(fault_of(caught.value))
+    assert "memory" not in str(error_reply_of(caught.value))

@@ -36,7 +36,7 @@ async def test_the_newest_connection_is_first_and_hanging_handshakes_block_nobod
         assert [await begun.get() for _ in range(4)] == [3, 2, 1, 0]
 
 
-async def test_one_handshake_begins_in_each_turn_of_the_loop() -> None:
+async def test_one_handshake_begins_in_each_loop_iteration() -> None:
     async with crowd_of(8) as (_, begun):
         while (before := begun.qsize()) < 8:
             await asyncio.sleep(0)
@@ -50,7 +50,7 @@ async def test_a_client_that_has_left_gets_no_handshake() -> None:
         assert [await begun.get() for _ in range(2)] == [2, 0]
 
 
-async def test_a_full_line_leaves_connections_in_the_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_queue_leaves_connections_in_the_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(accept_queue, "files_max", lambda: 8)
     async with crowd_of(5) as (_, begun):
         assert await begun.get() == 1

@@ -136,7 +136,7 @@ class Session:
 def server_of(handler: Handler) -> NodeServer:
     server = NodeServer(CONFIGURATION, KEY, handler, host="127.0.0.1", port=0)
     # A client that uses much of the node's time normally has to pause (see test_fair_scheduler.py). Turn that off here.
-    server.turns = FairScheduler(is_exempt=lambda _: True, clock_ns=lambda: handler.now_ns)
+    server.scheduler = FairScheduler(is_exempt=lambda _: True, clock_ns=lambda: handler.now_ns)
     return server
 
 
@@ -180,7 +180,7 @@ def test_all_sessions_of_one_key_share_that_keys_time(handler: Handler) -> None:
     asyncio.run(all_of_them())
     assert all(len(each.replies) == 1 for each in heavy)
     assert max(light.began) > 100
-    # In each turn of the event loop, a key may use one millisecond, plus the rest of the slice that is running then.
+    # In each loop iteration, a key may use one millisecond, plus the rest of the slice that is running then.
     assert max(light.waited[1:]) <= 1_000_000 // PIECE_NS + PIECES_A_SLICE
 
 

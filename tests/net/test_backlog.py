@@ -1,4 +1,4 @@
-"""Sessions that wait for their turn get signs of life, and the node knows how long they wait."""
+"""Sessions that wait for a time slice get signs of life, and the node knows how long they wait."""
 
 import asyncio
 

@@ -12,7 +12,7 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.net.admission import Admission
-from quorumcache.net.blocking_session import SESSION_FAULTS, BlockingSession
+from quorumcache.net.blocking_session import SESSION_ERRORS, BlockingSession
 from quorumcache.net.tls import WrongNodeKey
 from quorumcache.testing import LocalCluster
 from quorumcache.wire import codec
@@ -37,7 +37,7 @@ async def _next_payloads(session: BlockingSession) -> list[bytes]:
     return payloads
 
 
-@pytest.mark.parametrize(("tls", "error"), [(True, WrongNodeKey), (False, SESSION_FAULTS)])
+@pytest.mark.parametrize(("tls", "error"), [(True, WrongNodeKey), (False, SESSION_ERRORS)])
 async def test_a_node_at_another_nodes_address_gets_no_session(tls: bool, error: Any) -> None:
     async with LocalCluster(tls=tls) as cluster:
         with pytest.raises(error):
@@ -67,9 +67,9 @@ async def test_an_extra_session_gives_its_place_to_a_client() -> None:
             extra.send(codec.encode(m.Read(7, cluster.configuration.digest, [b"\x07default\0\x01k\0\0"])))
             assert codec.decode_replies((await _next_payloads(extra))[0])[0].id == 7
             assert await (await cluster.client(None)).get("k") is None
-            with pytest.raises(SESSION_FAULTS):
+            with pytest.raises(SESSION_ERRORS):
                 await _next_payloads(extra)
-        with pytest.raises(SESSION_FAULTS):
+        with pytest.raises(SESSION_ERRORS):
             await _session(cluster).__aenter__()
         assert cluster.node(0).server.sessions_refused_count == 0
 

@@ -22,35 +22,35 @@ from quorumcache.net.fair_scheduler import (
 )
 
 
-async def test_a_key_that_used_its_turn_waits_and_others_do_not() -> None:
-    """A key that has used its time waits for the next turn. Other keys continue."""
-    turns = FairScheduler(quantum_ns=100)
-    assert turns.wait(b"a") is None
-    turns.used(b"a", 100)
-    waiting = [turns.wait(b"a") for _ in range(3)]
+async def test_a_key_that_used_its_time_slice_waits_and_others_do_not() -> None:
+    """A key that has used its time waits for the next time slice. Other keys continue."""
+    scheduler = FairScheduler(quantum_ns=100)
+    assert scheduler.wait(b"a") is None
+    scheduler.used(b"a", 100)
+    waiting = [scheduler.wait(b"a") for _ in range(3)]
     assert all(waiting)
-    assert turns.wait(b"b") is None
+    assert scheduler.wait(b"b") is None
     order = []
-    for number, turn in enumerate(waiting):
-        assert turn is not None
-        turn.add_done_callback(lambda _, number=number: order.append(number))
+    for number, time_slice in enumerate(waiting):
+        assert time_slice is not None
+        time_slice.add_done_callback(lambda _, number=number: order.append(number))
     for served in range(1, 4):
-        # In each turn of the event loop one waiting session of the key continues, in their order.
+        # In each loop iteration one waiting session of the key continues, in their order.
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         assert order[:served] == list(range(served))
-    assert turns.waited_counts == {b"a": 3}
+    assert scheduler.waited_counts == {b"a": 3}
     await asyncio.sleep(0)
-    assert turns.wait(b"a") is None
+    assert scheduler.wait(b"a") is None
 
 
 @pytest.mark.parametrize("waited_ns", [OVERDUE_NS, OVERDUE_NS + 1])
 async def test_a_node_does_not_idle_for_a_light_key_while_a_crowd_queues(waited_ns: int) -> None:
     now_ns = 0
-    turns = FairScheduler(clock_ns=lambda: now_ns)
-    turns.used(b"crowd", REST_NS_MAX)
-    assert turns.wait(b"health check") is None
-    first, _ = turns.wait(b"crowd"), turns.wait(b"crowd")
+    scheduler = FairScheduler(clock_ns=lambda: now_ns)
+    scheduler.used(b"crowd", REST_NS_MAX)
+    assert scheduler.wait(b"health check") is None
+    first, _ = scheduler.wait(b"crowd"), scheduler.wait(b"crowd")
     now_ns = waited_ns
     await asyncio.sleep(0)
     assert first is not None
@@ -59,14 +59,14 @@ async def test_a_node_does_not_idle_for_a_light_key_while_a_crowd_queues(waited_
 
 async def test_more_sessions_give_a_key_no_extra_time() -> None:
     """A key with 30 busy sessions gets about as much time as a key with one."""
-    turns, served = FairScheduler(quantum_ns=100), {b"many": 0, b"one": 0}
+    scheduler, served = FairScheduler(quantum_ns=100), {b"many": 0, b"one": 0}
 
     async def session(key: bytes) -> None:
         while sum(served.values()) < 300:
-            if (turn := turns.wait(key)) is not None:
-                await turn
+            if (time_slice := scheduler.wait(key)) is not None:
+                await time_slice
             served[key] += 1
-            turns.used(key, 100)
+            scheduler.used(key, 100)
             await asyncio.sleep(0)
 
     async with asyncio.timeout(10):
@@ -76,9 +76,9 @@ async def test_more_sessions_give_a_key_no_extra_time() -> None:
 
 async def test_a_cancelled_session_does_not_block_the_next() -> None:
     """If a waiting session is cancelled, the next one continues."""
-    turns = FairScheduler(quantum_ns=1)
-    turns.used(b"a", 1)
-    first, second = turns.wait(b"a"), turns.wait(b"a")
+    scheduler = FairScheduler(quantum_ns=1)
+    scheduler.used(b"a", 1)
+    first, second = scheduler.wait(b"a"), scheduler.wait(b"a")
     assert first is not None
     assert second is not None
     first.cancel()
@@ -131,24 +131,24 @@ def test_a_key_is_heavy_only_while_it_exceeds_the_light_share() -> None:
 async def test_light_keys_and_nodes_are_served_while_a_heavy_key_rests() -> None:
     """Light keys and other nodes continue while a heavy key rests."""
     now_ns = 0
-    turns = FairScheduler(is_exempt=lambda key: key == b"node", clock_ns=lambda: now_ns)
-    turns.used(b"node", BURST_NS + 1)
-    turns.used(b"heavy", BURST_NS + 1)
+    scheduler = FairScheduler(is_exempt=lambda key: key == b"node", clock_ns=lambda: now_ns)
+    scheduler.used(b"node", BURST_NS + 1)
+    scheduler.used(b"heavy", BURST_NS + 1)
     await asyncio.sleep(0)
     await asyncio.sleep(0)
-    assert turns.wait(b"node") is None
-    assert turns.wait(b"heavy") is None  # Requests of nodes do not make heavy keys rest.
-    assert turns.wait(b"light") is None
-    assert turns.wait(b"node") is None
-    turn = turns.wait(b"heavy")
-    assert turn is not None
+    assert scheduler.wait(b"node") is None
+    assert scheduler.wait(b"heavy") is None  # Requests of nodes do not make heavy keys rest.
+    assert scheduler.wait(b"light") is None
+    assert scheduler.wait(b"node") is None
+    time_slice = scheduler.wait(b"heavy")
+    assert time_slice is not None
     for _ in range(5):
         await asyncio.sleep(0)
-    assert not turn.done()
-    assert turns.wait(b"light") is None
+    assert not time_slice.done()
+    assert scheduler.wait(b"light") is None
     now_ns = REST_FACTOR * (BURST_NS + 1)
     async with asyncio.timeout(10):
-        await turn
+        await time_slice
 
 
 def test_strangers_get_half_of_the_sessions_each_key_a_quarter_and_nodes_are_always_accepted() -> None:

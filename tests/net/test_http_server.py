@@ -35,11 +35,11 @@ async def test_a_connection_whose_tls_handshake_ends_after_the_stop_gets_no_answ
 
 
 async def test_a_connection_that_arrives_during_the_stop_leaks_no_socket(recwarn: pytest.WarningsRecorder) -> None:
-    for turns in range(5):
+    for iterations in range(5):
         listener = Listener("127.0.0.1", 0)
         await listener.start(web.Application())
         with socket.create_connection(("127.0.0.1", listener.port)):
-            for _ in range(turns):
+            for _ in range(iterations):
                 await asyncio.sleep(0)
             await listener.stop()
         await asyncio.sleep(0.01)

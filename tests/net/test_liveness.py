@@ -53,7 +53,7 @@ def test_large_requests_get_more_time_up_to_a_limit() -> None:
     assert looks_until_stalled(Liveness(), unanswered_bytes=1 << 30) == STALLED_LOOKS + SLOW_LOOKS_MAX
 
 
-def test_doubtful_replacements_double_the_patience_and_answers_restore_it() -> None:
+def test_doubtful_replacements_double_the_wait_and_answers_restore_it() -> None:
     state = Liveness()
     for factor in (1, 2, 4):
         assert looks_until_stalled(state) == factor * STALLED_LOOKS
@@ -169,7 +169,7 @@ async def test_nodes_reach_each_other_again_after_a_cut(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("way", ["to the node", "from the node"])
-async def test_a_large_value_passes_a_slow_line(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_large_value_passes_a_slow_network(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The value takes many times as long as a session may be silent at first."""
     value = random.Random(1).randbytes(200_000)
     async with cut_cluster(0) as cluster, await client_of(cluster) as client:

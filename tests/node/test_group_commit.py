@@ -34,13 +34,13 @@ VALUE = b"the new value"
 
 
 class Site:
-    """A real node with SQLite, and without background work. Each session has to queue for its turn."""
+    """A real node with SQLite, and without background work. Each session has to queue for a time slice."""
 
     def __init__(self, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.patch = monkeypatch.setattr
         self.storage = SqliteStorage(path, durability="process")
         self.node = RunningNode(CONFIGURATION, key_of("node 0"), storage=self.storage, is_unused=True)
-        self.node.server.turns = FairScheduler(0, is_exempt=lambda _: True)
+        self.node.server.scheduler = FairScheduler(0, is_exempt=lambda _: True)
         self.patch(self.node, "_run", AsyncMock())
         self.patch(self.node.server, "start", AsyncMock())
         self.patch(group_commit, "GROUP_S_MAX", 3600)
@@ -61,7 +61,7 @@ class Site:
 
     async def open_group(self) -> list[asyncio.Task[bytes]]:
         """Return the sessions of a commit, a read of its key, and a prepare. The writer's queue never ends."""
-        self.patch(self.node.server.turns, "has_waiting", lambda client: client == WRITER)
+        self.patch(self.node.server.scheduler, "has_waiting", lambda client: client == WRITER)
         sessions = [self.ask(each) for each in (draft("k").commit(), read("k"), draft("other").prepare())]
         await _idle()
         assert slot("k") in self.node.node.slots.current

@@ -128,7 +128,7 @@ def test_exact_entries_that_share_a_batch_have_their_certificates_after_a_restar
     assert len({client.core.verifier.check_entry(held.entry()).slot for _, held in again}) == 12
 
 
-def test_buried_tombstones_keep_their_rows_and_are_buried_again_after_a_restart(tmp_path: Path) -> None:
+def test_batched_tombstones_keep_their_rows_and_are_batched_again_after_a_restart(tmp_path: Path) -> None:
     cluster = Cluster(configuration=exact_configuration())
     configuration, client, node = cluster.configuration, cluster.client(), cluster.nodes[0]
     identity, storage = Identity(configuration.cluster_id, configuration.digest, node.key), SqliteStorage(tmp_path)

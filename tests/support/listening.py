@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None] | None]
 
-#: The turns of the loop in which an accepted socket gets its transport and reaches `serve`.
-_ACCEPT_TURNS = 3
+#: The loop iterations in which an accepted socket gets its transport and reaches `serve`.
+_ACCEPT_ITERATIONS = 3
 
 
 @asynccontextmanager
@@ -28,7 +28,7 @@ async def listening(serve: Serve, context: ssl.SSLContext | None = None, *, port
     finally:
         # asyncio leaks a socket that it accepted just before the server closes. Its warning would fail a later test.
         asyncio.get_running_loop().remove_reader(server.sockets[0])
-        for _ in range(_ACCEPT_TURNS):
+        for _ in range(_ACCEPT_ITERATIONS):
             await asyncio.sleep(0)
         server.close()
         for writer in writers:

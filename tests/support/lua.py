@@ -9,7 +9,7 @@ from quorumcache.gateway.redis.lua.runner import ScriptRunner
 
 
 def runner(script_s_max: float = 20.0) -> ScriptRunner:
-    """Return a runner for which each script has a turn of the event loop to itself."""
+    """Return a runner for which each script has a loop iteration to itself."""
     return ScriptRunner(script_s_max, lambda call: call())
 
 

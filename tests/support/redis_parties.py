@@ -40,7 +40,7 @@ class Party:
         self._held: list[tuple[tuple[int, ...], m.Request]] = []
 
     async def run(self, *words: object) -> Any:
-        """Return the reply to an atomic command. Raises Fault."""
+        """Return the reply to an atomic command. Raises ErrorReply."""
         arguments = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         command, replies = COMMANDS[arguments[0]], asyncio.Queue[Any](1)
         session: Any = SimpleNamespace(resp3=False, id=1)

@@ -21,8 +21,8 @@ from typing import Any, Final
 
 #: The module `time` with its real clocks.
 REAL: Final = SimpleNamespace(**vars(time))
-#: Each turn of the loop takes this long, so that a task that polls sees time pass.
-TURN_NS: Final = 100_000
+#: Each loop iteration takes this long, so that a task that polls sees time pass.
+ITERATION_NS: Final = 100_000
 #: Each reading of the clock takes this long, so that no two readings are equal.
 READING_NS: Final = 1_000
 #: Before a process starts, the clock waits this long at most for real time to catch up.
@@ -115,7 +115,7 @@ class Clock:
             return self._standing_ns is not None
 
     def run(self, is_running: Callable[[], bool] | None = None) -> None:
-        """Let the clock run until the loop's next turn, and as long as `is_running()`."""
+        """Let the clock run until the next loop iteration, and as long as `is_running()`."""
         with self._lock:
             if is_running is not None:
                 self.companions.append(is_running)
@@ -184,7 +184,7 @@ class _Selector(selectors.DefaultSelector):
         else:
             ready = super().select(timeout and _DELIVERY_S)
             waited_s = 0 if ready else timeout or 0
-        CLOCK.advance(TURN_NS / 1e9 + waited_s)
+        CLOCK.advance(ITERATION_NS / 1e9 + waited_s)
         return ready
 
 

@@ -129,7 +129,7 @@ class WriteBehind(ReadThrough):
         """The current state of the queue."""
         if _is_in_loop():
             self._enter()
-        if self._home is None or self._home.is_copied:
+        if self._binding is None or self._binding.is_copied:
             raise Misuse("this process has not opened the queue: read its status in an event loop, before close()")
         flusher = self._flusher
         return QueueStatus(
@@ -256,7 +256,7 @@ class WriteBehind(ReadThrough):
         timeout_s = seconds_of(timeout, "timeout", or_zero=True)
         if self._is_closed:
             return
-        if self._home is not None and self._home.is_copied:
+        if self._binding is not None and self._binding.is_copied:
             self._is_closed = True  # The file and its writes are the parent's.
             return
         self._enter()
@@ -285,7 +285,7 @@ class WriteBehind(ReadThrough):
     @property
     def _has_work_here(self) -> bool:
         """Whether writes wait that this process has to save."""
-        return not self._is_closed and self._home is not None and not self._home.is_copied and self._count > 0
+        return not self._is_closed and self._binding is not None and not self._binding.is_copied and self._count > 0
 
     async def _ready(self) -> None:
         """Move to the caller's process and event loop, and wait until the writes of earlier processes can be read."""
@@ -296,7 +296,7 @@ class WriteBehind(ReadThrough):
     def _enter(self) -> None:
         if not self._is_closed:
             super()._enter()
-        elif self._home is None or self._home.is_copied:
+        elif self._binding is None or self._binding.is_copied:
             raise Misuse("this write-behind queue is closed")
 
     def _begin(self, before: LoopBinding | None) -> None:

@@ -23,7 +23,7 @@ class CachedRow(NamedTuple):
     #: Whether a delete of the key waits in a write-behind queue. The database may still have a value.
     is_deleted: bool = False
     #: Why the stored value cannot be decoded.
-    fault: Exception | None = None
+    error: Exception | None = None
 
 
 class CachedRows:
@@ -77,5 +77,5 @@ class CachedRows:
             data = operations.bytes_of(slot, outcome)
             value = operations.value_of(data)
         except Exception as error:  # noqa: BLE001 - the application's serializer may raise anything
-            return CachedRow(header=outcome.header, fault=error)
+            return CachedRow(header=outcome.header, error=error)
         return CachedRow(None if value is envelope.STALE_VALUE else value, outcome.header, data == envelope.DELETED)

@@ -75,7 +75,7 @@ class PostgresStore(Store):
         self._pool: asyncpg.Pool[Any] | None = database if self._dsn is None else None
         self._release: Callable[[], object] = lambda: None
         self._process = this_process()
-        self._home: LoopBinding | None = None
+        self._binding: LoopBinding | None = None
         self._connections: WeakSet[Any] = WeakSet()
         self._names = TableNames(table, key_column, value_column, version_column, length_max=_NAME_CHARS_MAX)
         self._serializer = serializer_of(serializer)
@@ -151,7 +151,9 @@ class PostgresStore(Store):
 
     def _check_pool(self) -> None:
         """Raise Misuse if the caller's pool belongs to another process, or to an event loop that has ended."""
-        if self._dsn is None and (self._process != this_process() or (self._home and self._home.loop.is_closed())):
+        if self._dsn is None and (
+            self._process != this_process() or (self._binding and self._binding.loop.is_closed())
+        ):
             raise Misuse(
                 "the pool of this PostgresStore belongs to another process or event loop: give the store a DSN, "
                 "so that it can connect again"
@@ -159,8 +161,8 @@ class PostgresStore(Store):
 
     def _enter(self) -> None:
         """Drop the connections of the parent process, or of the previous event loop. Raises Misuse."""
-        home, before = LoopBinding.here(), self._home
-        if home == before:
+        binding, before = LoopBinding.here(), self._binding
+        if binding == before:
             return
         self._check_pool()
         if before is not None:
@@ -173,7 +175,7 @@ class PostgresStore(Store):
                         with contextlib.suppress(RuntimeError):
                             each.terminate()
                 self._release()
-        self._home, self._opening, self._connections = home, asyncio.Lock(), WeakSet()
+        self._binding, self._opening, self._connections = binding, asyncio.Lock(), WeakSet()
 
     async def _opened(self) -> asyncpg.Pool[Any]:
         async with self._opening:

@@ -40,7 +40,7 @@ class Repairs:
         # How often each key was noted. A key that is noted during its repair needs another repair.
         self._keys: dict[bytes, int] = {}
         self._task: asyncio.Task[None] | None = None
-        self._fault: QuorumCacheError | None = None
+        self._error: QuorumCacheError | None = None
 
     def __len__(self) -> int:
         return len(self._keys)
@@ -70,8 +70,8 @@ class Repairs:
         """Wait until all keys are repaired. Raises errors that a retry cannot fix, such as PermissionDenied."""
         while self._task is not None and not self._task.done():
             await asyncio.wait([self._task])
-        if self._keys and self._fault is not None:
-            raise self._fault
+        if self._keys and self._error is not None:
+            raise self._error
 
     async def stop(self) -> None:
         """Give up the remaining repairs."""
@@ -79,14 +79,14 @@ class Repairs:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    def leave(self, home: LoopBinding) -> None:
-        """Stop working in `home`, which is the parent process or an event loop that does not run."""
-        if not home.is_copied:
+    def leave(self, binding: LoopBinding) -> None:
+        """Stop working in `binding`, which is the parent process or an event loop that does not run."""
+        if not binding.is_copied:
             drop_task(self._task)
 
-    def moved(self, home: LoopBinding) -> Repairs:
+    def moved(self, binding: LoopBinding) -> Repairs:
         """Do `leave`, and return repairs of the same keys in the caller's event loop."""
-        self.leave(home)
+        self.leave(binding)
         repairs = Repairs(self._client, on_done=self._on_done, keys_max=self.keys_max)
         repairs.note(self._keys)
         return repairs
@@ -103,7 +103,7 @@ class Repairs:
                 failed = {key_bytes(key) for key in error.failed} or set(part)
             except QuorumCacheError as error:
                 # The delete is not allowed, or the client is closed. Another attempt would fail too.
-                self.problem, self._fault = str(error), error
+                self.problem, self._error = str(error), error
                 return
             done = [name for name in part if name not in failed and self._keys.get(name) == part[name]]
             for name in done:

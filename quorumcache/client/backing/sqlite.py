@@ -33,8 +33,8 @@ _log = logging.getLogger("quorumcache.database")
 
 #: The database will never take these changes. The codes: https://www.sqlite.org/rescode.html
 _REFUSED_CODES: Final = (sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG)
-#: A fault of the table or a trigger. It may concern all rows, or only some.
-_TABLE_FAULT_CODES: Final = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_INTERNAL, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_RANGE)
+#: An error of the table or a trigger. It may concern all rows, or only some.
+_TABLE_ERROR_CODES: Final = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_INTERNAL, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_RANGE)
 # All other codes mean that the database takes no changes at the moment, for example because it is locked or full.
 
 
@@ -283,7 +283,7 @@ class SqliteStore(Store):
                 # Python itself refuses some values, without a code.
                 if isinstance(error, sqlite3.DataError) or code & 0xFF in _REFUSED_CODES:
                     raise InvalidValue(f"the database {self._path} refuses it: {error}") from error
-                if code & 0xFF in _TABLE_FAULT_CODES and is_save:
+                if code & 0xFF in _TABLE_ERROR_CODES and is_save:
                     raise ChangesFailed(f"the database {self._path} fails to save it: {error}") from error
                 raise StoreFailed(f"the database {self._path} cannot be used: {error}") from error
 

@@ -23,8 +23,8 @@ _TEMPORARY_CLASSES: Final = {
     "72": "snapshot failure",
     "F0": "configuration file error",
 }
-#: A fault of the table, its rights or a trigger. It may concern all rows, or only some.
-_TABLE_FAULT_CLASSES: Final = {
+#: An error of the table, its rights or a trigger. It may concern all rows, or only some.
+_TABLE_ERROR_CLASSES: Final = {
     "03": "SQL statement not yet complete",
     "0A": "feature not supported",
     "0B": "invalid transaction initiation",
@@ -76,4 +76,4 @@ def error_of(code: str, source_file: str | None = None) -> type[QuorumCacheError
         return _CODES[code]
     if code[:2] in _TEMPORARY_CLASSES:
         return StoreFailed
-    return ChangesFailed if code[:2] in _TABLE_FAULT_CLASSES else InvalidValue
+    return ChangesFailed if code[:2] in _TABLE_ERROR_CLASSES else InvalidValue

@@ -21,7 +21,7 @@ from quorumcache.client.loop_binding import LoopBinding
 from quorumcache.driver.namespace.lease import Lease, time_of
 from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
-from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight, new_turn
+from quorumcache.driver.runtime.single_flight import SharedCall, SingleFlight, new_permit
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys, key_bytes, limit_of, seconds_of
 from quorumcache.errors import (
     InvalidKey,
@@ -46,7 +46,7 @@ class _Unserializable(NamedTuple):
     """A loaded value that the client's serializer refuses. It is not cached, so each read loads it again."""
 
     value: Any
-    fault: InvalidValue
+    error: InvalidValue
 
 
 class ReadThrough:
@@ -84,7 +84,7 @@ class ReadThrough:
         self._source = source
         self._ttl = ttl
         self._copies = CachedRows(client._operations, ttl)
-        self._home: LoopBinding | None = None
+        self._binding: LoopBinding | None = None
         self._missing_ttl_s = seconds_of(missing_ttl, "missing_ttl", or_zero=True)
         # Keys that the database lacks, each with the time until which it is not asked again. The oldest come first.
         self._missing: dict[bytes, float] = {}
@@ -178,15 +178,15 @@ class ReadThrough:
 
     def _enter(self) -> None:
         """Start afresh in a forked process, or in the next event loop. Raises Misuse if the last loop still runs."""
-        home = LoopBinding.here()
-        if home != self._home:
-            if self._home is not None:
-                self._home.check_left(self)
-            self._begin(self._home)
-            self._home = home
+        binding = LoopBinding.here()
+        if binding != self._binding:
+            if self._binding is not None:
+                self._binding.check_left(self)
+            self._begin(self._binding)
+            self._binding = binding
 
     def _begin(self, before: LoopBinding | None) -> None:
-        """Replace all state that belongs to the home `before`."""
+        """Replace all state that belongs to the binding `before`."""
         self._forget_loads()
 
     def _overtake(self, keys: Iterable[Key]) -> None:
@@ -214,7 +214,7 @@ class ReadThrough:
 
     def _has_no_value(self, key: Key, cached: CachedRow) -> bool:
         """Return whether a delete of the key waits, or the database had no value for it within `missing_ttl`."""
-        if cached.is_deleted or not self._missing or cached.fault is not None:
+        if cached.is_deleted or not self._missing or cached.error is not None:
             return cached.is_deleted
         return self._missing.get(key_bytes(key), 0.0) > asyncio.get_running_loop().time() and not self._is_suspect(key)
 
@@ -239,8 +239,8 @@ class ReadThrough:
             self._limit.note_outage()
             return {}
         for one in copies:
-            if one.fault is not None:
-                self._note_failure(one.fault)
+            if one.error is not None:
+                self._note_failure(one.error)
         return dict(zip(asked, copies, strict=True))
 
     def _data_of(self, value: Any) -> bytes | _Unserializable:
@@ -270,7 +270,7 @@ class ReadThrough:
         self._counts["loads"] += 1
         call.seen_us = time_of(cached.header)
         async with self._copies.lease({key: cached}) as lease:
-            async with self._limit.admit(call.turn), self._loading:
+            async with self._limit.admit(call.permit), self._loading:
                 value = await self._from_source(key)
             if value is None:
                 if not call.is_overtaken:
@@ -278,7 +278,7 @@ class ReadThrough:
                 return None
             data = self._data_of(value)
             if isinstance(data, _Unserializable):
-                self._note_failure(data.fault)
+                self._note_failure(data.error)
             elif not call.is_overtaken:
                 await call.answer_when(data, self._put_many(lease, {key: value}, lease.floor_wait_s))
         return data
@@ -301,7 +301,7 @@ class ReadThrough:
         try:
             self._counts["loads"] += len(missing)
             async with self._copies.lease(missing) as lease:
-                async with self._limit.admit(new_turn()):
+                async with self._limit.admit(new_permit()):
                     rows = await store.load(list(missing))
                 loaded = {key: value for key, value in rows.items() if value is not None}
                 self._note_missing(key_bytes(key) for key in missing if key not in loaded and key_bytes(key) in fresh)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumcache.client.collections.any_type import handle_of
-from quorumcache.client.collections.location import moved_among, second_home
+from quorumcache.client.collections.location import moved_among, root_namespace
 from quorumcache.driver import listing
 from quorumcache.driver.cursor import prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
@@ -23,7 +23,7 @@ async def scan(
     operations: Operations, prefix: Key, limit: int, cursor: str | None, *, to_delete: bool = False
 ) -> listing.Page:
     """Return one page of keys, as `Client.scan` describes."""
-    if (exact := second_home(operations, prefix_bytes(prefix))) is None:
+    if (exact := root_namespace(operations, prefix_bytes(prefix))) is None:
         return await listing.scan(operations, prefix, limit, cursor, to_delete=to_delete)
     keys: list[Key] = []
     if not (isinstance(cursor, str) and cursor.startswith(_IN_ROOTS)):
@@ -48,7 +48,7 @@ class FieldPages(listing.Pages):
     """Goes through all pages of `scan`."""
 
     async def _page(self) -> listing.Page:
-        if second_home(self._operations, prefix_bytes(self._prefix)) is None:
+        if root_namespace(self._operations, prefix_bytes(self._prefix)) is None:
             return await super()._page()
         return await scan(self._operations, self._prefix, listing.LIMIT, self._cursor)
 
@@ -56,7 +56,7 @@ class FieldPages(listing.Pages):
 @as_barrier
 async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable[[bytes], object] = bool) -> int:
     """Delete the keys that begin with `prefix` and that `is_wanted` accepts. Return their number."""
-    if second_home(operations, start := prefix_bytes(prefix)) is None:
+    if root_namespace(operations, start := prefix_bytes(prefix)) is None:
         return await listing.delete_listed(operations, prefix, is_wanted)
     cursor, deleted = None, 0
     while True:

@@ -1,6 +1,9 @@
-"""Answers for the Python client where maps and sets live: in their fields, or in a root of the exact namespace.
+"""Lets the Python client find a map or set that a Redis gateway has moved.
 
-A Redis gateway moves a key to such a root (redis_store/location.py). Handles, listings and watches all ask here.
+A map or set normally has one entry for each field, in a namespace of its type. For atomic commands, a gateway moves the
+whole key to the *exact* namespace, which has compare-and-set. There, one entry called the *root* stands for the key.
+Handles, listings and watches all ask this module whether a key can move, and whether it has moved.
+redis_store/location.py describes the move.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ REDIS_KINDS: Final = {"map": "hash", "set": "set"}
 _ROOTS_AT_ONCE: Final = 64
 
 
-def second_home(operations: Operations, prefix: bytes) -> str | None:
+def root_namespace(operations: Operations, prefix: bytes) -> str | None:
     """Return the exact namespace in which this client can find moved keys that begin with `prefix`, or None."""
     exact = moves_to(operations.configuration, operations.namespace)
     if exact is None or prefix[:1] == b"\0":  # Such keys belong to other Redis databases.
@@ -33,7 +36,7 @@ def second_home(operations: Operations, prefix: bytes) -> str | None:
 
 def root_slot_of(operations: Operations, key: bytes) -> bytes | None:
     """Return the exact slot to which `key` may move, or None."""
-    exact = second_home(operations, key)
+    exact = root_namespace(operations, key)
     return None if exact is None else slot_of(exact.encode(), key)
 
 

@@ -1,4 +1,4 @@
-"""Reads the expiry times of members for a watch (`MemberTimes` in expiries.py), in each home of a key (location.py)."""
+"""Reads the expiry times of members for a watch (`MemberTimes` in expiries.py), wherever a key is (location.py)."""
 
 from __future__ import annotations
 

@@ -53,7 +53,7 @@ _Items = dict[bytes, Member | None]
 
 
 class _Write(NamedTuple):
-    """One write, for both homes of a key. `in_root` returns False if it finds no root."""
+    """One write, for both locations of a key. `in_root` returns False if it finds no root."""
 
     in_fields: Callable[[], Awaitable[list[Outcome]]]
     in_root: Callable[[_Items], Awaitable[bool]]
@@ -171,7 +171,7 @@ class SharedHandle(Handle):
             return await super()._write(changes, expires_at_us, base_expires_at_us)
 
         def expiry_us() -> int:
-            """Fix the time at the first write. It has to be the same in both homes, because `_missed_by` compares."""
+            """Fix the time at the first write. Both locations need the same one, because `_missed_by` compares."""
             nonlocal expires_at_us
             return (expires_at_us := expiry_at(expires_at_us, self._operations.cluster_us()))
 
@@ -208,7 +208,7 @@ class SharedHandle(Handle):
                         items = missed
                     if await write.in_root(items):
                         done: list[Outcome] = [Written(b"")] * len(write.changes or [None])
-                        # If only a part was repeated, a field that failed may be in neither home.
+                        # If only a part was repeated, a field that failed may be in neither location.
                         return [
                             each if isinstance(each, Failed) and name not in items else done[0]
                             for name, each in zip(write.names, outcomes, strict=False)

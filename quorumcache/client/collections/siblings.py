@@ -358,7 +358,7 @@ async def _takes(merge: Merge, sibling: Sibling) -> bool:
 
 
 def _may_be_of_value(error: Exception) -> bool:
-    """Return whether a value may have caused an error. A value must not be dropped for a fault that passes."""
+    """Return whether a value may have caused an error. A value must not be dropped for an error that passes."""
     return not isinstance(error, Unavailable | ConnectionError | TimeoutError | MemoryError) and not is_interrupt(error)
 
 

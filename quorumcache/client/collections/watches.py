@@ -1,4 +1,4 @@
-"""Watches of keys with fields: their values, and the second home of maps and sets (location.py)."""
+"""Watches of keys with fields: their values, and the second location of maps and sets (location.py)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorumcache.client.collections.any_type import handle_of, with_names
-from quorumcache.client.collections.location import is_root, moved_among, second_home
+from quorumcache.client.collections.location import is_root, moved_among, root_namespace
 from quorumcache.client.collections.member_times import TimesInFields, TimesInRoots
 from quorumcache.client.watch import Change, Gap, Watch
 from quorumcache.core.client.outcome import Found, Outcome
@@ -23,7 +23,7 @@ from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.values.arguments import Key
 from quorumcache.errors import Unavailable
 
-#: Separates the tokens of the two homes. Neither has this character.
+#: Separates the tokens of the two locations. Neither has this character.
 _BETWEEN_TOKENS: Final = "."
 
 
@@ -31,9 +31,11 @@ def watch_of(operations: Operations, prefix: Key, **options: Any) -> Watch:
     """Return the watch for the type of the namespace. The options are those of `Watch`."""
     if operations.type not in FIELD_TYPES:
         return Watch(operations, prefix, **options)
-    exact = second_home(operations, prefix_bytes(prefix))
+    exact = root_namespace(operations, prefix_bytes(prefix))
     return (
-        FieldsWatch(operations, prefix, **options) if exact is None else _BothHomes(operations, exact, prefix, options)
+        FieldsWatch(operations, prefix, **options)
+        if exact is None
+        else _BothLocations(operations, exact, prefix, options)
     )
 
 
@@ -70,7 +72,7 @@ class FieldsWatch(Watch):
         return value.get(str(change.field)) if isinstance(value, dict) else bool(value)
 
 
-class _BothHomes(Watch):
+class _BothLocations(Watch):
     """Joins a watch of the fields with one of the roots. Each of them runs at most one change ahead of the caller."""
 
     def __init__(self, operations: Operations, exact: str, prefix: Key, options: dict[str, Any]) -> None:
@@ -83,67 +85,67 @@ class _BothHomes(Watch):
         if self._roots._expiries is not None:
             self._roots._expiries.is_wanted = lambda found: is_root(operations, found)
             self._roots._expiries.follow_members(TimesInRoots(operations))
-        self._homes = [FieldsWatch(operations, prefix, **options | {"resume": first}), self._roots]
-        #: A home -> the request for its next change, and its earlier token.
+        self._watches = [FieldsWatch(operations, prefix, **options | {"resume": first}), self._roots]
+        #: The watch of one location -> the request for its next change, and its earlier token.
         self._asked: dict[Watch, tuple[asyncio.Task[Change | Gap | None], str]] = {}
         #: The token that repeats the change in `_ready`.
         self._token_before = ""
 
     async def _begin(self) -> None:
-        for home in self._homes:
-            await home.__aenter__()
+        for watch in self._watches:
+            await watch.__aenter__()
 
     def close(self) -> None:
         self._closed = True
-        for home in self._homes:
-            home.close()
+        for watch in self._watches:
+            watch.close()
 
     @property
     def token(self) -> str:
         if self._ready:
             return self._token_before
         tokens = []
-        for home in self._homes:
-            asked = self._asked.get(home)
-            tokens.append(asked[1] if asked is not None and asked[0].done() else home.token)
+        for watch in self._watches:
+            asked = self._asked.get(watch)
+            tokens.append(asked[1] if asked is not None and asked[0].done() else watch.token)
         return _BETWEEN_TOKENS.join(tokens)
 
     async def _find(self) -> None:
         while not self._ready and not self._closed:
             await self._begin()
-            for home in self._homes:
-                if home not in self._asked:
-                    token, task = home.token, asyncio.create_task(home.next())
+            for watch in self._watches:
+                if watch not in self._asked:
+                    token, task = watch.token, asyncio.create_task(watch.next())
                     # The caller gets the error below, unless it closes the watch first.
                     task.add_done_callback(lambda task: task.cancelled() or task.exception())
-                    self._asked[home] = task, token
+                    self._asked[watch] = task, token
             await asyncio.wait([task for task, _ in self._asked.values()], return_when=asyncio.FIRST_COMPLETED)
-            home = next(home for home, (task, _) in self._asked.items() if task.done())
+            watch = next(watch for watch, (task, _) in self._asked.items() if task.done())
             self._token_before = self.token
-            if (change := await self._take(home)) is not None:
+            if (change := await self._take(watch)) is not None:
                 self._ready.append(change)
 
-    async def _take(self, home: Watch) -> Change | Gap | None:
-        """Return the change that `home` has ready. It stays ready if the call is cancelled, or the nodes are away."""
-        task = self._asked[home][0]
+    async def _take(self, watch: Watch) -> Change | Gap | None:
+        """Return the change that `watch` has ready. It stays ready if the call is cancelled, or the nodes are away."""
+        task = self._asked[watch][0]
         try:
             change = task.result()
-            if isinstance(change, Change) and change.field is None and (change.deleted or home is self._roots):
+            if isinstance(change, Change) and change.field is None and (change.deleted or watch is self._roots):
                 with unrefused():
-                    change = await self._of_whole_key(change, is_of_root=home is self._roots)
+                    change = await self._of_whole_key(change, is_of_root=watch is self._roots)
             elif isinstance(change, Change) and change.expired and change.field is not None:
-                with unrefused():  # The member may live on in the other home.
+                with unrefused():  # The member may live on in the other location.
                     is_live = await with_names(handle_of(self._operations, change.key)).contains(change.field)
                 change = None if is_live else change
         except Exception as error:
             if task.exception() or not isinstance(error, Unavailable):
-                del self._asked[home]
+                del self._asked[watch]
             raise
-        del self._asked[home]
+        del self._asked[watch]
         return change
 
     async def _of_whole_key(self, change: Change, *, is_of_root: bool) -> Change | None:
-        """Return what a change in one home means for the key. A move deletes the fields, but not the key."""
+        """Return what a change in one location means for the key. A move deletes the fields, but not the key."""
         handle, key = handle_of(self._operations, change.key), prefix_bytes(change.key)
         if change.expired:
             return None if (is_of_root and not key[0]) or await handle.exists() else change

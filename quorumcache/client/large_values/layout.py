@@ -1,4 +1,9 @@
-"""Splits a client's large value into the root and pages of a long string, and joins them again. It does no IO."""
+"""Splits a value that is too large for one key into pieces, and joins them again. It does no IO.
+
+Each piece is a *page* with a key of its own. The *root*, stored under the user's key, has the value's random id and the
+numbers of its pages. The *owner record* points back from that id to the user's key, so that unused pages can be found.
+The format is that of the Redis gateway's long strings, so both can read the same value.
+"""
 
 from __future__ import annotations
 

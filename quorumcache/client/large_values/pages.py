@@ -1,4 +1,9 @@
-"""Reads, writes and deletes the pages of a client's large values. All functions raise the client's errors."""
+"""Reads, writes and deletes the pieces (*pages*) of a value that is too large for one key.
+
+A value may have hundreds of pages, and a client's timeout applies to each round trip. So the pages travel in groups of
+a limited size. A read gives the whole value or a miss, never a part. layout.py says under which keys the pages are. All
+functions raise the client's errors.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Frees the pages of large values that no key has: after a crash, an expiry, or a write that did not see the root."""
+"""Collects garbage: deletes the pieces (*pages*) of large values that no key refers to any longer.
+
+Pages stay behind if a writer crashes, if a key expires, or if a write replaces a large value without noticing it. A
+sweep lists all pages of a namespace. Each value has an *owner record* that names its key, and the sweep checks whether
+that key's entry, the *root*, still refers to the pages. A writer stores the root last. So the sweep spares all pages
+whose root may still arrive.
+"""
 
 from __future__ import annotations
 

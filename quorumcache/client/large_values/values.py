@@ -1,6 +1,9 @@
-"""Stores a client's values above 1 MiB as long strings (docs/internals/redis-storage.md, "Large values").
+"""Lets a client read and write values above 1 MiB, the most that a node takes for one key.
 
-A write stores the owner record, then the pages, then the root. A read returns a value only if it finds all pages.
+Such a value is split into *pages*, each under a key of its own. The user's key holds a small *root* that lists them. A
+write first stores an *owner record*, which names the user's key, so that the pages can be freed after a crash. It then
+stores the pages, and the root last. A read returns a value only if it finds all pages. The format is that of the Redis
+gateway's long strings (docs/internals/redis-storage.md, "Large values").
 """
 
 from __future__ import annotations

@@ -386,7 +386,7 @@ async def _load_and_store(
     call = run.call
     call.seen_us = time_of(read.header)
     async with Lease(operations, {slot: read.header}) as lease:
-        async with operations.connection.loader_limit.admit(call.turn):
+        async with operations.connection.loader_limit.admit(call.permit):
             start_s = time.monotonic()
             value = await run.load()
         compute_us = round((time.monotonic() - start_s) * 1e6)

@@ -173,7 +173,7 @@ async def _outlast(parts: list[asyncio.Future[Any]], cancel_again: Callable[[], 
     cancelled, anyio = None, sys.modules.get("anyio")
     while running := _unfinished(parts):
         try:
-            # anyio cancels again in each turn of the loop. That would break the loader's cleanup, and waste CPU time.
+            # anyio cancels again in each loop iteration. That would break the loader's cleanup, and waste CPU time.
             with nullcontext() if anyio is None else anyio.CancelScope(shield=True):
                 await asyncio.wait(running)
         except asyncio.CancelledError as error:

@@ -42,7 +42,7 @@ class Send(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CounterRun(NamedTuple):
-    """The field that takes one life's adds to one counter, and its confirmed totals. An ended run is empty."""
+    """The field that takes one incarnation's adds to one counter, and its confirmed totals. An ended run is empty."""
 
     #: The field's name after the writer's key.
     name: bytes = b""
@@ -53,7 +53,7 @@ class CounterRun(NamedTuple):
 
 
 class Pending(msgspec.Struct, array_like=True):
-    """All waiting changes of one counter and life, member, name, or key of siblings."""
+    """All waiting changes of one counter and incarnation, member, name, or key of siblings."""
 
     target: Target
     key_ttl_s: float = math.inf
@@ -71,7 +71,7 @@ class Pending(msgspec.Struct, array_like=True):
     first: int = 0
     last: int = 0
     send: Send | None = None
-    #: For a counter: the life that has accepted the amounts.
+    #: For a counter: the incarnation that has accepted the amounts.
     life: bytes = b""
     #: Keeps its place in the stored array.
     unused: float = 0.0

@@ -202,7 +202,7 @@ class OutboxFile:
             elif version < OUTBOX_FORMAT:
                 tables.upgrade(version)
                 database.execute(f"PRAGMA user_version={OUTBOX_FORMAT}")
-            tables.note_home(home_of(self._path))
+            tables.note_mount(home_of(self._path))
             _compare(tables, inode, *(_PROGRESS.unpack(noted) if len(noted) == _PROGRESS.size else (0, 0)))
 
         self._tell(self._transact(prepare, progress, syncs=True)[1])

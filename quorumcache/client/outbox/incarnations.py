@@ -1,4 +1,11 @@
-"""The lives of an outbox. Each has its own fields in a counter, so that clones of a disk do not meet there."""
+"""Keeps two copies of an outbox file, as on cloned disks, from overwriting each other's adds to a counter.
+
+An outbox stores changes on disk until the cluster has confirmed them. It writes the totals of its adds into its own
+field of the counter, so two copies with the same field would lose adds. Each add therefore belongs to an *incarnation*
+of the file, whose random name selects the field. Another incarnation begins when the file is opened on another *mount*:
+after a reboot, or on another machine or device. Random numbers in the totals reveal copies that still share a field
+(docs/internals/outbox.md).
+"""
 
 from __future__ import annotations
 
@@ -13,8 +20,8 @@ from quorumcache.client.outbox.changes import Totals, digest_of
 
 #: A field takes the adds of one period, and its lease lasts for two more.
 PERIOD_S: Final = 15 * 86_400
-#: After so many lives with adds in one period, another home begins no further one. That bounds their fields.
-LIVES_MAX: Final = 256
+#: After so many incarnations with adds in one period, another mount begins no further one. That bounds their fields.
+INCARNATIONS_MAX: Final = 256
 _SALT_BYTES: Final = 3
 
 

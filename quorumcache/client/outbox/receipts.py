@@ -99,7 +99,7 @@ class Receipts:
         self._save(replace(receipt, parts={}))
         with self._apart(-1):
             amounts = reduce(plus, receipt.parts.values())
-            # The run stays, so that a waiting row of this life meets the twin too.
+            # The run stays, so that a waiting row of this incarnation meets the twin too.
             tables.bury(replace(receipt.change, amounts=amounts, life=b""), "undecided", _REPLACED)
             if receipt.change.life == tables.fact("life"):
                 tables.begin_life()

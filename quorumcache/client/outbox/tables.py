@@ -23,7 +23,7 @@ from quorumcache.client.outbox.changes import (
     digest_of,
 )
 from quorumcache.client.outbox.early import placed
-from quorumcache.client.outbox.incarnations import LIVES_MAX, PERIOD_S, fresh_bytes
+from quorumcache.client.outbox.incarnations import INCARNATIONS_MAX, PERIOD_S, fresh_bytes
 from quorumcache.core.config import Configuration
 from quorumcache.core.types.counter import TOTAL_MAX
 from quorumcache.errors import Misuse, QueueFull
@@ -125,7 +125,7 @@ class Tables:
                 self.execute("UPDATE OR IGNORE letters SET place = ? WHERE number = ?", (place, number))
 
     def _upgrade_first(self) -> None:
-        """Turn format 1 into format 2. Its waiting adds get a life on which all clones of the file agree."""
+        """Turn format 1 into format 2. Its waiting adds get an incarnation on which all clones of the file agree."""
         life, facts = digest_of(self.fact("id")), self.execute("SELECT * FROM about").fetchone()
         for statement in ("DROP TABLE about", "DROP TABLE fields", _ABOUT, _RUNS):
             self.execute(statement)
@@ -137,26 +137,26 @@ class Tables:
                 self.execute("UPDATE waiting SET place = ?, body = ? WHERE place = ?", row)
         self.begin_life()
 
-    # --- lives ---
+    # --- incarnations ---
 
     def begin_life(self) -> None:
         """Give all further adds other rows and fields."""
         self.execute("UPDATE about SET life = ?, brief_until = NULL", (fresh_bytes(),))
         self.execute("DELETE FROM runs WHERE place NOT IN (SELECT place FROM waiting)")
 
-    def note_home(self, home: str) -> None:
-        """Begin a life if the file has moved, unless this period has had too many."""
-        if self.fact("home") != home:
-            self.note("home", home)
-            if self._lives_in(time.time() // PERIOD_S) < LIVES_MAX:
+    def note_mount(self, mount: str) -> None:
+        """Begin an incarnation if the file has moved, unless this period has had too many."""
+        if self.fact("home") != mount:
+            self.note("home", mount)
+            if self._incarnations_in(time.time() // PERIOD_S) < INCARNATIONS_MAX:
                 self.begin_life()
 
-    def _lives_in(self, period: float) -> int:
+    def _incarnations_in(self, period: float) -> int:
         return self.fact("lives") if self.fact("period") == period else 0
 
-    def _name_life(self, now_s: float) -> bytes:
-        """Count and name the present life at its first add. Machines that were cloned before that get two names."""
-        life, count = fresh_bytes(), self._lives_in(period := now_s // PERIOD_S) + 1
+    def _name_incarnation(self, now_s: float) -> bytes:
+        """Count and name the present incarnation at its first add. Machines cloned before that get two names."""
+        life, count = fresh_bytes(), self._incarnations_in(period := now_s // PERIOD_S) + 1
         self.execute("UPDATE about SET life = ?, period = ?, lives = ?, brief_until = 0", (life, period, count))
         return life
 
@@ -171,7 +171,7 @@ class Tables:
             last += 1
             change = replace(given, first=last, last=last, since_s=now_s, creator=last, later_creator=None)
             if change.target.type == "counter":
-                change.life = life = life or self._name_life(now_s)
+                change.life = life = life or self._name_incarnation(now_s)
             numbered.append(change)
         self._put(numbered, last_read, bytes_max, combine)
         self.note("last", last)

@@ -68,7 +68,7 @@ class AgentDriver:
         self.is_in_use = self.is_retired = False
         self.is_orderly = True
         self.limit_us = math.inf
-        self._line: BlockingSocket | None = None
+        self._agent_socket: BlockingSocket | None = None
 
     def is_ready(self) -> bool:
         return not self.is_retired
@@ -92,39 +92,39 @@ class AgentDriver:
 
     def _ask(self, left: dict[int, object], requests: Sequence[Request], outcomes: list[Any]) -> bool:
         """Get the outcomes of the messages in `left`. Return False if nothing was sent."""
-        if (line := self._line or self._connect()) is None:
+        if (agent_socket := self._agent_socket or self._connect()) is None:
             return False
         try:
-            agent_us = now_us() + line.clock.lead_us
+            agent_us = now_us() + agent_socket.clock.lead_us
             data = b"".join([w.frame_of(each, number, agent_us) for number, each in left.items()])
             if len(data) > w.FRAME_BYTES_MAX:
                 return False  # The event loop refuses a request that is too large.
-            line.send(data, self.limit_us)
-            while left and line.wait(self.limit_us):
-                for answer, number in line.receive():
+            agent_socket.send(data, self.limit_us)
+            while left and agent_socket.wait(self.limit_us):
+                for answer, number in agent_socket.receive():
                     del left[number]
                     outcome = outcomes[number - 1] = outcome_of(requests[number - 1], answer)
                     self.engine.statistics.ended(((None, outcome),))
             if left:
-                self._withdraw(line, left, outcomes)
+                self._withdraw(agent_socket, left, outcomes)
         except SocketFailed:
             self._hang_up()
             if now_us() >= self.limit_us:
                 raise LimitReached from None
-            if not line.has_sent:
+            if not agent_socket.has_sent:
                 return False
             for number, message in left.items():
                 outcomes[number - 1] = self.engine.knowledge.address.lost(message)
         return True
 
-    def _withdraw(self, line: BlockingSocket, left: dict[int, object], outcomes: list[Any]) -> None:
+    def _withdraw(self, agent_socket: BlockingSocket, left: dict[int, object], outcomes: list[Any]) -> None:
         """Find out which writes the agent has not sent, and raise LimitReached."""
         self.limit_us = min(self.limit_us, now_us())
         if any(isinstance(message, w.WRITES) for message in left.values()):
             until_us = now_us() + SETTLE_S_MAX * 1e6
-            line.send(b"".join([w.frame_of(w.Withdraw(), number) for number in left]), until_us)
-            while left and line.wait(until_us):
-                for answer, number in line.receive():
+            agent_socket.send(b"".join([w.frame_of(w.Withdraw(), number) for number in left]), until_us)
+            while left and agent_socket.wait(until_us):
+                for answer, number in agent_socket.receive():
                     del left[number]
                     outcomes[number - 1] = NOT_BEGUN if answer == NOT_BEGUN else None
         self._hang_up()
@@ -132,16 +132,16 @@ class AgentDriver:
 
     def _connect(self) -> BlockingSocket | None:
         try:
-            self._line = BlockingSocket(self.engine.knowledge)
-            self._line.greet(min(self.limit_us, now_us() + _GREETING_US_MAX))
+            self._agent_socket = BlockingSocket(self.engine.knowledge)
+            self._agent_socket.greet(min(self.limit_us, now_us() + _GREETING_US_MAX))
         except SocketFailed:
             self._hang_up()  # The event loop tries again, and reports the reason.
-        return self._line
+        return self._agent_socket
 
     def _hang_up(self) -> None:
-        line, self._line = self._line, None
-        if line is not None:
-            line.close()
+        agent_socket, self._agent_socket = self._agent_socket, None
+        if agent_socket is not None:
+            agent_socket.close()
 
     async def _run_in_loop(self, requests: Sequence[Request], indexes: Sequence[int], outcomes: list[Any]) -> None:
         engine = None

@@ -127,7 +127,7 @@ class Dispatcher:
             value: T = end.value
             return value
         except Interrupted as interrupted:
-            raise interrupted.fault from interrupted.fault.__cause__
+            raise interrupted.error from interrupted.error.__cause__
         finally:
             driver.end_call()
         raise AssertionError("a call on the blocking driver awaited something else than an operation")

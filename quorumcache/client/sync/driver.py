@@ -27,7 +27,7 @@ from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.engine import LOOK_ROUNDS, Engine
 from quorumcache.driver.runtime.requests import Request
 from quorumcache.errors import Misuse
-from quorumcache.net.blocking_session import SESSION_FAULTS, BlockingSession
+from quorumcache.net.blocking_session import SESSION_ERRORS, BlockingSession
 from quorumcache.net.reachability import quorum_margin
 from quorumcache.wire import codec
 
@@ -94,7 +94,7 @@ class BlockingDriver:
         return any(session.unsent for session in list(self._sessions.values()))
 
     async def open(self) -> None:
-        """Open the sessions. Raises a group of `SESSION_FAULTS`."""
+        """Open the sessions. Raises a group of `SESSION_ERRORS`."""
         main, core = self.main, self.engine._core
 
         async def open_one(session: BlockingSession) -> None:
@@ -235,7 +235,7 @@ class BlockingDriver:
                 if events == select.POLLOUT:
                     return
             replies = [reply for payload in session.receive() for reply in codec.decode_replies(payload)]
-        except SESSION_FAULTS as error:
+        except SESSION_ERRORS as error:
             self._lose(session, error)
             return
         node, at_us = session.node.index, now_us()

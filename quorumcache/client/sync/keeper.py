@@ -15,7 +15,7 @@ from quorumcache.client.sync.driver import BlockingDriver
 from quorumcache.client.sync.runner import DriverKeeper
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.engine import Engine
-from quorumcache.net.blocking_session import SESSION_FAULTS
+from quorumcache.net.blocking_session import SESSION_ERRORS
 from quorumcache.net.reachability import quorum_margin
 
 #: The blocking driver opens after so many lone calls within a second. Fewer would not pay for its handshakes.
@@ -79,8 +79,8 @@ class NodeKeeper(DriverKeeper):
                 await driver.open()
             began_s, self.driver = time.monotonic(), driver
             await self._tend(driver)
-        except* SESSION_FAULTS as faults:
-            _log.debug("calls run in the event loop, because a second session failed: %r", faults.exceptions[0])
+        except* SESSION_ERRORS as errors:
+            _log.debug("calls run in the event loop, because a second session failed: %r", errors.exceptions[0])
         finally:
             self.driver, driver.is_retired = None, True
             if not driver.is_in_use:

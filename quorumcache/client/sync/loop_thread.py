@@ -118,7 +118,7 @@ class LoopThread:
                 with contextlib.suppress(RuntimeError):  # The loop has ended, and the call with it.
                     own.loop.call_soon_threadsafe(call.cancel)
             raise
-        if self._is_ending and isinstance(call.fault, asyncio.CancelledError):
+        if self._is_ending and isinstance(call.error, asyncio.CancelledError):
             raise closed_meanwhile()
         return call.result()
 
@@ -196,13 +196,13 @@ class _Call(Generic[T]):
     a lock held, and the loop would stand still.
     """
 
-    __slots__ = ("_coroutine", "_task", "_value", "ended", "fault")
+    __slots__ = ("_coroutine", "_task", "_value", "ended", "error")
     _value: T
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
         self._coroutine = coroutine
         self._task: asyncio.Task[None] | None = None
-        self.fault: BaseException | None = None
+        self.error: BaseException | None = None
         #: Held until the coroutine has ended.
         self.ended = threading.Lock()
         self.ended.acquire()
@@ -216,23 +216,23 @@ class _Call(Generic[T]):
             self._task.cancel()
 
     def result(self) -> T:
-        if self.fault is None:
+        if self.error is None:
             return self._value
         try:
-            raise self.fault
+            raise self.error
         finally:
-            self.fault = None  # The traceback leads back to this object.
+            self.error = None  # The traceback leads back to this object.
 
     async def _run(self) -> None:
         try:
             self._value = await self._coroutine
         except BaseException as error:  # noqa: BLE001 - the caller raises it. SystemExit would end the loop here
-            self.fault = error
+            self.error = error
 
     def _end(self, task: asyncio.Task[None]) -> None:
         if task.cancelled():  # It has never begun.
             self._coroutine.close()
-            self.fault = asyncio.CancelledError()
+            self.error = asyncio.CancelledError()
         self.ended.release()
 
 

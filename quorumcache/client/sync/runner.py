@@ -72,7 +72,7 @@ class Interrupted(BaseException):
     """Carries an exception from the driver past the client's own handlers, which would take it for an outage."""
 
     def __init__(self, error: Exception) -> None:
-        self.fault = error
+        self.error = error
 
 
 def client_on(driver: Driver, client: Client, thread: LoopThread) -> Client:

@@ -37,7 +37,7 @@ _enclosing: Final[ContextVar[Turn | None]] = ContextVar("enclosing turn", defaul
 
 
 class _Place:
-    """The client's one place in a line, while one call has it. The client's other calls wait for `first`."""
+    """The client's one place in a queue, while one call has it. The client's other calls wait for `first`."""
 
     def __init__(self, operations: Operations, slot: bytes, wish: int, first: asyncio.Lock) -> None:
         self._operations = operations
@@ -165,9 +165,9 @@ class Turn:
                 self._places[slot] = _Place(self._operations, slot, self._wish, first)
 
     async def wait(self, *slots: bytes) -> float:
-        """Return when it is time for the next attempt. That is after a pause if the nodes keep no line.
+        """Return when it is time for the next attempt. That is after a pause if the nodes keep no queue.
 
-        The call then has the turn in the slots of its earlier waits too. Return the seconds that it was in line.
+        The call then has the turn in the slots of its earlier waits too. Return the seconds that it was in the queue.
         """
         work_s = time.monotonic() - self._attempt_began_s if self._wish == FOR_WORK else 0.0
         if self.has_waited:

@@ -154,7 +154,7 @@ async def _outlast(writes: list[Deferred]) -> None:
     cancelled, anyio = None, sys.modules.get("anyio")
     while any(each.is_running for each in writes):
         try:
-            # anyio would cancel again in each turn of the loop.
+            # anyio would cancel again in each loop iteration.
             with nullcontext() if anyio is None or cancelled is None else anyio.CancelScope(shield=True):
                 await ended(writes)
         except asyncio.CancelledError as error:

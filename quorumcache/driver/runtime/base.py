@@ -167,7 +167,7 @@ class BaseEngine(ABC):
 
     @abstractmethod
     def kick(self) -> None:
-        """Send the queued operations at the end of this turn of the loop."""
+        """Send the queued operations at the end of this loop iteration."""
 
     def start(self, request: Request) -> asyncio.Future[Outcome]:
         """Do `submit` and `kick`, with a future as the token."""

@@ -15,13 +15,13 @@ from quorumcache.driver.runtime.call_queue import OVERLOADED, WAIT_S_MAX, has_be
 from quorumcache.driver.runtime.requests import (
     Request,
 )
-from quorumcache.driver.runtime.weights import patience_s_of, weight_of
+from quorumcache.driver.runtime.weights import overload_wait_s_of, weight_of
 
 #: The outcome of an operation that had not begun when its caller stopped waiting.
 NOT_BEGUN: Final = Failed(UNAVAILABLE, "nothing was sent: the time for the whole call was over first")
 REFUSED: Final = Failed(UNAVAILABLE, OVERLOADED)
 
-#: When the last call of this task or its parent was served, if it had waited in line.
+#: When the last call of this task or its parent was served, if it had waited in the queue.
 _served_s: Final = ContextVar("served_s", default=-math.inf)
 
 
@@ -94,7 +94,7 @@ class QueuedBulk:
     `future` gets the error if `submit` raises one, or the client is closed before the first. Otherwise they fail.
     """
 
-    __slots__ = ("_begun", "_engine", "_future", "_indexes", "_many", "_requests", "patience_s")
+    __slots__ = ("_begun", "_engine", "_future", "_indexes", "_many", "_requests", "overload_wait_s")
 
     def __init__(
         self,
@@ -104,7 +104,7 @@ class QueuedBulk:
         indexes: Sequence[int],
         future: asyncio.Future[Any] | None = None,
     ) -> None:
-        self.patience_s = math.inf
+        self.overload_wait_s = math.inf
         self._engine = engine
         self._future = future
         self._many = many
@@ -116,7 +116,7 @@ class QueuedBulk:
         return self._begun == len(self._indexes) or self._many.future.done()
 
     def begin(self) -> None:
-        i, self.patience_s = self._indexes[self._begun], math.inf
+        i, self.overload_wait_s = self._indexes[self._begun], math.inf
         try:
             self._engine.submit(self._requests[i], Part(self._many, i))
             self._begun += 1
@@ -166,7 +166,7 @@ def begin_many(
         return None
     many, begun = Many(engine, receiver, count, [None] * count), 0
     if not has_room:
-        engine.window.line_up(QueuedBulk(engine, many, requests, range(count)))
+        engine.window.enqueue(QueuedBulk(engine, many, requests, range(count)))
         return many.outcomes
     try:
         for request in requests:
@@ -198,11 +198,11 @@ async def run_many(
     many = Many(engine, future, len(indexes), outcomes)
     waiter = QueuedBulk(engine, many, requests, indexes, future)
     if may_refuse:
-        waiter.patience_s = patience_s_of(requests[indexes[0]])
+        waiter.overload_wait_s = overload_wait_s_of(requests[indexes[0]])
     is_sequel = engine.loop.time() - _served_s.get() < WAIT_S_MAX
     engine.window.count_sequels(is_sequel)
     try:
-        engine.window.line_up(waiter, goes_first=may_refuse and has_begun.get())
+        engine.window.enqueue(waiter, goes_first=may_refuse and has_begun.get())
         has_waited = not waiter.done()
         await future
         if has_waited and outcomes[indexes[0]] is not REFUSED:

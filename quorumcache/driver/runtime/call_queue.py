@@ -1,7 +1,9 @@
-"""The calls that wait for a place in a client's window, and the rule for refusing them (§14b).
+"""Queues the calls that a client cannot send yet, and refuses some of them if the cluster is overloaded.
 
-A long line alone is no overload: a program may start 100,000 calls at once, and wait for all of them. The client is
-overloaded if its line is slow and still grows.
+A client limits its operations in flight. That limit is its *window*, and further calls wait here for a place in it. A
+long queue alone is no overload: a program may start 100,000 calls at once, and wait for all of them. The client is
+overloaded only if its queue is slow and still grows. It then refuses the calls that have waited too long. Deletes may
+wait longer, because a refused delete leaves an old value in the cache (§14b).
 """
 
 from __future__ import annotations
@@ -16,17 +18,17 @@ from typing import Final, Protocol, TypeVar
 
 from quorumcache.errors import QuorumCacheError, Unavailable
 
-#: A line is slow if its first call has waited for this long. Under overload, a call that waits longer is refused.
+#: A queue is slow if its first call has waited for this long. Under overload, a call that waits longer is refused.
 WAIT_S_MAX: Final = 0.5
 #: The same for a delete, because a refused invalidation leaves an old value in the cache.
 DELETE_WAIT_S_MAX: Final = 3.0
-#: A slow line means overload when the open calls have grown by this share, and by `GROWTH_MIN` more.
+#: A slow queue means overload when the open calls have grown by this share, and by `GROWTH_MIN` more.
 GROWTH: Final = 0.25
 GROWTH_MIN: Final = 2
 #: The overload is over when no call was refused for this long.
 CALM_S: Final = 2.0
 LOOK_S: Final = 0.1
-#: The speed of a line is measured over so many looks.
+#: The speed of a queue is measured over so many looks.
 _LOOKS_KEPT: Final = 20
 
 OVERLOADED: Final = (
@@ -37,7 +39,7 @@ OVERLOADED: Final = (
 #: Whether the running task continues a call that has begun.
 has_begun: Final = ContextVar("has_begun", default=False)
 #: How long the task's calls may wait under overload.
-patience_s: Final = ContextVar("patience_s", default=WAIT_S_MAX)
+overload_wait_s: Final = ContextVar("overload_wait_s", default=WAIT_S_MAX)
 
 T = TypeVar("T")
 
@@ -49,7 +51,7 @@ def unrefused() -> AbstractContextManager[None]:
 
 def deleting() -> AbstractContextManager[None]:
     """Let operations keep their order, but refuse them last."""
-    return _setting(patience_s, DELETE_WAIT_S_MAX)
+    return _setting(overload_wait_s, DELETE_WAIT_S_MAX)
 
 
 @contextmanager
@@ -62,10 +64,10 @@ def _setting(variable: ContextVar[T], value: T) -> Iterator[None]:
 
 
 class Waiter(Protocol):
-    """A call in the line. None of its methods may raise."""
+    """A call in the queue. None of its methods may raise."""
 
     #: Under overload, the call is refused after this wait. It may be infinite.
-    patience_s: float
+    overload_wait_s: float
 
     def done(self) -> bool:
         """Return whether the call needs no further place, or its caller has left."""
@@ -83,8 +85,8 @@ class Waiter(Protocol):
 class QueuedCall:
     """The `Waiter` of a task, which awaits `future` and then has one place."""
 
-    def __init__(self, patience_s: float) -> None:
-        self.patience_s = patience_s
+    def __init__(self, overload_wait_s: float) -> None:
+        self.overload_wait_s = overload_wait_s
         self.has_place = False
         self.future: asyncio.Future[QuorumCacheError | None] = asyncio.get_running_loop().create_future()
 
@@ -105,8 +107,8 @@ class QueuedCall:
 class CallQueue:
     """Waiters in order of arrival.
 
-    `open_count()` returns the number of calls that run or wait. `is_saturated()` returns whether the line waits because
-    of load, and not because the nodes pause.
+    `open_count()` returns the number of calls that run or wait. `is_saturated()` returns whether the queue waits
+    because of load, and not because the nodes pause.
     """
 
     def __init__(self, open_count: Callable[[], int], is_saturated: Callable[[], bool]) -> None:
@@ -128,7 +130,7 @@ class CallQueue:
 
     @property
     def expected_wait_s(self) -> float:
-        """How long a further call would wait, at the line's recent speed. Running calls count as served."""
+        """How long a further call would wait, at the queue's recent speed. Running calls count as served."""
         if not self.waiters:
             return 0.0
         since_s, before_count = self._progress[0]
@@ -146,7 +148,7 @@ class CallQueue:
             self._look_later()
 
     def pop(self) -> Waiter:
-        """Remove and return the first waiter, which has had its turn."""
+        """Remove and return the first waiter, which has been served."""
         self._served_count += 1
         return self.waiters.popleft()[1]
 
@@ -188,7 +190,7 @@ class CallQueue:
             since_s, waiter = first = waiters.popleft()
             if waiter.done():
                 continue
-            if now_s - since_s > waiter.patience_s:
+            if now_s - since_s > waiter.overload_wait_s:
                 self.note_refusal()
                 waiter.refuse()
             else:

@@ -23,7 +23,7 @@ from quorumcache.driver.runtime.unstored import UnstoredResults
 from quorumcache.driver.values.keyring import Keyring
 from quorumcache.errors import Misuse
 
-#: A client reads so many values in pages at a time. Further reads wait for their turn.
+#: A client reads so many values in pages at a time. Further reads wait.
 LARGE_READS_MAX: Final = 4
 HINTS_MAX: Final = 4096
 #: Begins the engine of a connection if necessary, and returns when it is open. The flag is `is_patient` of `open`.
@@ -88,7 +88,7 @@ class Connection:
         self.locks: WeakValueDictionary[bytes, HeldLock] = WeakValueDictionary()
         #: How many commits of transactions write each slot at the moment.
         self.committing: Counter[bytes] = Counter()
-        #: Held by the one call that has the client's place in a line, by slot and wish (driver/exact/turn.py).
+        #: Held by the one call that has the client's place in a queue, by slot and wish (driver/exact/turn.py).
         self.places: WeakValueDictionary[tuple[bytes, int], asyncio.Lock] = WeakValueDictionary()
         #: Held by the commit that follows those in `committing`, by slot.
         self.next_commits: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()

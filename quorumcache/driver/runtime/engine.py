@@ -1,6 +1,6 @@
 """Runs the core's coordinator on an event loop, with a clock, a timer and a link to each node.
 
-The operations of one turn of the loop are sent together: one frame for each node, one batch for each group. An
+The operations of one loop iteration are sent together: one frame for each node, one batch for each group. An
 operation has no task and no lock. It has a token, whose `set_result` takes the outcome.
 
 An exception in the core may lose tokens. So the engine knows all callers itself, and then gives each an error and
@@ -112,7 +112,7 @@ class Engine(RequestHost):
         self.changes_count = 0
         self.compress = compress
         self._http: Http | None = None
-        self._witness: Reporter | None = None
+        self._reporter: Reporter | None = None
         self._testifies = key is not None
         self._paces: tuple[Pace, ...] = ()
         self._flushing = False
@@ -142,7 +142,7 @@ class Engine(RequestHost):
             self._connect(info)
         self._clean()
         if self.key is not None and self._testifies:
-            self._witness = Reporter(self.key, self.statistics, self._http, now_us())
+            self._reporter = Reporter(self.key, self.statistics, self._http, now_us())
 
     def renewed(self, signed: SignedConfiguration | None = None) -> Engine:
         """Return an unstarted engine with the same settings, for `signed` or else the current configuration."""
@@ -251,8 +251,8 @@ class Engine(RequestHost):
         if not self.loop.is_closed():  # A closed loop can no longer cancel a task.
             for link in self.links.values():
                 link.abandon()
-            if self._witness is not None:
-                self._witness.abandon()
+            if self._reporter is not None:
+                self._reporter.abandon()
         if self._http is not None:
             self._http.detach()
 
@@ -268,8 +268,8 @@ class Engine(RequestHost):
         await self._finish_work()
         self._stop_timers()
         self.abandon_operations()
-        if self._witness is not None:
-            await self._witness.stop(self._core, self.links.values(), now_us())
+        if self._reporter is not None:
+            await self._reporter.stop(self._core, self.links.values(), now_us())
         await asyncio.gather(*(link.stop() for link in self.links.values()), *self._leaving)
         if self._http is not None:
             await self._http.close()
@@ -432,9 +432,9 @@ class Engine(RequestHost):
         if self.loop.time() >= self._look_at_s:
             self._look_at_s = self.loop.time() + LOOK_AGAIN_S
             self.ask_for_next_epoch(rounds=LOOK_ROUNDS)
-        if self._witness is not None:
+        if self._reporter is not None:
             self.statistics.refused_count = self.window.refused_count
-            self._witness.tick(self._core, self.links.values(), now_us(), is_crowded=self.window.size < COUNT_IDLE)
+            self._reporter.tick(self._core, self.links.values(), now_us(), is_crowded=self.window.size < COUNT_IDLE)
             self._after_step()
         self._cleaner = self.loop.call_later(CLEAN_S, self._guarded, self._clean)
 

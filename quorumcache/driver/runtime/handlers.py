@@ -1,4 +1,10 @@
-"""Gives requests to the core for `Engine.submit`."""
+"""Translates each request of the client library into calls of the protocol's state machine, the *core*.
+
+The library describes an operation as a plain object from requests.py, such as `ReadSlot`. So the same library code
+works if the core runs in another process. If the core runs in this process, `Engine.submit` looks up the request's type
+in `HANDLERS`. The handler starts the operation, and does not wait for it. The outcome later goes to the request's
+*token*, an object that the caller has supplied, such as a future.
+"""
 
 from __future__ import annotations
 
@@ -135,7 +141,7 @@ def _renew_turn(engine: RequestHost, request: r.RenewTurn, _token: Token) -> Non
     engine.kick()
 
 
-def _leave_line(engine: RequestHost, request: r.LeaveQueue, _token: Token) -> None:
+def _leave_queue(engine: RequestHost, request: r.LeaveQueue, _token: Token) -> None:
     if request.ticket.is_crowded:  # The turn may have outlasted the note from its call.
         engine._core.tickets.note_crowd(request.ticket.slot, now_us())
     leave(engine._core, request.ticket, request.outcome)
@@ -163,6 +169,6 @@ HANDLERS: Final[dict[type, Callable[[RequestHost, Any, Token], None]]] = {
     r.AwaitChanges: _await_changes,
     r.EndWait: _end_wait,
     r.RenewTurn: _renew_turn,
-    r.LeaveQueue: _leave_line,
+    r.LeaveQueue: _leave_queue,
     r.RenewNonce: _renew_nonce,
 }

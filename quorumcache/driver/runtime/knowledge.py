@@ -80,7 +80,7 @@ class Knowledge:
         return self._core.tickets.is_crowded(slot, now_us())
 
     def has_line(self, slot: bytes) -> bool:
-        """Return whether enough nodes of the slot's group keep lines."""
+        """Return whether enough nodes of the slot's group keep queues."""
         return has_line(self._core, slot)
 
     def new_ticket(self, slot: bytes, wish: int, work_us: int) -> Ticket:

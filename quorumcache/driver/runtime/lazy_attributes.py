@@ -1,4 +1,9 @@
-"""Attributes that depend on the cluster, which a worker knows only once its agent has started."""
+"""Lets a program create client objects before the cluster's configuration is known.
+
+A worker process learns the configuration from its *agent*, the local process that talks to the nodes for it. The agent
+may start later than the worker. So an attribute that depends on the configuration is declared with `late()`, and is
+computed when it is first read. `unbind` forgets these attributes, so that they are computed again.
+"""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ from quorumcache.errors import Unavailable
 OUTAGE_LOADERS_MAX: Final = 16
 #: The limit applies for this long after each read without a certain answer.
 OUTAGE_S: Final = 1.0
-#: How long a loader waits for its turn.
+#: How long a loader waits for its permit.
 LOADER_WAIT_S_MAX: Final = 30.0
 #: The time between two warnings in the log.
 WARNING_INTERVAL_S: Final = 60.0
@@ -69,36 +69,36 @@ class LoaderLimit:
         self._outage_end_s = time.monotonic() + OUTAGE_S
 
     @asynccontextmanager
-    async def admit(self, turn: asyncio.Event) -> AsyncIterator[None]:
+    async def admit(self, permit: asyncio.Event) -> AsyncIterator[None]:
         """Enter when a loader may run: at once, unless there is an outage. Raises Unavailable if that takes too long.
 
-        `turn` is set when the loader may run. If other code sets it earlier, the loader runs despite the limit.
+        `permit` is set when the loader may run. If other code sets it earlier, the loader runs despite the limit.
         """
         if time.monotonic() >= self._outage_end_s:
             yield
             return
         self._warn()
-        self._waiting[turn] = None
+        self._waiting[permit] = None
         try:
             self._start_next()
-            await self._wait(turn)
+            await self._wait(permit)
             self.counts["outage_loads"] += 1
             yield
         finally:
-            self._waiting.pop(turn, None)
-            self._running.discard(turn)
+            self._waiting.pop(permit, None)
+            self._running.discard(permit)
             self._start_next()
 
     def _start_next(self) -> None:
         while self._waiting and len(self._running) < self.running_max:
-            turn, _ = self._waiting.popitem(last=False)
-            self._running.add(turn)
-            turn.set()
+            permit, _ = self._waiting.popitem(last=False)
+            self._running.add(permit)
+            permit.set()
 
-    async def _wait(self, turn: asyncio.Event) -> None:
+    async def _wait(self, permit: asyncio.Event) -> None:
         try:
             async with asyncio.timeout(LOADER_WAIT_S_MAX):
-                await turn.wait()
+                await permit.wait()
         except TimeoutError:
             self.counts["outage_loads_refused"] += 1
             raise Unavailable(

@@ -23,12 +23,12 @@ class SentBatch(Protocol):
 
 #: This many queued operations wait only if the delay is near its goal, because a larger batch would save little.
 FULL_BATCH: Final = 64
-#: When a batch has ended, waiting operations wait for this many more turns of the event loop. A gateway needs them to
+#: When a batch has ended, waiting operations wait for this many more loop iterations. A gateway needs them to
 #: read and queue the next commands of the clients that it has just answered. Without this wait, its clients would stay
 #: in two halves that take turns, and each batch would be half as large.
-GATHER_TURNS: Final = 4
-#: After a batch of this many callers, `GATHER_TURNS` follow even if no operation waits yet. Otherwise the first caller
-#: to return would get a batch of its own.
+GATHER_ITERATIONS: Final = 4
+#: After a batch of this many callers, `GATHER_ITERATIONS` follow even if no operation waits yet. Otherwise the first
+#: caller to return would get a batch of its own.
 RETURNING_MIN: Final = 16
 #: The longest wait for a batch, and how often a long wait is compared with the latest delay.
 HOLD_S_MAX: Final = 1.5
@@ -38,7 +38,7 @@ _LOOK_S: Final = 0.1
 class Pace:
     """Paces one kind of batch. It calls `wake` when held operations may be sent.
 
-    `hold_s` is the longest wait for a batch while nodes are idle. `GATHER_TURNS` may follow it. A batch needs
+    `hold_s` is the longest wait for a batch while nodes are idle. `GATHER_ITERATIONS` may follow it. A batch needs
     `rounds` round trips.
     """
 
@@ -56,7 +56,7 @@ class Pace:
         #: callers of one batch would go on alone and be split among the groups again, in ever smaller batches.
         self._latest: Sequence[SentBatch] = ()
         self._sent_s = 0.0
-        #: Runs while operations wait: for the end of the batch, or afterwards for `GATHER_TURNS`.
+        #: Runs while operations wait: for the end of the batch, or afterwards for `GATHER_ITERATIONS`.
         self._timer: asyncio.Handle | None = None
         self._is_gathering = False
 
@@ -94,7 +94,7 @@ class Pace:
         if (self._timer is not None or expects_many) and not self._is_gathering:
             self.stop()
             self._is_gathering = self.is_holding = True
-            self._gather(GATHER_TURNS)
+            self._gather(GATHER_ITERATIONS)
 
     def stop(self) -> None:
         """Cancel the timer."""
@@ -105,9 +105,9 @@ class Pace:
     def _has_latest_ended(self) -> bool:
         return not self._latest or all(batch.finished for batch in self._latest)
 
-    def _gather(self, turns: int) -> None:
-        if turns:
-            self._timer = self._loop.call_soon(self._gather, turns - 1)
+    def _gather(self, iterations: int) -> None:
+        if iterations:
+            self._timer = self._loop.call_soon(self._gather, iterations - 1)
         else:
             self._expire()
 

@@ -1,4 +1,9 @@
-"""Sends a client's reports to the nodes: lies that it caught, and figures for the dashboard (core/testimony.py)."""
+"""Tells the nodes what one client has seen, so that operators can find lying nodes and watch the clients' load.
+
+Only a client can compare the answers of several nodes, or time a whole call. So it regularly signs a report, called a
+*testimony*, with the lies that it caught and with its figures for the dashboard. It sends the report to f+1 nodes,
+because up to f nodes may be faulty and drop it. core/testimony.py defines the report.
+"""
 
 from __future__ import annotations
 
@@ -69,8 +74,8 @@ class Reporter:
         self._take_lies(core, now_us)
         if now_us >= self._due_us:
             self._due_us += TESTIFY_US * (1 + (now_us - self._due_us) // TESTIFY_US)
-            is_own_turn = (self._process + self._due_us // TESTIFY_US) % (COUNTS_LIFE_US // TESTIFY_US) == 0
-            if is_own_turn or self._has_unreported or not is_crowded:
+            is_own_period = (self._process + self._due_us // TESTIFY_US) % (COUNTS_LIFE_US // TESTIFY_US) == 0
+            if is_own_period or self._has_unreported or not is_crowded:
                 self._testify(core, links, now_us, POST_S_MAX)
             else:
                 self._last_minute(core)  # This moves the minute on.

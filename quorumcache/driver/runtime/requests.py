@@ -165,7 +165,7 @@ class RenewTurn(Struct, frozen=True):
 
 
 class LeaveQueue(Struct, frozen=True):
-    """Give up a place in line. `outcome` is that of the change that was made in its turn."""
+    """Give up a place in the queue of an exact key. `outcome` is that of the change that was made in its turn."""
 
     ticket: Ticket
     outcome: Outcome | None

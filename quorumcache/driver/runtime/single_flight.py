@@ -27,16 +27,16 @@ class Abandoned(Unavailable):
     """The shared call was given up. Callers that still wait may begin another one."""
 
 
-def new_turn() -> asyncio.Event:
-    """Return the `turn` event for `LoaderLimit.admit`. It is already set if the caller is itself a loader.
+def new_permit() -> asyncio.Event:
+    """Return the `permit` event for `LoaderLimit.admit`. It is already set if the caller is itself a loader.
 
-    During an outage, only a limited number of loaders may run at once. A loader whose `turn` is set runs anyway.
+    During an outage, only a limited number of loaders may run at once. A loader whose `permit` is set runs anyway.
     Otherwise outer loaders could use up the limit, and then wait for inner loaders that cannot start: a deadlock.
     """
-    turn = asyncio.Event()
+    permit = asyncio.Event()
     if any(call.is_late or not call.is_answered for call in _within.get()):
-        turn.set()
-    return turn
+        permit.set()
+    return permit
 
 
 class SharedCall(Generic[V]):
@@ -49,9 +49,9 @@ class SharedCall(Generic[V]):
         "is_late",
         "is_overtaken",
         "needs_callers",
+        "permit",
         "seen_us",
         "task",
-        "turn",
         "waiting",
     )
     task: asyncio.Task[None]
@@ -63,8 +63,8 @@ class SharedCall(Generic[V]):
         self.needs_callers = True
         #: Whether the call was given up, but goes on.
         self.is_late = False
-        #: The call's turn in a `LoaderLimit`.
-        self.turn = new_turn()
+        #: The call's permit in a `LoaderLimit`.
+        self.permit = new_permit()
         #: The calls that this call waits for.
         self.awaits: list[SharedCall[Any]] = []
         #: Set if the key was written meanwhile. The call's result may then be older than that write.
@@ -177,7 +177,7 @@ class SingleFlight(Generic[V]):
         if not within:
             return await call.wait()
         within[-1].awaits.append(call)
-        call.turn.set()  # For the same reason as in `new_turn`.
+        call.permit.set()  # For the same reason as in `new_permit`.
         try:
             return await call.wait()
         finally:

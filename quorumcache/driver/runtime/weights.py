@@ -1,4 +1,4 @@
-"""The weight of a request, its patience under overload, and its effect on loaders."""
+"""The weight of a request, its longest wait under overload, and its effect on loaders."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from quorumcache.core.model import DELETE
 from quorumcache.driver.runtime import requests as r
 from quorumcache.driver.runtime.base import BaseEngine
-from quorumcache.driver.runtime.call_queue import DELETE_WAIT_S_MAX, has_begun, patience_s
+from quorumcache.driver.runtime.call_queue import DELETE_WAIT_S_MAX, has_begun, overload_wait_s
 from quorumcache.driver.runtime.tokens import Token
 from quorumcache.driver.runtime.window import EXACT_BYTES
 
@@ -27,13 +27,13 @@ def weight_of(engine: BaseEngine, request: r.Request) -> int:
     return 0
 
 
-def patience_s_of(request: r.Request) -> float:
+def overload_wait_s_of(request: r.Request) -> float:
     """Return how long a request of the running task may wait under overload (§14b, rule 12)."""
     if has_begun.get():
         return math.inf
     write = request.write if type(request) is r.ChangeSlot else request
     is_deletion = type(write) is r.WriteSlot and write.kind == DELETE and not write.base
-    return DELETE_WAIT_S_MAX if is_deletion else patience_s.get()
+    return DELETE_WAIT_S_MAX if is_deletion else overload_wait_s.get()
 
 
 def overtake_loaders(engine: BaseEngine, request: r.Request) -> None:

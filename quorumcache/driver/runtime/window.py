@@ -1,7 +1,7 @@
 """The control of load: the window limits a client's operations in flight, so that nodes answer in time (§14b).
 
-Each operation takes a place in the window, or waits in line for one (call_queue.py). The delay at the nodes (delay.py)
-sets the number of places, and how long operations gather for a batch (pacing.py).
+Each operation takes a place in the window, or waits in the queue for one (call_queue.py). The delay at the nodes
+(delay.py) sets the number of places, and how long operations gather for a batch (pacing.py).
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ EXCUSED_MAX: Final = 2048
 REST_DELAY_S: Final = 0.5
 REST_FACTOR: Final = 8
 REST_S_MAX: Final = 3.0
-#: A call may begin a window of operations, or so many, before it goes to the end of the line.
-TURN_MIN: Final = 128
+#: A call may begin a window of operations, or so many, before it goes to the end of the queue.
+BURST_MIN: Final = 128
 #: So many calls with large values may always run at a time. Each quick answer lets as many more begin.
 LARGE_CALLS_MIN: Final = 2
 #: Most steps of such a call are quick even under load. So after a slow answer, this many quick ones do not count.
 LARGE_STEPS: Final = 16
-#: A gateway refuses a command that would wait longer, and a pipeline at half of that. Its line need not grow, because
+#: A gateway refuses a command that would wait longer, and a pipeline at half of that. Its queue need not grow, because
 #: further commands wait in sockets.
 GATEWAY_WAIT_S_MAX: Final = 4.0
 
@@ -66,15 +66,15 @@ class Window:
         self._costs: dict[Any, int] = {}  # Token -> cost, for operations above SMALL_BYTES.
         self._line = CallQueue(callers.__len__, self._is_saturated)
         self._waiting = self._line.waiters
-        #: Later steps of calls that have begun. They go before the line.
+        #: Later steps of calls that have begun. They go before the queue.
         self._begun: deque[Waiter] = deque()
-        self._turn_count = 0
+        self._burst_count = 0
         self._rest_s, self._slow_since_s = 0.0, math.inf
         self._rest: asyncio.TimerHandle | None = None
         self._large_count, self._large_count_max = 0, LARGE_CALLS_MIN
         self._wary_count = 0
-        self._large_line: CallQueue = CallQueue(
-            lambda: self._large_count + len(self._large_line.waiters), self._is_saturated
+        self._large_queue: CallQueue = CallQueue(
+            lambda: self._large_count + len(self._large_queue.waiters), self._is_saturated
         )
         self._error: type[QuorumCacheError] = Misuse
         self._detail = ""
@@ -83,12 +83,12 @@ class Window:
     @property
     def waiting_count(self) -> int:
         """The number of calls that wait for a place."""
-        return len(self._waiting) + len(self._begun) + len(self._large_line.waiters)
+        return len(self._waiting) + len(self._begun) + len(self._large_queue.waiters)
 
     @property
     def refused_count(self) -> int:
         """The number of calls that were refused because of overload."""
-        return self._line.refused_count + self._large_line.refused_count
+        return self._line.refused_count + self._large_queue.refused_count
 
     @property
     def used(self) -> int:
@@ -122,7 +122,7 @@ class Window:
     def _admit_after_measuring(self) -> None:
         self.leave(0)
         self._wary_count = LARGE_STEPS if self.is_busy else max(0, self._wary_count - 1)
-        if self._large_line.waiters:
+        if self._large_queue.waiters:
             has_room = self._is_free() and not self._wary_count
             self._large_count_max = LARGE_CALLS_MIN + (self._large_count if has_room else 0)
             self._leave_large(0)
@@ -161,7 +161,7 @@ class Window:
     # --- taking places ---
 
     def take(self) -> bool:
-        """Take a place. False if none is free, or if others wait for one: then call `line_up` or `wait` instead."""
+        """Take a place. False if none is free, or if others wait for one: then call `enqueue` or `wait` instead."""
         if self._waiting or self._rest or self.count >= self.size or self._cost_bytes >= self._cost_bytes_max:
             return False
         self.count += 1
@@ -170,7 +170,7 @@ class Window:
     def take_all(self, count: int, cost_bytes: int) -> bool:
         """Take `count` places for operations that cost `cost_bytes` together. Return False if there is less room.
 
-        Operations without a cost, such as reads, need only free places. They may pass operations that wait in line.
+        Operations without a cost, such as reads, need only free places. They may pass queued operations.
         """
         if self.count + count > self.size or self._rest:
             return False
@@ -185,8 +185,8 @@ class Window:
         """Take `count` places, whether they are free or not."""
         self.count += count
 
-    def line_up(self, waiter: Waiter, *, goes_first: bool = False) -> None:
-        """Give `waiter` its places: at once if they are free, and otherwise when it is its turn."""
+    def enqueue(self, waiter: Waiter, *, goes_first: bool = False) -> None:
+        """Give `waiter` its places: at once if they are free, and otherwise when it is first in the queue."""
         if self.is_closed:
             waiter.close(self._error(self._detail))
             return
@@ -201,9 +201,9 @@ class Window:
             waiter.begin()
 
     async def wait(self) -> None:
-        """Wait in line for a place, and take it. Raises Misuse if the client is closed first."""
-        self.line_up(ticket := QueuedCall(math.inf))
-        await self._redeem(ticket, self.leave)
+        """Wait in the queue for a place, and take it. Raises Misuse if the client is closed first."""
+        self.enqueue(call := QueuedCall(math.inf))
+        await self._redeem(call, self.leave)
 
     def weigh(self, token: Any, cost_bytes: int) -> None:
         """Count `cost_bytes` against the limit until the operation of `token` ends."""
@@ -232,25 +232,25 @@ class Window:
     async def large_call(self) -> AsyncIterator[None]:
         """Run the steps of a large value. Raises Unavailable under overload, but only before the first step.
 
-        These calls have a line of their own, because their first step is cheap: the window would let too many begin.
+        These calls have a queue of their own, because their first step is cheap: the window would let too many begin.
         """
         if has_begun.get():
             yield
             return
-        self._large_line.join(ticket := QueuedCall(WAIT_S_MAX))
+        self._large_queue.join(call := QueuedCall(WAIT_S_MAX))
         self._leave_large(0)
-        await self._redeem(ticket, self._leave_large)
+        await self._redeem(call, self._leave_large)
         try:
             with unrefused():
                 yield
         finally:
             self._leave_large(1)
 
-    async def _redeem(self, ticket: QueuedCall, leave: Callable[[int], None]) -> None:
+    async def _redeem(self, call: QueuedCall, leave: Callable[[int], None]) -> None:
         try:
-            error = await ticket.future
+            error = await call.future
         except asyncio.CancelledError:
-            leave(ticket.has_place)  # The place may have been granted in the same turn of the loop.
+            leave(call.has_place)  # The place may have been granted in the same loop iteration.
             raise
         if error is not None or self.is_closed:
             raise error or self._error(self._detail)
@@ -286,25 +286,25 @@ class Window:
             waiter = begun[0] if begun else waiting[0][1]
             if not waiter.done():
                 self.count += 1
-                self._turn_count += 1
+                self._burst_count += 1
                 waiter.begin()
-            if waiter.done() or self._turn_count >= max(self.size, TURN_MIN):
-                self._turn_count = 0
+            if waiter.done() or self._burst_count >= max(self.size, BURST_MIN):
+                self._burst_count = 0
                 if not (begun.popleft() if begun else self._line.pop()).done():
                     self._line.join(waiter)
 
     def _leave_large(self, count: int) -> None:
         self._large_count -= count
-        waiting = self._large_line.waiters
+        waiting = self._large_queue.waiters
         while waiting and self._large_count < self._large_count_max:
-            if not (ticket := self._large_line.pop()).done():
+            if not (call := self._large_queue.pop()).done():
                 self._large_count += 1
-                ticket.begin()
+                call.begin()
 
     def stop(self) -> None:
         """Cancel all timers."""
         self._line.stop()
-        self._large_line.stop()
+        self._large_queue.stop()
         if self._rest is not None:
             self._rest.cancel()
 
@@ -312,8 +312,8 @@ class Window:
         """End the wait of all calls. They raise `error` with the text `detail`."""
         self.is_closed, self._error, self._detail = True, error, detail
         waiters, self._begun = self._begun, deque()
-        for line in (self._line, self._large_line):
-            waiters += [line.pop() for _ in range(len(line.waiters))]
+        for queue in (self._line, self._large_queue):
+            waiters += [queue.pop() for _ in range(len(queue.waiters))]
         for waiter in waiters:
             if not waiter.done():
                 waiter.close(error(detail))

@@ -56,14 +56,14 @@ class AgentAddress(os.PathLike[str]):
 
     def open(self) -> socket.socket:
         """Return a connected socket that does not block. Raises OSError, also if the agent's backlog is full."""
-        line = socket.socket(socket.AF_UNIX)
+        connection = socket.socket(socket.AF_UNIX)
         try:
-            line.setblocking(False)
-            line.connect(str(self.path))
+            connection.setblocking(False)
+            connection.connect(str(self.path))
         except BaseException:
-            line.close()
+            connection.close()
             raise
-        return line
+        return connection
 
     async def connect(self, protocol: asyncio.Protocol) -> None:
         """Connect `protocol`. Raises OSError."""

@@ -22,7 +22,7 @@ class SocketFailed(Exception):
 
 
 class BlockingSocket:
-    """All methods raise LineFailed, also if the agent is silent for op_time."""
+    """All methods raise SocketFailed, also if the agent is silent for op_time."""
 
     def __init__(self, view: AgentView) -> None:
         self._view = view

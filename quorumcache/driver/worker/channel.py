@@ -48,7 +48,7 @@ class AgentChannel:
         self._settled = asyncio.Event()
         #: Requests and notices in their order, each with its number.
         self._outgoing: list[tuple[int, object | None]] = []
-        self._line: _Line | None = None
+        self._connection: _AgentProtocol | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._is_flushing = self._has_departures = self.is_up = False
@@ -80,7 +80,7 @@ class AgentChannel:
         return number in self._sent or number in self._unsent
 
     def note_departure(self) -> None:
-        """Withdraw the requests whose callers have left, at the end of this turn of the loop."""
+        """Withdraw the requests whose callers have left, at the end of this loop iteration."""
         self._has_departures = True
         self._kick()
 
@@ -100,19 +100,19 @@ class AgentChannel:
 
     def _flush(self) -> None:
         self._is_flushing = False
-        if self._line is not None and self.is_up and not self._sent and self._line.has_ended():
-            self._lose(self._line)  # The loop may not have run since. A write would get an unknown outcome.
+        if self._connection is not None and self.is_up and not self._sent and self._connection.has_ended():
+            self._lose(self._connection)  # The loop may not have run since. A write would get an unknown outcome.
         frames = self._withdrawals() if self._has_departures else []
         if self._closed is not None:
             self._fail_unsent(self._closed)
-        elif self._line is not None and self.is_up:
+        elif self._connection is not None and self.is_up:
             outgoing, self._outgoing, agent_us = self._outgoing, [], now_us() + self.lead_us
             for number, notice in outgoing:
                 if notice is not None:
                     frames.append(w.frame_of(notice, number))
-                elif not self._line.is_ending:
+                elif not self._connection.is_ending:
                     frames.append(self._hand_over(number, agent_us))
-            self._line.transport.write(b"".join(frames))
+            self._connection.transport.write(b"".join(frames))
             if self._timer is None:
                 self._listen_for_beats()
         elif self._unsent:
@@ -160,52 +160,52 @@ class AgentChannel:
     async def _connect(self) -> None:
         op_time_s = self._view.configuration.op_time_us / 1e6
         while not self.is_up and self._closed is None:
-            line = self._line = _Line(self._take, self._lose)
+            connection = self._connection = _AgentProtocol(self._take, self._lose)
             try:
                 async with asyncio.timeout(op_time_s):
-                    await self._view.address.connect(line)
-                    line.transport.write(self._view.hello)
-                    await line.is_answered.wait()
+                    await self._view.address.connect(connection)
+                    connection.transport.write(self._view.hello)
+                    await connection.is_answered.wait()
                 if not self.is_up:
                     raise ConnectionResetError("it has ended the connection")
             except OSError as error:
-                if line is self._line and line.clock.is_known:
+                if connection is self._connection and connection.clock.is_known:
                     return  # The answer came together with the timeout, after a pause of this process.
-                self._lose(line)
-                self.problem = line.refusal or self._view.address.unreachable(error)
+                self._lose(connection)
+                self.problem = connection.refusal or self._view.address.unreachable(error)
                 grace_s = op_time_s if self._view.has_met_agent else AGENT_GRACE_S
-                if line.refusal or self._loop.time() >= self.lost_s + grace_s:
+                if connection.refusal or self._loop.time() >= self.lost_s + grace_s:
                     self._fail_unsent(self.problem)
                     return
                 await asyncio.sleep(RECONNECT_PAUSE_S)
 
-    def _take(self, line: _Line, data: bytes) -> None:
+    def _take(self, connection: _AgentProtocol, data: bytes) -> None:
         self._silent_beats = 0
-        for message, number, agent_us in line.frames.take(data):
+        for message, number, agent_us in connection.frames.take(data):
             if (asked := self._sent.pop(number, None)) is not None:
                 if message == w.STOPPING and not asked.has_left():
-                    self._unsent[number], line.is_ending = asked, True
+                    self._unsent[number], connection.is_ending = asked, True
                 else:
                     asked.then(message)
                 self._withdrawn.discard(number)
             elif type(message) is w.Beat:
-                self._take_beat(line, message, agent_us)
+                self._take_beat(connection, message, agent_us)
             elif isinstance(message, w.Epoch | w.State):
-                line.news.append(message)
+                connection.news.append(message)
             elif isinstance(message, w.Refusal):
-                line.refusal = Failed(MISMATCH, message.detail)
+                connection.refusal = Failed(MISMATCH, message.detail)
             else:
                 self._on_news(message)
         if not self._withdrawn:
             self._settled.set()
 
-    def _take_beat(self, line: _Line, beat: w.Beat, agent_us: int) -> None:
-        line.clock.note(agent_us)
-        self.lead_us = line.clock.lead_us
-        self._view.take(line.news, beat, agent_us - self.lead_us)
+    def _take_beat(self, connection: _AgentProtocol, beat: w.Beat, agent_us: int) -> None:
+        connection.clock.note(agent_us)
+        self.lead_us = connection.clock.lead_us
+        self._view.take(connection.news, beat, agent_us - self.lead_us)
         if not self.is_up:
             self.is_up, self.problem, self.lost_s = True, None, math.inf
-            line.is_answered.set()
+            connection.is_answered.set()
             self._kick()
         self._on_news(beat)
 
@@ -213,17 +213,17 @@ class AgentChannel:
         # Count the looks and not the time, so that a pause of this process is no silence of the agent.
         is_waiting = self.is_up and bool(self._sent or self._unsent)
         self._timer, self._silent_beats = None, self._silent_beats + 1 if is_waiting else 0
-        if self._line is not None and self._silent_beats > w.BEATS:
-            self._lose(self._line)
+        if self._connection is not None and self._silent_beats > w.BEATS:
+            self._lose(self._connection)
         elif is_waiting:
             pause_s = self._view.configuration.op_time_us / w.BEATS / 1e6
             self._timer = self._loop.call_later(pause_s, self._listen_for_beats)
 
-    def _lose(self, line: _Line) -> None:
-        if line is not self._line:
+    def _lose(self, connection: _AgentProtocol) -> None:
+        if connection is not self._connection:
             return
-        line.end()
-        self._line, self.is_up, self.lost_s = None, False, min(self.lost_s, self._loop.time())
+        connection.end()
+        self._connection, self.is_up, self.lost_s = None, False, min(self.lost_s, self._loop.time())
         sent, self._sent = self._sent, {}
         self._withdrawn.clear()
         self._outgoing = [(number, None) for number in sorted(self._unsent)]
@@ -238,17 +238,17 @@ class AgentChannel:
         for waiting in (self._timer, self._connecting):
             if waiting is not None:
                 waiting.cancel()
-        if self._line is not None:
-            self._lose(self._line)
+        if self._connection is not None:
+            self._lose(self._connection)
         self._fail_unsent(failed)
 
 
-class _Line(asyncio.Protocol):
+class _AgentProtocol(asyncio.Protocol):
     """One connection."""
 
     transport: asyncio.Transport
 
-    def __init__(self, take: Callable[[_Line, bytes], None], lose: Callable[[_Line], None]) -> None:
+    def __init__(self, take: Callable[[_AgentProtocol, bytes], None], lose: Callable[[_AgentProtocol], None]) -> None:
         self._take, self._lose = take, lose
         self._is_made = self.is_ending = False
         self.frames, self.clock = w.Frames(), AgentClock()

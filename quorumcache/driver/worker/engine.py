@@ -100,7 +100,7 @@ class WorkerEngine(BaseEngine):
     async def _stop(self) -> None:
         await self._finish_work()
         self.abandon()
-        await asyncio.gather(asyncio.sleep(0), *self._computed.tasks)  # The socket closes in the loop's next turn.
+        await asyncio.gather(asyncio.sleep(0), *self._computed.tasks)  # The socket closes in the next loop iteration.
 
     @property
     def _is_releasing(self) -> bool:

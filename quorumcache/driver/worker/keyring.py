@@ -48,8 +48,8 @@ class _LentKeys(DataKeys):
         view = self._view
         if self._namespace not in view.data_keys:  # A hidden key is needed before the first call connects.
             try:
-                with closing(BlockingSocket(view)) as line:
-                    line.greet(math.inf)
+                with closing(BlockingSocket(view)) as connection:
+                    connection.greet(math.inf)
             except SocketFailed as error:
                 raise Unavailable(str(error)) from None
             self._check()

@@ -225,7 +225,7 @@ class Replaced(_Message, frozen=True):
 
 
 class Called(_Message, frozen=True):
-    """The end of a wait in line, with the fields of its `Ticket`."""
+    """The end of a wait in the queue, with the fields of its `Ticket`."""
 
     until_us: int
     turn_us: int

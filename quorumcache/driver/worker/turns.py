@@ -1,4 +1,4 @@
-"""A worker's places in lines. The agent has the real tickets, and gives them up when the connection ends."""
+"""A worker's places in queues. The agent has the real tickets, and gives them up when the connection ends."""
 
 from __future__ import annotations
 

@@ -148,7 +148,7 @@ class AgentView:
         return self.tickets.is_crowded(slot, now_us())
 
     def has_line(self, slot: bytes) -> bool:
-        """Return True. Without a line, the agent ends the wait at once."""
+        """Return True. Without a queue, the agent ends the wait at once."""
         return True
 
     def new_ticket(self, slot: bytes, wish: int, work_us: int) -> Ticket:

@@ -15,7 +15,7 @@ from quorumcache.gateway.redis.execution.gets import RunningGets, keys_of_gets
 from quorumcache.gateway.redis.execution.jobs import STOPS
 from quorumcache.gateway.redis.protocol.encoding import encode
 from quorumcache.gateway.redis.protocol.output import Output
-from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, RequestParser
+from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolViolation, RequestParser
 from quorumcache.gateway.redis.state.session import Session
 from quorumcache.net.open_files import descriptor_of
 from quorumcache.redis_store.errors import ErrorReply
@@ -197,7 +197,7 @@ class RedisConnection(asyncio.Protocol):
         self._is_held = True
         try:
             self._is_held = not self._run_buffered()
-        except ProtocolFault as error:
+        except ProtocolViolation as error:
             self.refuse(f"ERR {error}")
         except Exception as bug:  # noqa: BLE001 - a bug must not leave a client waiting
             self._fail(bug)
@@ -311,7 +311,7 @@ class RedisConnection(asyncio.Protocol):
                     self._gateway.replies.be_careful()
         self._account()
         if not batch and self.held_bytes > _STRANGER_BYTES_MAX and not self.session.is_authenticated:
-            raise ProtocolFault("Protocol error: a long request before authentication")
+            raise ProtocolViolation("Protocol error: a long request before authentication")
         return batch
 
     def _reply(self, replies: list[bytes]) -> None:

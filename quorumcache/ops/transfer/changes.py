@@ -52,14 +52,14 @@ class ChangeCollector:
 
     async def take(self) -> set[bytes] | None:
         """Return the keys that have changed since the last call, or None if any key may have."""
-        patience = RetryBudget()
+        retry_budget = RetryBudget()
         while not await self._has_heard_all():
             self._is_complete = False
             await self.stop()
             try:
                 await self.start()
             except Disturbed as error:
-                await patience.wait(error)
+                await retry_budget.wait(error)
         keys, is_complete = self._keys, self._is_complete
         self._keys, self._keys_bytes, self._is_complete = set(), 0, True
         return keys if is_complete else None

@@ -1,4 +1,4 @@
-"""A connection to a Redis server or a gateway. It sends pipelines, and repeats them after temporary faults."""
+"""A connection to a Redis server or a gateway. It sends pipelines, and repeats them after temporary errors."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ServerRefusal(Exception):
 
 
 class Disturbed(QuorumCacheError):
-    """A fault that may pass. Commands that were sent may have taken effect."""
+    """An error that may pass. Commands that were sent may have taken effect."""
 
 
 class Untrusted(Misuse):
@@ -150,13 +150,13 @@ class Server(contextlib.AbstractContextManager["Server"]):
             self._streams = None
 
     async def ask(self, database: int, commands: Sequence[Command]) -> list[Any]:
-        """Return the replies to commands that are safe to repeat. A reply may be a Refusal."""
-        patience = RetryBudget()
+        """Return the replies to commands that are safe to repeat. A reply may be a ServerRefusal."""
+        retry_budget = RetryBudget()
         while True:
             try:
                 return await self.ask_once(database, commands)
             except Disturbed as error:
-                await patience.wait(error)
+                await retry_budget.wait(error)
 
     async def ask_once(self, database: int, commands: Sequence[Command]) -> list[Any]:
         """Do the same as `ask`, but raise Disturbed instead of repeating the commands."""
@@ -277,11 +277,11 @@ class RetryBudget:
     def __init__(self) -> None:
         self._end_s: float | None = None
 
-    async def wait(self, fault: Disturbed) -> None:
-        """Pause before the next attempt, or raise `fault` if the first fault is `SILENCE_S_MAX` old."""
+    async def wait(self, error: Disturbed) -> None:
+        """Pause before the next attempt, or raise `error` if the first error is `SILENCE_S_MAX` old."""
         self._end_s = self._end_s or time.monotonic() + SILENCE_S_MAX
         if time.monotonic() > self._end_s:
-            raise QuorumCacheError(str(fault))
+            raise QuorumCacheError(str(error))
         await asyncio.sleep(_REPEAT_PAUSE_S)
 
 

@@ -12,7 +12,7 @@ _HELPER_GROUP: Final = "quorumcache-import"
 
 
 async def stream_pages(server: Server, database: int, key: bytes, count: int) -> AsyncIterator[list[Command]]:
-    """Yield commands for about `count` entries at a time. Raises Refusal."""
+    """Yield commands for about `count` entries at a time. Raises ServerRefusal."""
     stream_words, groups_words = checked(
         await server.ask(database, [("XINFO", "STREAM", key), ("XINFO", "GROUPS", key)])
     )

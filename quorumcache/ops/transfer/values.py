@@ -62,7 +62,7 @@ class ServerValue:
         return bool(self.cursor) or self.size_bytes > READ_BYTES
 
     async def pages(self) -> AsyncIterator[Sequence[Item]]:
-        """Yield all items. Each call reads the later pages again. Raises Refusal."""
+        """Yield all items. Each call reads the later pages again. Raises ServerRefusal."""
         if self.kind == "stream":
             async for commands in stream_pages(self.server, self.database, self.key, self.page_items):
                 yield commands
@@ -77,7 +77,7 @@ class ServerValue:
             yield items
 
     async def commands(self, see: Callable[[Sequence[Item]], object] = len) -> AsyncIterator[list[Command]]:
-        """Yield the commands that replace the key with this value. Pass each page to `see`. Raises Refusal."""
+        """Yield the commands that replace the key with this value. Pass each page to `see`. Raises ServerRefusal."""
         expiry = (self.expires_ms,) if self.expires_ms else ()
         if self.kind == "string" and not self.cursor:
             see(self.first)
@@ -235,7 +235,7 @@ def _expiry_command(value: ServerValue, items: Sequence[Item]) -> Command:
 
 
 def _with_expiry(items: Sequence[Item], times: list[int] | ServerRefusal | None) -> Sequence[Item]:
-    """Return the fields with their expiry times, except those that are gone. Raises Refusal."""
+    """Return the fields with their expiry times, except those that are gone. Raises ServerRefusal."""
     if isinstance(times, ServerRefusal):
         if "needs compare-and-set" in str(times):  # Fields do not expire in a gateway's plain or mixed database.
             return items

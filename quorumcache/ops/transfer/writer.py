@@ -105,7 +105,7 @@ class Writer:
 
         If a program changes one of the keys after `choose` has read it, nothing is written, and `choose` reads again.
         """
-        target, patience = self._target, RetryBudget()
+        target, retry_budget = self._target, RetryBudget()
         while True:
             try:
                 if choose is not None and step:
@@ -120,7 +120,7 @@ class Writer:
                     return step, replies
                 raise Disturbed("programs keep changing the cluster's keys while the import writes them")
             except Disturbed as error:
-                await patience.wait(error)
+                await retry_budget.wait(error)
 
     async def _replace_large(self, value: ServerValue) -> None:
         checked(await self._target.ask(self._database, [("SADD", UNFINISHED, value.key)]))

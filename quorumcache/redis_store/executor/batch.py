@@ -17,11 +17,11 @@ from typing import Any, Final
 from quorumcache.core.client.exact.draft import Creating, Replacement, Unconditional
 from quorumcache.core.client.outcome import Decided, Failed, Outcome
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.pipeline import line_up_pipeline
+from quorumcache.driver.pipeline import enqueue_pipeline
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.requests import ChangeSlot, ReadSlot
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
-from quorumcache.redis_store.errors import ErrorReply, fault_of
+from quorumcache.redis_store.errors import ErrorReply, error_reply_of
 from quorumcache.redis_store.executor.attempt import Attempt
 from quorumcache.redis_store.executor.checks import Checks
 from quorumcache.redis_store.executor.commits import (
@@ -147,7 +147,7 @@ class JobBatch:
             # A write may create the key only after the probes, so they go first.
             self._is_probing = self._is_write and database.adopts and bool(probes)
             parts = probes if self._is_probing else [self._operation(slot), *probes]
-            if (outcomes := line_up_pipeline(services.space, parts, self)) is not None:
+            if (outcomes := enqueue_pipeline(services.space, parts, self)) is not None:
                 self._outcomes = outcomes
                 return
         services.spawn(self._run(()))
@@ -219,7 +219,7 @@ class JobBatch:
         ((slot, name),), space = self._names.items(), self._services.space
         if self._is_probing:
             self._is_probing, self._probed = False, outcomes
-            is_sent = line_up_pipeline(space, [self._operation(slot)], self) is not None
+            is_sent = enqueue_pipeline(space, [self._operation(slot)], self) is not None
             return None if is_sent else self._services.spawn(self._run(()))
         first, *probed = outcomes = [*outcomes, *self._probed]
         if (record := record_in(space, first)) is not None:
@@ -236,7 +236,7 @@ class JobBatch:
                 if self._probed or not may_have_missed_move(view):
                     return self._succeed({})
                 self._probed = probed
-                if probed and line_up_pipeline(space, [ReadSlot(slot)], self) is not None:
+                if probed and enqueue_pipeline(space, [ReadSlot(slot)], self) is not None:
                     return None
         return self._services.spawn(self._run(outcomes))
 
@@ -251,7 +251,7 @@ class JobBatch:
                     versions = await self._commit_with_room(loader, outcomes)
                 await services.moves.finish_deletions(self._view)
             except (ErrorReply, QuorumCacheError) as error:
-                await self._recover(error if isinstance(error, ErrorReply) else self._fault_of(error))
+                await self._recover(error if isinstance(error, ErrorReply) else self._error_reply_of(error))
             else:
                 self._succeed(versions)
         except Exception as bug:  # noqa: BLE001 - a bug must not leave clients waiting; their connections report it
@@ -271,7 +271,7 @@ class JobBatch:
             except QuorumCacheError as error:
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
                 # An unknown outcome may be due to full nodes, even if its text names another cause, such as a timeout.
-                may_be_full = error is doubt or str(fault_of(error)).startswith("OOM")
+                may_be_full = error is doubt or str(error_reply_of(error)).startswith("OOM")
                 if not may_be_full or not self._services.eviction.expects_room or time.monotonic() > end_s:
                     raise doubt or error from None
                 outcomes = ()
@@ -283,13 +283,13 @@ class JobBatch:
                 raise doubt
             return versions
 
-    def _fault_of(self, error: QuorumCacheError) -> ErrorReply:
-        fault = fault_of(error)
-        if str(fault).startswith("OOM") and isinstance(error, Unavailable) and self._attempt is not None:
+    def _error_reply_of(self, error: QuorumCacheError) -> ErrorReply:
+        error_reply = error_reply_of(error)
+        if str(error_reply).startswith("OOM") and isinstance(error, Unavailable) and self._attempt is not None:
             only_deletes = all(root.data is None for root in self._attempt.view.roots.values())
             if only_deletes and all(job.fallback for job in self._jobs):
                 return TooLarge("ERR full nodes delete only one key at a time")
-        return fault
+        return error_reply
 
     async def _commit(self, loader: Loader, outcomes: Sequence[Outcome]) -> dict[bytes, bytes]:
         """Run the jobs until one attempt is committed. Return the versions of the written keys."""
@@ -353,9 +353,9 @@ class JobBatch:
         first, *probed = outcomes
         ((slot, name),) = self._names.items()
         if type(first) is Failed and not self._has_proposed:
-            # These jobs proposed no commit, so there is none to repeat. Raise a Fault, because `_commit_with_room`
-            # would catch an OutcomeUnknown and try to repeat the commit.
-            raise fault_of(error_of(first))
+            # These jobs proposed no commit, so there is none to repeat. Raise an ErrorReply, because
+            # `_commit_with_room` would catch an OutcomeUnknown and try to repeat the commit.
+            raise error_reply_of(error_of(first))
         raise_if_failed(first)
         if isinstance(first, Decided):
             await write_outside(self._view, loader, probed)

@@ -64,7 +64,7 @@ async def commit_view(
 
 
 def may_have_missed_move(view: View) -> bool:
-    """Return whether a hash or set may have moved between the reads of its two homes.
+    """Return whether a hash or set may have moved between the reads of its two locations.
 
     It then seems to be missing, or to have only the fields of a late writer.
     """

@@ -232,7 +232,7 @@ class Executor:
 
     async def _poll(self) -> None:
         while True:
-            if not self.waiters and not self.turns.lines:
+            if not self.waiters and not self.turns.queues:
                 self.waiters.arrived.clear()
                 await self.waiters.arrived.wait()
             await asyncio.sleep(OTHER_GATEWAYS_S + _POLL_KEY_S * len(self.waiters.by_slot))
@@ -248,11 +248,11 @@ class Executor:
         """
         awaited = self.waiters.by_slot
         names = {slot: next(iter(waiters)).wait.names[slot] for slot, waiters in awaited.items()}
-        lines = {slot: each.database for slot, each in (self.turns.lines | names).items()}
-        slots = [*names, *(tickets_slot(database, slot) for slot, database in lines.items())]
+        queues = {slot: each.database for slot, each in (self.turns.queues | names).items()}
+        slots = [*names, *(tickets_slot(database, slot) for slot, database in queues.items())]
         outcomes = await run_pipeline(self._space, [ReadSlot(slot) for slot in slots])
         writes = []
-        for (slot, database), outcome in zip(lines.items(), outcomes[len(names) :], strict=True):
+        for (slot, database), outcome in zip(queues.items(), outcomes[len(names) :], strict=True):
             since_us = next((waiter.since_us for waiter in awaited.get(slot, ()) if waiter.wait.takes_turns), 0)
             tickets = record_in(self._space, outcome)
             if tickets is not None and (write := self.turns.update(database, slot, tickets.data or b"", since_us)):

@@ -34,7 +34,7 @@ def tickets_slot(database: Database, slot: bytes) -> bytes:
 
 
 @dataclass(slots=True)
-class _Line:
+class _KeyQueue:
     database: Database
     #: One item for each other gateway with a ticket. The key is when that gateway's oldest client began to wait. The
     #: value is when this gateway first left an item for that client, or 0 if it has left none.
@@ -47,11 +47,11 @@ class GatewayTurns:
     def __init__(self) -> None:
         self._id = secrets.token_bytes(8)
         #: By the slots of the keys for which this gateway wants or has a ticket.
-        self.lines: dict[bytes, _Line] = {}
+        self.queues: dict[bytes, _KeyQueue] = {}
 
     def is_turn_of(self, slot: bytes, since_us: int, now_us: int) -> bool:
         """Return whether a client that waits since `since_us` may take an item of the key."""
-        rivals = self.lines[slot].rivals if slot in self.lines else {}
+        rivals = self.queues[slot].rivals if slot in self.queues else {}
         older = [rival_us for rival_us in rivals if rival_us < since_us]
         for rival_us in older:
             rivals[rival_us] = rivals[rival_us] or now_us
@@ -65,9 +65,11 @@ class GatewayTurns:
         now_us = database.strings.cluster_us()
         tickets = _live(stored, now_us)
         own_us, until_us = tickets.pop(self._id, (0, now_us + LEASE_US))
-        known = self.lines.pop(slot, _Line(database, {})).rivals
+        known = self.queues.pop(slot, _KeyQueue(database, {})).rivals
         if since_us:
-            self.lines[slot] = _Line(database, {rival_us: known.get(rival_us, 0) for rival_us, _ in tickets.values()})
+            self.queues[slot] = _KeyQueue(
+                database, {rival_us: known.get(rival_us, 0) for rival_us, _ in tickets.values()}
+            )
         if own_us == since_us and until_us > now_us + LEASE_US // 2:
             return None
 

@@ -32,7 +32,7 @@ class ValuePages:
         return self._database.strings.own_bytes_max
 
     def get(self, number: int) -> bytes:
-        """Return the content of a page. Raises NotLoaded, and Fault if the page was freed."""
+        """Return the content of a page. Raises NotLoaded, and ErrorReply if the page was freed."""
         if number in self._added:
             return self._added[number]
         slot = self._slot(number)

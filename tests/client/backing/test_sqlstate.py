@@ -12,7 +12,7 @@ exceptions = pytest.importorskip("asyncpg.exceptions", reason="it lists all code
 
 
 def test_each_class_of_error_codes_is_in_exactly_one_list() -> None:
-    decided = [*sqlstate._TEMPORARY_CLASSES, *sqlstate._TABLE_FAULT_CLASSES, *sqlstate._REFUSED_CLASSES]
+    decided = [*sqlstate._TEMPORARY_CLASSES, *sqlstate._TABLE_ERROR_CLASSES, *sqlstate._REFUSED_CLASSES]
     assert len(set(decided)) == len(decided)
     codes = [getattr(getattr(exceptions, name), "sqlstate", None) for name in exceptions.__all__]
     classes = {code[:2] for code in codes if code}

@@ -147,16 +147,16 @@ async def test_a_flush_ends_although_changes_keep_coming(client: Client, tmp_pat
     assert await client.counter("n").value() >= 10**9
 
 
-@pytest.mark.parametrize(("is_reboot", "lives_count"), [(False, 1), (True, 3)])
+@pytest.mark.parametrize(("is_reboot", "incarnations_count"), [(False, 1), (True, 3)])
 async def test_many_restarts_leave_no_further_fields(
-    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, is_reboot: bool, lives_count: int
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, is_reboot: bool, incarnations_count: int
 ) -> None:
-    monkeypatch.setattr(tables, "LIVES_MAX", 3)
+    monkeypatch.setattr(tables, "INCARNATIONS_MAX", 3)
     monkeypatch.setattr(file, "home_of", lambda path: os.urandom(8 * is_reboot).hex())
     for number in range(1, 7):
         await leave_add(cluster, tmp_path, 1)
         assert await deliver(cluster, tmp_path) == (number, [])
-    assert len(await (await cluster.client()).counter("n")._fields()) == lives_count
+    assert len(await (await cluster.client()).counter("n")._fields()) == incarnations_count
 
 
 async def test_full_and_forgotten_fields_lose_nothing(client: Client, tmp_path: Path, monkeypatch: Any) -> None:

@@ -1,4 +1,4 @@
-"""Two outboxes in one life, as a machine leaves them that is cloned with its memory."""
+"""Two outboxes in one incarnation, as a machine leaves them that is cloned with its memory."""
 
 import asyncio
 from itertools import combinations

@@ -318,8 +318,8 @@ async def test_the_lies_that_the_driver_catches_reach_the_clients_testimony(pati
         def is_accused() -> bool:
             cache.set("k", b"v")
             assert cache.get("k") == b"v"
-            assert engine._witness is not None
-            return bool(engine._core.lies or engine._witness._has_unreported)
+            assert engine._reporter is not None
+            return bool(engine._core.lies or engine._reporter._has_unreported)
 
         await asyncio.to_thread(_until, is_accused)
         assert cache.counts["lies_rejected"]

@@ -1,4 +1,4 @@
-"""Locks, claims, transactions and updates wait in one line (§17, "Turns")."""
+"""Locks, claims, transactions and updates wait in one queue (§17, "Turns")."""
 
 from __future__ import annotations
 
@@ -160,7 +160,7 @@ async def test_the_claims_of_several_processes_take_turns(cluster: LocalCluster)
 
 
 @pytest.mark.parametrize("call", ["incr", "transact"])
-async def test_a_call_that_times_out_in_line_does_not_take_effect_later(cluster: LocalCluster, call: str) -> None:
+async def test_a_call_that_times_out_in_the_queue_does_not_take_effect_later(cluster: LocalCluster, call: str) -> None:
     holder, client = await clients_of(cluster, 2)
     hasty = client.namespace(timeout=0.3)
     with Turn(holder._operations) as turn:

@@ -12,7 +12,7 @@ import pytest
 
 from quorumcache.client import Client, SyncClient
 from quorumcache.core.client.failures import CLOSED
-from quorumcache.driver.pipeline import line_up_pipeline
+from quorumcache.driver.pipeline import enqueue_pipeline
 from quorumcache.driver.runtime import window
 from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import Misuse, QuorumCacheError, Unavailable
@@ -89,10 +89,10 @@ async def test_closing_ends_operations_that_wait_for_the_window(
     assert all(isinstance(error, Misuse | Unavailable) for error in ended)
 
 
-async def test_closing_ends_operations_that_wait_in_line_without_a_task(client: Client) -> None:
+async def test_closing_ends_operations_that_wait_in_the_queue_without_a_task(client: Client) -> None:
     space, ended = client._operations, asyncio.get_running_loop().create_future()
     await client.get("connected")
-    line_up_pipeline(space, [ReadSlot(space.slot(str(i))) for i in range(2 * window.COUNT_MAX)], ended)
+    enqueue_pipeline(space, [ReadSlot(space.slot(str(i))) for i in range(2 * window.COUNT_MAX)], ended)
     assert space.engine.window.waiting_count == 1
     await client.close()
     assert ended.result()[-1] == CLOSED

@@ -97,7 +97,7 @@ async def test_a_loader_that_running_loaders_need_may_exceed_the_limit(
     assert await asyncio.gather(*calls) == [b"rowrow", b"rowrow", b"row"]
 
 
-async def test_the_wait_is_bounded_and_no_turn_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_wait_is_bounded_and_no_permit_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loader_limit, "LOADER_WAIT_S_MAX", 0.001)
     monkeypatch.setattr(loader_limit, "OUTAGE_S", 60.0)
     limit = LoaderLimit(1)

@@ -43,7 +43,7 @@ CALLS: dict[str, Call] = {
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("kind", CALLS)
-async def test_a_slow_line_that_grows_is_refused(client: Client, kind: str) -> None:
+async def test_a_slow_queue_that_grows_is_refused(client: Client, kind: str) -> None:
     window, free = client._engine.window, jam(client)
     tasks = await keep_calling(client, CALLS[kind])
     await asyncio.sleep(1)
@@ -118,7 +118,7 @@ async def test_a_commit_and_the_release_of_a_lock_are_never_refused(client: Clie
     assert await exact.get_many(["key", "lock"]) == {"key": b"v"}
 
 
-async def test_a_call_whose_caller_left_the_line_is_never_sent(client: Client) -> None:
+async def test_a_call_whose_caller_left_the_queue_is_never_sent(client: Client) -> None:
     free = jam(client)
     with pytest.raises(Unavailable):
         await client.namespace(timeout=0.1).counter("c").add()

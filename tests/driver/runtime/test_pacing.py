@@ -13,7 +13,7 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.core.client.operation import Operation
-from quorumcache.driver.runtime.pacing import FULL_BATCH, GATHER_TURNS, HOLD_S_MAX, RETURNING_MIN, Pace
+from quorumcache.driver.runtime.pacing import FULL_BATCH, GATHER_ITERATIONS, HOLD_S_MAX, RETURNING_MIN, Pace
 from quorumcache.driver.runtime.window import DELAY_S_GOAL, Window
 
 
@@ -43,7 +43,7 @@ class _Loop:
         return self.call_later(0, lambda: call(argument))
 
     def go_on(self, seconds: float) -> None:
-        """Advance the clock, and run one turn of the loop."""
+        """Advance the clock, and run one loop iteration."""
         self.now_s += seconds
         due = [timer for timer in self.timers if timer.at_s <= self.now_s + 1e-9 and not timer.is_cancelled]
         self.timers = [timer for timer in self.timers if timer not in due]
@@ -90,7 +90,7 @@ def test_only_the_callers_of_a_large_batch_wait_for_each_other() -> None:
         batch.finished = True
         paced.pace.release(count)
         assert paced.pace.holds(1) == (count == RETURNING_MIN)
-    for _ in range(GATHER_TURNS):
+    for _ in range(GATHER_ITERATIONS):
         paced.loop.go_on(0)
     assert paced.wakes == 1
     assert not paced.pace.holds(1)
@@ -105,7 +105,7 @@ def test_operations_wait_until_the_running_batch_ends() -> None:
     assert paced.wakes == 0
     assert paced.pace.is_holding
     batch.finished = True
-    for _ in range(GATHER_TURNS):  # The callers of the batch get a few turns to come back.
+    for _ in range(GATHER_ITERATIONS):  # The callers of the batch get a few iterations to come back.
         paced.pace.release()
         assert paced.wakes == 0
         assert paced.pace.holds(2)
@@ -180,7 +180,7 @@ def test_stopping_cancels_the_timer(has_ended: bool) -> None:
     batch.finished = has_ended
     paced.pace.release()
     paced.pace.stop()
-    for _ in range(GATHER_TURNS):
+    for _ in range(GATHER_ITERATIONS):
         paced.loop.go_on(1.0)
     assert paced.wakes == 0
     assert not paced.pace.holds(1)

@@ -29,7 +29,7 @@ class Work:
         return self.runs
 
 
-async def _turns(count: int = 5) -> None:
+async def _iterate(count: int = 5) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
 
@@ -38,7 +38,7 @@ async def test_concurrent_callers_share_one_run_and_a_later_caller_starts_anothe
     loads, work = SingleFlight[int](), Work()
     waiters = [asyncio.create_task(loads.run("k", work)) for _ in range(100)]
     other = asyncio.create_task(loads.run("other", work))
-    await _turns()
+    await _iterate()
     assert work.runs == len(loads) == 2
     work.go.set()
     assert set(await asyncio.gather(*waiters)) == {await other} == {2}
@@ -64,12 +64,12 @@ async def test_an_error_reaches_all_callers_and_is_not_kept() -> None:
 async def test_the_run_goes_on_while_anyone_waits_and_ends_with_the_last() -> None:
     loads, work = SingleFlight[int](), Work()
     first, second = (asyncio.create_task(loads.run("k", work)) for _ in range(2))
-    await _turns()
+    await _iterate()
     first.cancel()
-    await _turns()
+    await _iterate()
     assert not work.ended
     second.cancel()
-    await _turns()
+    await _iterate()
     assert (work.runs, work.ended, len(loads)) == (1, 1, 0)
     assert first.cancelled()
     assert second.cancelled()
@@ -78,7 +78,7 @@ async def test_the_run_goes_on_while_anyone_waits_and_ends_with_the_last() -> No
 async def test_a_caller_does_not_join_a_run_that_is_being_cancelled() -> None:
     loads, work = SingleFlight[int](), Work()
     first = asyncio.create_task(loads.run("k", work))
-    await _turns()
+    await _iterate()
     first.cancel()
     with pytest.raises(asyncio.CancelledError):
         await first
@@ -110,7 +110,7 @@ async def test_a_run_may_answer_before_it_ends() -> None:
     loads.overtake("k")
     assert not len(loads)
     rest.set()
-    await _turns()
+    await _iterate()
     assert done == [True]
 
 
@@ -133,14 +133,14 @@ async def test_two_runs_that_ask_for_each_other_are_refused_rather_than_waiting_
     loads = SingleFlight[int]()
 
     async def ask_for(other: str, call: SharedCall[int]) -> int:
-        await _turns()  # Let both runs begin.
+        await _iterate()  # Let both runs begin.
         return await loads.run(other, partial(ask_for, {"a": "b", "b": "a"}[other]))
 
     async with asyncio.timeout(5):
         both = (loads.run("a", partial(ask_for, "b")), loads.run("b", partial(ask_for, "a")))
         ended = await asyncio.gather(*both, return_exceptions=True)
     assert [type(error) for error in ended] == [Misuse, Misuse]
-    await _turns()
+    await _iterate()
     assert len(loads) == 0
 
 
@@ -156,7 +156,7 @@ async def test_callers_wait_a_limited_time_for_the_result_to_be_stored(monkeypat
 
     monkeypatch.setattr("quorumcache.driver.runtime.single_flight.KEEP_S_MAX", 60.0)
     waiter = asyncio.create_task(loads.run("k", work))
-    await _turns(20)
+    await _iterate(20)
     assert not waiter.done()
     kept.set()
     assert await waiter == 7
@@ -170,10 +170,10 @@ async def test_callers_wait_a_limited_time_for_the_result_to_be_stored(monkeypat
 async def test_stopping_ends_all_runs_also_overtaken_ones() -> None:
     loads, work = SingleFlight[int](), Work()
     first = asyncio.create_task(loads.run("k", work))
-    await _turns()
+    await _iterate()
     loads.overtake("k")
     second = asyncio.create_task(loads.run("k", work))
-    await _turns()
+    await _iterate()
     assert work.runs == 2
     await loads.stop()
     assert work.ended == 2

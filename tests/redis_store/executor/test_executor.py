@@ -157,7 +157,7 @@ async def test_waiting_clients_of_two_gateways_get_items_in_order(two: Two, monk
     for r in (two.b, two.a, two.a, two.b):
         pops.append(asyncio.create_task(r.blpop(["line"])))
         await until(lambda: sum(len(each.waiters) for each in executors) == len(pops))
-    await until(lambda: all(any(line.rivals for line in each.turns.lines.values()) for each in executors))
+    await until(lambda: all(any(queue.rivals for queue in each.turns.queues.values()) for each in executors))
     await two.a.rpush("line", 1, 2, 3, 4)
     assert [item for _, item in await asyncio.gather(*pops)] == [b"1", b"2", b"3", b"4"]
 
@@ -305,7 +305,7 @@ async def test_commands_wait_for_the_window_without_a_task_each(two: Two, client
     assert await replies == [1] * 30
 
 
-async def test_a_command_with_many_pages_does_not_wait_for_the_whole_line_at_each_page(
+async def test_a_command_with_many_pages_does_not_wait_for_the_whole_queue_at_each_page(
     two: Two, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     window, rounds = client._operations.engine.window, Counter[int]()
@@ -313,7 +313,7 @@ async def test_a_command_with_many_pages_does_not_wait_for_the_whole_line_at_eac
     monkeypatch.setattr(window, "fit", lambda delay_s, used: None)
     pushing = asyncio.create_task(two.a.rpush("many pages", *[bytes(5000)] * 60))
 
-    async def keep_the_line_full(number: int) -> None:
+    async def keep_the_queue_full(number: int) -> None:
         while not pushing.done():
             pipeline = two.a.pipeline(transaction=False)
             for key in range(4):
@@ -321,7 +321,7 @@ async def test_a_command_with_many_pages_does_not_wait_for_the_whole_line_at_eac
             await pipeline.execute()
             rounds[number] += 1
 
-    await asyncio.gather(*map(keep_the_line_full, range(6)))
+    await asyncio.gather(*map(keep_the_queue_full, range(6)))
     assert await pushing == 60
     assert max(rounds.values()) < 30
 

@@ -81,7 +81,7 @@ async def _set(call: CommandCall, wanted: dict[str, str]) -> None:
 
 
 def _changes(gateway: SharedState, name: str, text: str) -> list[tuple[object, str, object]]:
-    """Return the attributes that a setting changes, each with its owner and value. Raises ValueError and Fault."""
+    """Return the attributes that a setting changes, each with its owner and value. Raises ValueError and ErrorReply."""
     activity, notifications = gateway.activity, gateway.notifications
     match name:
         case "maxclients":

@@ -17,7 +17,7 @@ from quorumcache.gateway.redis.execution.table import CommandCall, atomic, plain
 from quorumcache.gateway.redis.protocol.encoding import OK
 from quorumcache.gateway.redis.protocol.unavailable import is_unavailable
 from quorumcache.redis_store.database import STRING, Database, check_written
-from quorumcache.redis_store.errors import SYNTAX, ErrorReply, fault_of
+from quorumcache.redis_store.errors import SYNTAX, ErrorReply, error_reply_of
 from quorumcache.redis_store.globs import Glob
 from quorumcache.redis_store.keyspace.keys import Keys
 from quorumcache.redis_store.keyspace.view import names_of
@@ -146,7 +146,7 @@ async def flush(call: CommandCall) -> object:
                     await _delete_all(call, part, kind, space, keys)
             call.session.gateway.notifications.committed([(database.number, b"", b"flushdb", call.session.id)], {})
     except (ErrorReply, QuorumCacheError) as error:
-        if has_begun and is_unavailable(error if isinstance(error, ErrorReply) else fault_of(error)):
+        if has_begun and is_unavailable(error if isinstance(error, ErrorReply) else error_reply_of(error)):
             raise ErrorReply(f"OUTCOMEUNKNOWN some keys may be deleted. One of the errors: {error}") from None
         raise
     return OK

@@ -7,7 +7,7 @@ from __future__ import annotations
 import time
 
 from quorumcache.gateway.redis.execution.table import COMMANDS, Command, find
-from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolFault, RequestParser
+from quorumcache.gateway.redis.protocol.parsing import Oversized, ProtocolViolation, RequestParser
 from quorumcache.gateway.redis.state.session import CALLS_MAX, Session
 
 
@@ -17,9 +17,9 @@ class Batches:
     def __init__(self, session: Session, requests: RequestParser) -> None:
         self._session = session
         self._requests = requests
-        #: The request or fault that did not fit into the last batch.
+        #: The request or error that did not fit into the last batch.
         self._ahead: list[bytes] | None = None
-        self._fault: ProtocolFault | None = None
+        self._error: ProtocolViolation | None = None
         #: The known commands of the running batch.
         self._commands: list[tuple[Command, list[bytes]]] = []
         self._tracked: list[bytes] = []
@@ -29,7 +29,7 @@ class Batches:
     @property
     def is_empty(self) -> bool:
         """Whether nothing is left over from the last batch."""
-        return self._ahead is None and self._fault is None
+        return self._ahead is None and self._error is None
 
     def has_more(self) -> bool:
         """Return whether any part of a request has arrived behind the last batch."""
@@ -48,9 +48,9 @@ class Batches:
         return keys
 
     def take(self) -> list[list[bytes]]:
-        """Return the next batch, which is empty if more bytes are needed. Raises ProtocolFault."""
-        if self._fault is not None:
-            raise self._fault
+        """Return the next batch, which is empty if more bytes are needed. Raises ProtocolViolation."""
+        if self._error is not None:
+            raise self._error
         session = self._session
         tracker = session.tracker
         room = 1 if session.reply_mode == "skip" or (tracker and tracker.has_exception) else session.calls_max
@@ -104,8 +104,8 @@ class Batches:
         request, self._ahead = self._ahead, None
         try:
             return request or self._requests.next()
-        except ProtocolFault as error:
-            self._fault = error
+        except ProtocolViolation as error:
+            self._error = error
             if not has_earlier:
                 raise
             return None  # Answer the valid requests before it first.

@@ -23,7 +23,7 @@ from quorumcache.gateway.redis.protocol.encoding import encode, joined
 from quorumcache.gateway.redis.protocol.unavailable import DISCARDED, has_unavailable, is_unavailable, with_loading
 from quorumcache.gateway.redis.state.pipelines import SHORT_TRANSACTION_MAX
 from quorumcache.gateway.redis.state.session import Session
-from quorumcache.redis_store.errors import NO_AUTH, ErrorReply, fault_of, unknown_command
+from quorumcache.redis_store.errors import NO_AUTH, ErrorReply, error_reply_of, unknown_command
 
 #: The limits of a transaction's queue.
 QUEUE_MAX: Final = 16_384
@@ -51,13 +51,13 @@ class _Waiting(NamedTuple):
     blocks: bool
 
 
-class _Turn(NamedTuple):
-    """The wait of a long pipeline or transaction for its turn (state/pipelines.py)."""
+class _Admission(NamedTuple):
+    """The wait of a long pipeline or transaction for its admission (state/pipelines.py)."""
 
     commands_count: int
 
 
-_Step = _Together | _Waiting | _Turn
+_Step = _Together | _Waiting | _Admission
 
 
 class Dispatch:
@@ -172,7 +172,7 @@ class Dispatch:
             session.memory.end()
             if blocks or command.kind == "alone":
                 if command.name == "exec":
-                    yield from self._turn(_long_queue_count(session))
+                    yield from self._admission(_long_queue_count(session))
                 yield _Waiting(number, call, blocks)
             else:
                 replies[number] = _result_of(call)
@@ -188,20 +188,20 @@ class Dispatch:
         are_jobs = way == "jobs" and any(call.command.name != "get" for _, call in calls)
         if are_jobs:
             # Readers of large values take turns (`ReplyMemory`), and the executor needs a turn of its own. End this
-            # session's turn first, or the executor would wait for the session that waits for it.
+            # session's admission first, or the executor would wait for the session that waits for it.
             session.memory.end()
-        yield from self._turn(len(calls))
+        yield from self._admission(len(calls))
         yield _Together(calls, are_jobs)
         bound(session, self.replies, calls[0][0])
         if are_jobs:
             session.memory.made(len(calls), session.replies_bytes - before_bytes)
 
-    def _turn(self, count: int) -> Iterator[_Step]:
+    def _admission(self, count: int) -> Iterator[_Step]:
         session = self._session
         if not session.gateway.pipelines.admit(count, self._go_on):
             if self._writes:
                 session.gateway.departures.expect(session)
-            yield _Turn(count)
+            yield _Admission(count)
 
     # --- taking the steps ---
 
@@ -221,7 +221,7 @@ class Dispatch:
         gateway = self._session.gateway
         if isinstance(step, _Waiting):
             self._task = gateway.loop.create_task(self._wait(step), name=f"redis client {self._session.id}")
-        elif isinstance(step, _Turn):
+        elif isinstance(step, _Admission):
             gateway.pipelines.join(step.commands_count, self._go_on)
         elif step.are_jobs:
             self._running = RunningJobs(step.calls, self.replies, self._go_on)
@@ -303,7 +303,7 @@ def _result_of(call: CommandCall) -> Any:
     except ErrorReply as cause:
         return cause.as_reply()
     except QuorumCacheError as error:
-        return fault_of(error)
+        return error_reply_of(error)
 
 
 async def _reply_of(call: CommandCall) -> Any:
@@ -314,7 +314,7 @@ async def _reply_of(call: CommandCall) -> Any:
     except ErrorReply as cause:
         return cause.as_reply()
     except QuorumCacheError as error:
-        return fault_of(error)
+        return error_reply_of(error)
 
 
 def bound(session: Session, replies: list[Any], first: int = 0) -> None:
@@ -345,10 +345,10 @@ def call_of(session: Session, database: int, command: Command, arguments: list[b
 def _checked(session: Session, arguments: list[bytes], queues: bool) -> Command | ErrorReply | str:
     """Return the command to run, or the reply if it does not run now."""
     command = find(arguments[0])
-    fault = unknown_command(arguments) if command is None else command.check(arguments)
-    if fault is not None or command is None:
+    error_reply = unknown_command(arguments) if command is None else command.check(arguments)
+    if error_reply is not None or command is None:
         session.is_aborted = True
-        return _refused(session, command, fault or unknown_command(arguments))
+        return _refused(session, command, error_reply or unknown_command(arguments))
     session.last_command = command.name
     flags = command.flags
     if not session.is_authenticated and "no_auth" not in flags:

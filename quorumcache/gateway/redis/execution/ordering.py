@@ -1,7 +1,7 @@
 """Decides which commands of a connection may run at the same time, because their order cannot change any result.
 
 Such commands use different keys, or only read. Commands on different fields of one hash, or members of one set, may
-also run together, if fields are written one by one. A *turn* is a list of commands that run together. Turns run one
+also run together, if fields are written one by one. A *group* is a list of commands that run together. Groups run one
 after the other.
 """
 
@@ -13,7 +13,7 @@ Numbered = tuple[int, CommandCall]
 
 
 class _Key:
-    """The last turns in which a key was used, -1 for never. `group` is the command group that last used its fields."""
+    """The last groups in which a key was used, -1 for never. `group` is the command group that last used its fields."""
 
     __slots__ = ("field_read", "field_written", "fields_read", "fields_written", "group", "read", "written")
 
@@ -23,8 +23,8 @@ class _Key:
         self.field_written: dict[bytes, int] = {}
         self.group = ""
 
-    def first_turn(self, is_write: bool, fields: list[bytes]) -> int:
-        """Return the first turn in which a command may use the key.
+    def first_group(self, is_write: bool, fields: list[bytes]) -> int:
+        """Return the first group in which a command may use the key.
 
         `fields` has all fields that the command names, and is empty if it uses the whole key.
         """
@@ -38,25 +38,25 @@ class _Key:
                 last = max(last, self.field_read.get(name, -1))
         return 1 + (max(last, self.read) if is_write else last)
 
-    def touched(self, turn: int, is_write: bool, fields: list[bytes]) -> None:
-        """Note that a command uses the key in this turn."""
+    def touched(self, group: int, is_write: bool, fields: list[bytes]) -> None:
+        """Note that a command uses the key in this group."""
         if is_write:
             if fields:
-                self.fields_written = max(self.fields_written, turn)
-                self.field_written.update(dict.fromkeys(fields, turn))
+                self.fields_written = max(self.fields_written, group)
+                self.field_written.update(dict.fromkeys(fields, group))
             else:
-                self.written = turn
+                self.written = group
         elif fields:
-            self.fields_read = max(self.fields_read, turn)
+            self.fields_read = max(self.fields_read, group)
             for name in fields:
-                self.field_read[name] = max(turn, self.field_read.get(name, -1))
+                self.field_read[name] = max(group, self.field_read.get(name, -1))
         else:
-            self.read = max(self.read, turn)
+            self.read = max(self.read, group)
 
 
-def turns_of(calls: list[Numbered]) -> list[list[Numbered]]:
-    """Return the commands in turns. Each is in the first turn after all earlier commands that it has to follow."""
-    turns: list[list[Numbered]] = []
+def groups_of(calls: list[Numbered]) -> list[list[Numbered]]:
+    """Return the commands in groups. Each is in the first group after all earlier commands that it has to follow."""
+    groups: list[list[Numbered]] = []
     keys: dict[tuple[int, bytes], _Key] = {}
     for each in calls:
         call = each[1]
@@ -68,17 +68,17 @@ def turns_of(calls: list[Numbered]) -> list[list[Numbered]]:
             if key is None:
                 key = keys[place] = _Key()
             touched.append(key)
-        is_write, fields, turn = command.is_write, command.fields_of(call.arguments), 0
+        is_write, fields, group = command.is_write, command.fields_of(call.arguments), 0
         if fields and touched[0].group not in ("", command.group):
             # The key is used as a hash and as a set, so the order of the commands decides its type.
             fields = []
         for key in touched:
-            turn = max(turn, key.first_turn(is_write, fields))
+            group = max(group, key.first_group(is_write, fields))
         for key in touched:
-            key.touched(turn, is_write, fields)
+            key.touched(group, is_write, fields)
             if fields:
                 key.group = command.group
-        if turn == len(turns):
-            turns.append([])
-        turns[turn].append(each)
-    return turns
+        if group == len(groups):
+            groups.append([])
+        groups[group].append(each)
+    return groups

@@ -16,11 +16,11 @@ from quorumcache.driver.pipeline import Operation, begin_pipeline, run_pipeline
 from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import QuorumCacheError
 from quorumcache.gateway.redis.execution.lookups import steps_of
-from quorumcache.gateway.redis.execution.ordering import Numbered, turns_of
+from quorumcache.gateway.redis.execution.ordering import Numbered, groups_of
 from quorumcache.gateway.redis.execution.set_then_expire import fold
 from quorumcache.gateway.redis.state.deadlines import Deadlines
 from quorumcache.redis_store.database import Steps
-from quorumcache.redis_store.errors import ErrorReply, fault_of
+from quorumcache.redis_store.errors import ErrorReply, error_reply_of
 from quorumcache.redis_store.executor.memory import ReplyMemory
 
 #: How many operations of one step are sent together. `ReplyMemory` may set a lower limit for reads.
@@ -30,7 +30,7 @@ _OPERATIONS_MAX: Final = 1024
 async def run_calls(
     space: Operations, deadlines: Deadlines, memory: ReplyMemory, calls: list[Numbered], replies: list[Any]
 ) -> None:
-    """Run commands that are generators, and put each reply or Fault into `replies` at the command's number."""
+    """Run commands that are generators, and put each reply or ErrorReply into `replies` at the command's number."""
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def ended(bug: Exception | None) -> None:
@@ -68,7 +68,8 @@ class RunningSteps:
         "_deadlines",
         "_ended",
         "_followers",
-        "_is_in_line",
+        "_groups",
+        "_is_queued",
         "_memory",
         "_outcomes",
         "_parts",
@@ -76,7 +77,6 @@ class RunningSteps:
         "_running",
         "_space",
         "_task",
-        "_turns",
     )
 
     def __init__(
@@ -96,18 +96,18 @@ class RunningSteps:
         #: (number of a merged command, number of the command that includes it): see set_then_expire.py.
         self._followers: list[tuple[int, int]] = []
         if len(calls) == 1 or not [1 for _, call in calls if "write" in call.command.flags]:
-            self._turns = [calls]
+            self._groups = [calls]
         else:
             calls, self._followers = fold(calls)
-            self._turns = turns_of(calls)
-            self._turns.reverse()
+            self._groups = groups_of(calls)
+            self._groups.reverse()
         #: The commands of this step: number, generator, and how many operations they wait for.
         self._running: list[tuple[int, Steps, int]] = []
         self._parts: list[Operation] = []
         self._outcomes: list[Outcome] = []
         self._at = 0
         #: Whether the commands wait for permission to read more (`ReplyMemory`).
-        self._is_in_line = False
+        self._is_queued = False
         self._asked: _StepReceiver | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -121,7 +121,7 @@ class RunningSteps:
     def stop(self) -> None:
         """Abandon the commands without calling `ended`. Operations that were already sent may still take effect."""
         self._stop_asking()
-        self._turns = []
+        self._groups = []
         for _, steps, _ in self._running:
             steps.close()
         self._running = []
@@ -167,10 +167,10 @@ class RunningSteps:
     # --- helpers ---
 
     def _run_step(self) -> None:
-        """Send the operations of this step. If no command is left, start those of the next turn."""
+        """Send the operations of this step. If no command is left, start those of the next group."""
         while True:
             while not self._running:
-                if not self._turns:
+                if not self._groups:
                     replies = self._replies
                     for number, leader in self._followers:
                         reply = replies[leader]
@@ -178,7 +178,7 @@ class RunningSteps:
                     self._end(None)
                     return
                 self._parts = []
-                for number, call in self._turns.pop():
+                for number, call in self._groups.pop():
                     self._advance(number, steps_of(call), None)
             self._at = 0
             if self._ask():
@@ -191,8 +191,8 @@ class RunningSteps:
         """
         parts, at = self._parts, self._at
         end, reads = _part_from(parts, at, self._memory.reads_max)
-        if not self._memory.may_read(reads, self._ask_in_turn):
-            self._is_in_line = True
+        if not self._memory.may_read(reads, self._ask_from_queue):
+            self._is_queued = True
             self._deadlines.end(self)
             return True
         self._at = end
@@ -208,11 +208,11 @@ class RunningSteps:
             return False
         return True
 
-    def _ask_in_turn(self) -> None:
+    def _ask_from_queue(self) -> None:
         """Try again to send operations, because there may be memory for their outcomes."""
-        if not self._is_in_line:
+        if not self._is_queued:
             return
-        self._is_in_line = False
+        self._is_queued = False
         try:
             if not self._ask():
                 self._run_step()
@@ -238,11 +238,11 @@ class RunningSteps:
         self._stop_asking()
         for number, steps, _ in self._running:
             steps.close()
-            self._replies[number] = fault_of(error)
+            self._replies[number] = error_reply_of(error)
         self._running, self._parts, self._outcomes = [], [], []
 
     def _stop_asking(self) -> None:
-        self._is_in_line = False
+        self._is_queued = False
         self._memory.stop_reading()
         if self._asked is not None:
             self._asked.running = None
@@ -270,7 +270,7 @@ class RunningSteps:
                 replies[number] = cause.as_reply()
                 return
             except QuorumCacheError as error:
-                replies[number] = fault_of(error)
+                replies[number] = error_reply_of(error)
                 return
             if wanted:
                 self._running.append((number, steps, len(wanted)))

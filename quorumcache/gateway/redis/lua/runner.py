@@ -20,12 +20,12 @@ from quorumcache.redis_store.errors import ErrorReply, shown
 #: The worker allows 100 levels. The gateway does not rely on that, because it encodes replies by recursion.
 _DEPTH_MAX: Final = 128
 
-#: After so many scripts have used all their time in one turn of the event loop, other clients have to get their turn.
+#: After so many scripts have used all their time in one loop iteration, other clients have to be served.
 _OVERRUNS_MAX: Final = 2
 _STOPPING: Final = "the gateway is stopping"
 _LOG: Final = logging.getLogger(__name__)
 
-#: Runs a command for a script: takes its words, and returns its reply. It may return or raise a Fault.
+#: Runs a command for a script: takes its words, and returns its reply. It may return or raise an ErrorReply.
 Ask = Callable[[list[bytes]], Any]
 
 
@@ -89,7 +89,7 @@ def sha_of(source: bytes) -> bytes:
 
 
 class ScriptRunner:
-    """Gives each run `script_s_max` seconds. `call_soon` calls a function in the next turn of the event loop."""
+    """Gives each run `script_s_max` seconds. `call_soon` calls a function in the next loop iteration."""
 
     def __init__(self, script_s_max: float, call_soon: Callable[[Callable[[], None]], object]) -> None:
         self._script_s_max = script_s_max
@@ -106,7 +106,7 @@ class ScriptRunner:
         self._result_of(Compile(source), _refuse)
 
     def run(self, source: bytes, keys: list[bytes], argv: list[bytes], ask: Ask) -> Any:
-        """Run a script and return its result as a reply, which may be a Fault. `ask` runs its commands.
+        """Run a script and return its result as a reply, which may be an ErrorReply. `ask` runs its commands.
 
         Raises ErrorReply if the script fails, or needs too much time or memory. Any other exception of `ask` ends the
         script, even inside `pcall`, and is raised again here.

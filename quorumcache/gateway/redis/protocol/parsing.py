@@ -39,7 +39,7 @@ _HTTP: Final = (b"post", b"host:")
 _ESCAPES: Final = {ord("n"): 10, ord("r"): 13, ord("t"): 9, ord("b"): 8, ord("a"): 7}
 
 
-class ProtocolFault(Exception):
+class ProtocolViolation(Exception):
     """Bytes that are not a valid request. The connection has to end, and its client gets the text."""
 
 
@@ -97,7 +97,7 @@ class RequestParser:
         self.is_empty = False
 
     def next(self) -> list[bytes] | None:
-        """Return the next request's arguments, at least one, or None if more bytes are needed. Raises ProtocolFault."""
+        """Return the next request's arguments, at least one, or None if bytes are missing. Raises ProtocolViolation."""
         if self._chunks:
             self._join()
         while True:
@@ -119,7 +119,7 @@ class RequestParser:
                 if count is None:
                     return None
                 if count > DECLARED_MAX:
-                    raise ProtocolFault("Protocol error: invalid multibulk length")
+                    raise ProtocolViolation("Protocol error: invalid multibulk length")
                 if count <= 0:
                     continue
                 self._left = count
@@ -196,12 +196,12 @@ class RequestParser:
                 continue
             before = self._at
             if before < len(self._data) and self._data[before] != 0x24:
-                raise ProtocolFault(f"Protocol error: expected '$', got '{_shown(self._data[before])}'")
+                raise ProtocolViolation(f"Protocol error: expected '$', got '{_shown(self._data[before])}'")
             length = self._number("invalid bulk length")
             if length is None:
                 return False
             if not 0 <= length <= DECLARED_MAX:
-                raise ProtocolFault("Protocol error: invalid bulk length")
+                raise ProtocolViolation("Protocol error: invalid bulk length")
             if length > ARGUMENT_BYTES_MAX and (length > STRING_ARGUMENT_BYTES_MAX or not self._stores_string()):
                 self._refusal = (
                     f"ERR a value of {length} bytes: strings have at most {STRING_ARGUMENT_BYTES_MAX >> 20} MiB here, "
@@ -218,7 +218,7 @@ class RequestParser:
                 self._needed = end + 2 - before
                 return False
             if data[end] != 13 or data[end + 1] != 10:
-                raise ProtocolFault("Protocol error: an argument is longer than its length says")
+                raise ProtocolViolation("Protocol error: an argument is longer than its length says")
             arguments.append(data[start:end])
             self._at = end + 2
             self._left -= 1
@@ -241,18 +241,18 @@ class RequestParser:
         self._left -= not self._skipping
         return not self._skipping
 
-    def _number(self, fault: str) -> int | None:
+    def _number(self, problem: str) -> int | None:
         """Return the number in the present header, and move behind the header. Return None if bytes are missing."""
         data, at = self._data, self._at
         end = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
         if end < 0:
             if len(data) - at >= _HEADER_BYTES_MAX:
-                raise ProtocolFault(f"Protocol error: {fault}")
+                raise ProtocolViolation(f"Protocol error: {problem}")
             self._needed = len(data) - at + 1
             return None
         digits = data[at + 1 : end]
         if not digits.isdigit() and not (digits[:1] == b"-" and digits[1:].isdigit()):
-            raise ProtocolFault(f"Protocol error: {fault}")
+            raise ProtocolViolation(f"Protocol error: {problem}")
         self._at = end + 2
         return int(digits)
 
@@ -262,13 +262,13 @@ class RequestParser:
         end = data.find(b"\n", at, at + LINE_BYTES_MAX)
         if end < 0:
             if len(data) - at >= LINE_BYTES_MAX:
-                raise ProtocolFault("Protocol error: too big inline request")
+                raise ProtocolViolation("Protocol error: too big inline request")
             self._needed = len(data) - at + 1
             return None
         self._at = end + 1
         words = split_line(data[at:end].removesuffix(b"\r"))
         if words and words[0].lower() in _HTTP:
-            raise ProtocolFault("Protocol error: this is an HTTP request, but the gateway speaks Redis's protocol")
+            raise ProtocolViolation("Protocol error: this is an HTTP request, but the gateway speaks Redis's protocol")
         return words
 
 
@@ -280,7 +280,7 @@ def _gets(count_max: int) -> Callable[[bytes, int], re.Match[bytes] | None]:
 
 
 def split_line(line: bytes) -> list[bytes]:
-    """Return the words of a line. Raises ProtocolFault.
+    """Return the words of a line. Raises ProtocolViolation.
 
     A backslash starts an escape in "...". In '...', it escapes only a single quote.
     """
@@ -296,7 +296,7 @@ def split_line(line: bytes) -> list[bytes]:
             if line[at] in b"\"'":
                 at = _quoted(line, at, word)
                 if at < end and line[at] not in b" \t\r\n\v\f\0":
-                    raise ProtocolFault("Protocol error: unbalanced quotes in request")
+                    raise ProtocolViolation("Protocol error: unbalanced quotes in request")
                 break
             word.append(line[at])
             at += 1
@@ -330,7 +330,7 @@ def _quoted(line: bytes, at: int, word: bytearray) -> int:
             at += 1
         else:
             word.append(byte)
-    raise ProtocolFault("Protocol error: unbalanced quotes in request")
+    raise ProtocolViolation("Protocol error: unbalanced quotes in request")
 
 
 def _shown(byte: int) -> str:

@@ -1,7 +1,7 @@
-"""Keeps long pipelines from filling the client's line, in which the commands of all other connections wait (§14b).
+"""Keeps long pipelines from filling the client's queue, in which the commands of all other connections wait (§14b).
 
-Long pipelines wait here, and together hold one place in that line. If short requests share busy nodes with them, each
-turn also waits for all running commands. Otherwise each round trip of a script would queue behind a full window.
+Long pipelines wait here, and together hold one place in that queue. If short requests share busy nodes with them, each
+round also waits for all running commands. Otherwise each round trip of a script would queue behind a full window.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from quorumcache.errors import QuorumCacheError
 SHORT_PIPELINE_MAX: Final = 8
 #: A transaction with up to this many commands counts as one command, because it needs one commit.
 SHORT_TRANSACTION_MAX: Final = 32
-#: In each turn, pipelines begin until they have this many commands.
-_TURN_COMMANDS: Final = 128
-#: A turn waits at most this long for running commands.
+#: In each round, pipelines begin until they have this many commands.
+_ROUND_COMMANDS: Final = 128
+#: A round waits at most this long for running commands.
 _GIVE_WAY_S_MAX: Final = 4.0
 _LOOK_S: Final = 0.005
-#: Turns give way for this long after nodes were busy and a short request came. Giving way relieves the nodes at once.
+#: Rounds give way for this long after nodes were busy and a short request came. Giving way relieves the nodes at once.
 _RECENT_S: Final = 10.0
 
 
@@ -40,14 +40,14 @@ class LongPipelines:
         self._running: set[Callable[[], None]] = set()
         #: When nodes were last seen busy, and when the last short request began.
         self._busy_s = self._short_s = -math.inf
-        self._left_count = _TURN_COMMANDS
+        self._left_count = _ROUND_COMMANDS
         self._task: asyncio.Task[None] | None = None
 
     def turns_away(self, count: int) -> bool:
         """Return whether overload refuses `count` commands that came together."""
         window = self._window()
         if count <= SHORT_PIPELINE_MAX:
-            # Long pipelines alone never make the line so long.
+            # Long pipelines alone never make the queue so long.
             return window.waiting_count > COUNT_MAX and window.turns_away(1)
         if self._waiting and window.is_busy:
             _, since_s = next(iter(self._waiting.values()))
@@ -67,10 +67,10 @@ class LongPipelines:
         return True
 
     def join(self, count: int, begin: Callable[[], None]) -> None:
-        """Call `begin` when it is the turn of its `count` commands. It must not raise."""
+        """Call `begin` when its `count` commands may run. It must not raise."""
         self._running.discard(begin)
         self._waiting[begin] = count, self._loop.time()
-        self._task = self._task or self._loop.create_task(self._take_turns())
+        self._task = self._task or self._loop.create_task(self._run_rounds())
 
     def leave(self, begin: Callable[[], None]) -> None:
         """Forget commands that have ended, or whose client has left."""
@@ -83,20 +83,20 @@ class LongPipelines:
             self._task.cancel()
             await asyncio.wait([self._task])
 
-    async def _take_turns(self) -> None:
+    async def _run_rounds(self) -> None:
         while self._waiting:
             window = self._window()
             with suppress(QuorumCacheError):  # The client is closed, and each command gets that error as its reply.
                 await window.wait()
                 window.leave(1)
             await self._give_way()
-            self._left_count = _TURN_COMMANDS
+            self._left_count = _ROUND_COMMANDS
             while self._waiting and self._left_count > 0:
                 begin = next(iter(self._waiting))
                 self._left_count -= self._waiting.pop(begin)[0]
                 self._running.add(begin)
                 begin()
-            await asyncio.sleep(0)  # The executor puts the commands into the line.
+            await asyncio.sleep(0)  # The executor puts the commands into the queue.
         self._task = None
 
     async def _give_way(self) -> None:

@@ -33,7 +33,7 @@ from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.gateway.redis import Settings
 from quorumcache.gateway.redis.commands.plain.strings import write_strings
 from quorumcache.gateway.redis.execution import steps
-from quorumcache.gateway.redis.execution.ordering import turns_of
+from quorumcache.gateway.redis.execution.ordering import groups_of
 from quorumcache.gateway.redis.execution.steps import RunningSteps
 from quorumcache.gateway.redis.execution.table import COMMANDS, CommandCall, find
 from quorumcache.gateway.redis.state.deadlines import Deadlines
@@ -97,8 +97,8 @@ def test_commands_on_one_key_keep_their_order_if_they_conflict(data: st.DataObje
         assert command is not None
         place = cast(Any, _Place(database))
         calls.append((number, CommandCall(command, [name, key, *words], cast(Any, None), place)))
-    turn = {number: i for i, turn in enumerate(turns_of(calls)) for number, _ in turn}
-    assert sorted(turn) == list(range(len(given)))
+    position = {number: i for i, position in enumerate(groups_of(calls)) for number, _ in position}
+    assert sorted(position) == list(range(len(given)))
 
     def conflict(first: CommandCall, second: CommandCall) -> bool:
         if (first.database, first.arguments[1]) != (second.database, second.arguments[1]):
@@ -111,11 +111,11 @@ def test_commands_on_one_key_keep_their_order_if_they_conflict(data: st.DataObje
         return bool(ours & theirs)
 
     for j, after in calls:
-        before = [turn[i] for i, call in calls[:j] if conflict(call, after)]
+        before = [position[i] for i, call in calls[:j] if conflict(call, after)]
         # A command runs after all earlier ones that it conflicts with. If the keys have one type, it also runs as soon
         # as it can.
-        assert turn[j] > max(before, default=-1)
-        assert len(groups) > 1 or turn[j] == max(before, default=-1) + 1
+        assert position[j] > max(before, default=-1)
+        assert len(groups) > 1 or position[j] == max(before, default=-1) + 1
 
 
 def test_other_machines_need_a_password_and_tls() -> None:
@@ -135,15 +135,15 @@ class _Nodes:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.asked: list[list[bytes]] = []
         self.receivers: list[Receiver] = []
-        self.fault: QuorumCacheError | None = None
+        self.error: QuorumCacheError | None = None
         self.is_full = False
         self.place = asyncio.Event()
         monkeypatch.setattr(steps, "begin_pipeline", self._begin)
         monkeypatch.setattr(steps, "run_pipeline", self._run)
 
     def _begin(self, space: object, parts: Sequence[ReadSlot], receiver: Receiver) -> list[None] | None:
-        if self.fault is not None:
-            raise self.fault
+        if self.error is not None:
+            raise self.error
         if self.is_full:
             return None
         self.asked.append([part.slot for part in parts])
@@ -152,8 +152,8 @@ class _Nodes:
 
     async def _run(self, space: object, parts: Sequence[ReadSlot]) -> list[Any]:
         await self.place.wait()
-        if self.fault is not None:
-            raise self.fault
+        if self.error is not None:
+            raise self.error
         return [Missed(4) for _ in parts]
 
     def answer(self, at: int, value: bytes = b"") -> None:
@@ -259,7 +259,7 @@ async def test_large_replies_are_made_one_after_the_other(monkeypatch: pytest.Mo
     assert small.replies == [1]
     assert len(nodes.asked) == 12
     first.memory.end()
-    await _turns()
+    await _iterate()
     assert nodes.asked[12:] == [[b"4"]]
     assert third.replies == [None]
 
@@ -281,13 +281,13 @@ async def test_large_reads_are_limited_and_small_ones_never_wait(monkeypatch: py
     small = _Commands(deadlines, _reading(b"a"), memory=ReplyMemory(together))
     assert [len(asked) for asked in nodes.asked] == [16, 1]
     nodes.answer(1)
-    await _turns()
+    await _iterate()
     assert (small.replies, len(nodes.asked), len(deadlines)) == ([1], 2, 1)
     nodes.answer(0)
-    await _turns()
+    await _iterate()
     assert [len(asked) for asked in nodes.asked] == [16, 1, 16]
     commands[1].running.stop()
-    await _turns()
+    await _iterate()
     assert [len(asked) for asked in nodes.asked] == [16, 1, 16, 16]
     nodes.answer(3)
     assert [each.replies for each in commands] == [[16], [None], [16]]
@@ -348,7 +348,7 @@ async def test_later_commands_run_after_an_earlier_one_times_out(monkeypatch: py
 async def test_a_closed_client_fails_all_waiting_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     """If the client is closed, any number of waiting commands fail, without deep recursion."""
     nodes, deadlines = _Nodes(monkeypatch), await _deadlines()
-    nodes.fault = Misuse("the client is closed")
+    nodes.error = Misuse("the client is closed")
     count = 5000
     calls = []
     replies: list[Any] = [None] * count
@@ -362,7 +362,7 @@ async def test_a_closed_client_fails_all_waiting_commands(monkeypatch: pytest.Mo
     assert len(deadlines) == 0
 
 
-async def _turns() -> None:
+async def _iterate() -> None:
     for _ in range(5):
         await asyncio.sleep(0)
 
@@ -373,12 +373,12 @@ async def test_commands_wait_if_the_clients_window_is_full(monkeypatch: pytest.M
     nodes, deadlines = _Nodes(monkeypatch), await _deadlines()
     nodes.is_full = True
     commands = _Commands(deadlines, _reading(b"a"))
-    await _turns()
+    await _iterate()
     assert commands.ends == []
     if fails:
-        nodes.fault = Misuse("the client is closed")
+        nodes.error = Misuse("the client is closed")
     nodes.place.set()
-    await _turns()
+    await _iterate()
     assert commands.ends == [None]
     assert "the client is closed" in str(commands.replies[0]) if fails else commands.replies == [1]
 

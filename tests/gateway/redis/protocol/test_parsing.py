@@ -21,7 +21,7 @@ from quorumcache.gateway.redis.protocol.parsing import (
     DECLARED_MAX,
     LINE_BYTES_MAX,
     Oversized,
-    ProtocolFault,
+    ProtocolViolation,
     RequestParser,
     split_line,
 )
@@ -53,7 +53,7 @@ def test_requests_come_out_as_they_went_in_however_they_are_cut(sent: list[list[
 
 
 @given(st.binary(max_size=60), st.lists(st.integers(0, 60), max_size=5))
-def test_any_bytes_give_the_same_requests_or_the_same_fault_however_they_are_cut(
+def test_any_bytes_give_the_same_requests_or_the_same_error_however_they_are_cut(
     data: bytes, places: list[int]
 ) -> None:
     def result(chunks: list[bytes]) -> object:
@@ -64,7 +64,7 @@ def test_any_bytes_give_the_same_requests_or_the_same_fault_however_they_are_cut
                 requests.feed(chunk)
                 while (request := requests.next()) is not None:
                     found.append(request)
-        except ProtocolFault as error:
+        except ProtocolViolation as error:
             found.append(str(error))
         return found
 
@@ -89,8 +89,8 @@ def test_any_bytes_give_the_same_requests_or_the_same_fault_however_they_are_cut
         b"set 'a'b\r\n",
     ],
 )
-def test_a_malformed_request_is_a_fault_at_once(data: bytes) -> None:
-    with pytest.raises(ProtocolFault):
+def test_a_malformed_request_is_an_error_at_once(data: bytes) -> None:
+    with pytest.raises(ProtocolViolation):
         parsed([data])
 
 
@@ -237,7 +237,7 @@ def test_runs_of_gets_are_parsed_as_single_requests_are() -> None:
                     else:
                         seen.append([request[0].upper(), *request[1:]])
                 seen.append(requests.held_bytes)
-        except ProtocolFault as error:
+        except ProtocolViolation as error:
             seen.append(str(error))
         return seen
 
