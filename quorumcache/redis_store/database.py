@@ -528,7 +528,7 @@ def check_written(outcomes: Iterable[Outcome]) -> None:
     if failed:
         error_reply = min(
             (error_reply_of(error) for error in failed),
-            key=lambda error_reply: not str(error_reply).startswith(_PERHAPS),
+            key=lambda each: not str(each).startswith(_PERHAPS),
         )
         if len(outcomes) == 1:
             raise error_reply

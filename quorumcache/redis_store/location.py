@@ -5,12 +5,12 @@ that namespace has compare-and-set, which atomic commands need. This module buil
 move. Any writer may take the next step (executor/moves.py), so a crash leaves no key stuck:
 
     claim    store an empty root, so that writers of fields look for the root
-    merge    store the fields in a root that names their *generation*: the key from its creation to its deletion
-    end      end that generation, which deletes the separate fields
+    merge    store the fields in a root that names their generation
+    end      end that generation
     release  store the root without the generation
 
-A root that a command has just created counts as a claim too, because a map of that name may have begun meanwhile.
-docs/internals/redis-storage.md has the details.
+A *generation* is one key with fields, from its creation to its deletion. A root that a command has just created counts
+as a claim too, because a map of that name may have begun meanwhile. docs/internals/redis-storage.md has details.
 """
 
 from __future__ import annotations

@@ -117,7 +117,7 @@ async def test_the_lock_of_an_earlier_version_stops_a_change_but_no_delete(clien
 async def test_the_line_for_a_lock_is_bounded_in_length_and_time(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorumcache.frameworks.claims.LINE_CALLERS_MAX", 1)
+    monkeypatch.setattr("quorumcache.frameworks.claims.QUEUED_CALLERS_MAX", 1)
     monkeypatch.setattr("quorumcache.frameworks.entries.TURN_CLAIM_TIMES_MAX", 0.001)
     write = SlowWrite(client)
     await until(lambda: write.grants)

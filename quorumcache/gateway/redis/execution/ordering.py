@@ -13,15 +13,15 @@ Numbered = tuple[int, CommandCall]
 
 
 class _Key:
-    """The last groups in which a key was used, -1 for never. `group` is the command group that last used its fields."""
+    """The last groups in which a key was used, -1 for never. `kind` says if its fields were last a hash or a set."""
 
-    __slots__ = ("field_read", "field_written", "fields_read", "fields_written", "group", "read", "written")
+    __slots__ = ("field_read", "field_written", "fields_read", "fields_written", "kind", "read", "written")
 
     def __init__(self) -> None:
         self.read = self.written = self.fields_read = self.fields_written = -1
         self.field_read: dict[bytes, int] = {}
         self.field_written: dict[bytes, int] = {}
-        self.group = ""
+        self.kind = ""
 
     def first_group(self, is_write: bool, fields: list[bytes]) -> int:
         """Return the first group in which a command may use the key.
@@ -69,7 +69,7 @@ def groups_of(calls: list[Numbered]) -> list[list[Numbered]]:
                 key = keys[place] = _Key()
             touched.append(key)
         is_write, fields, group = command.is_write, command.fields_of(call.arguments), 0
-        if fields and touched[0].group not in ("", command.group):
+        if fields and touched[0].kind not in ("", command.group):
             # The key is used as a hash and as a set, so the order of the commands decides its type.
             fields = []
         for key in touched:
@@ -77,7 +77,7 @@ def groups_of(calls: list[Numbered]) -> list[list[Numbered]]:
         for key in touched:
             key.touched(group, is_write, fields)
             if fields:
-                key.group = command.group
+                key.kind = command.group
         if group == len(groups):
             groups.append([])
         groups[group].append(each)
