@@ -62,7 +62,7 @@ class DepartedEntries:
     def free_after(self, gone: Iterable[StoredEntry]) -> list[Batch]:
         """Return the batches that no entry uses once the entries in `gone` are deleted."""
         counts = Counter(held.batch for held in gone)
-        return [b for b, count in counts.items() if count == self.batches[b] and not b.held_count]
+        return [b for b, count in counts.items() if count == self.batches[b] and not b.stored_count]
 
     def forget(self, gone: list[StoredEntry]) -> None:
         """Forget the result of `next`, whose rows were deleted."""
@@ -74,5 +74,5 @@ class DepartedEntries:
             self.batches[batch] -= 1
             if not self.batches[batch]:
                 del self.batches[batch]
-                if not batch.held_count:
+                if not batch.stored_count:
                     batch.row = 0

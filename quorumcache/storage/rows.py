@@ -206,7 +206,7 @@ class RowChange:
         self._prepares = prepares
         self._fresh: list[StoredEntry | Promise | Batch] = []
         released = dict.fromkeys(journal.released)
-        self._released = [batch for batch in released if batch.row and not batch.held_count and batch not in kept]
+        self._released = [batch for batch in released if batch.row and not batch.stored_count and batch not in kept]
         self._shards = [_shard_row(number, *stored_shard(slots, shard)) for number, shard in journal.shards.items()]
         self._entries: list[tuple[Any, ...]] = []
         self._entries_gone: list[tuple[int]] = []

@@ -336,7 +336,7 @@ class SqliteStorage:
         if self._totals != rows.read_totals(database):
             raise Damaged("rows are missing")
         # Nothing else would ever delete void rows, or batches that no entry uses.
-        unused = [batch for batch in batches.values() if not batch.held_count]
+        unused = [batch for batch in batches.values() if not batch.stored_count]
         if unused or limits:
             database.execute("BEGIN IMMEDIATE")
             totals = rows.write_limits(database, limits, {}, rows.forget(database, void, unused, self._totals))

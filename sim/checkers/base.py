@@ -95,7 +95,7 @@ class View(Protocol):
     def configuration_of(self, client: int) -> Configuration:
         """Return the configuration that the client uses."""
 
-    def in_line_us(self, client: int, slot: bytes) -> int:
+    def in_queue_us(self, client: int, slot: bytes) -> int:
         """Return when a node last told the client about its place in the queue of an exact slot, or 0."""
 
     def moves_since(self, client: int, time_us: int) -> int:

@@ -227,7 +227,7 @@ class Liveness(Checker):
             begun += HALVINGS
         if op.kind == "read":
             return begun * self.view.op_time_us
-        in_line_us = max(0, self.view.in_line_us(op.client, op.slot) - op.start_us)
-        limit_us = min(in_line_us, begun * _WAIT_OP_TIMES * self.view.op_time_us) + 2 * begun * self.view.op_time_us
+        in_queue_us = max(0, self.view.in_queue_us(op.client, op.slot) - op.start_us)
+        limit_us = min(in_queue_us, begun * _WAIT_OP_TIMES * self.view.op_time_us) + 2 * begun * self.view.op_time_us
         served_us = self._served_us.get((op.client, op.slot), 0)
         return max(limit_us, served_us - op.start_us + begun * self.view.op_time_us)

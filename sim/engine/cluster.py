@@ -269,9 +269,9 @@ class Cluster:
         """See `View.hampered`."""
         return set() if self.phase == "faults" else self._joins.stuck_shards()
 
-    def in_line_us(self, client: int, slot: bytes) -> int:
-        """See `View.in_line_us`."""
-        return self.clients[client].in_line_us.get(slot, 0)
+    def in_queue_us(self, client: int, slot: bytes) -> int:
+        """See `View.in_queue_us`."""
+        return self.clients[client].in_queue_us.get(slot, 0)
 
     def moves_since(self, client: int, time_us: int) -> int:
         """Return how often a client has moved to another epoch since `time_us`."""

@@ -68,7 +68,7 @@ class ClientProcess:
         self.known: list[Configuration] = []
         self.moved_us: list[int] = []
         #: By slot: when a node last told this client about its place in the queue. And the slot of each such request.
-        self.in_line_us: dict[bytes, int] = {}
+        self.in_queue_us: dict[bytes, int] = {}
         self._queue_slots: dict[int, bytes] = {}
         self.key = key
         self.verify = verify
@@ -297,7 +297,7 @@ class ClientProcess:
     def receive(self, source: int, message: m.Reply) -> None:
         """Handle a reply."""
         if type(message) is m.TurnReply and message.id in self._queue_slots:
-            self.in_line_us[self._queue_slots[message.id]] = self.world.now_us
+            self.in_queue_us[self._queue_slots[message.id]] = self.world.now_us
         self.core.receive(source, message, self.stopwatch.read_us())
         self._after()
 

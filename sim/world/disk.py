@@ -95,7 +95,7 @@ class Disk:
         """Put the stored state into new slots."""
         slots.floors.horizon_stored(self._horizon_us)
         for stored_entry in filter(None, self.entries.values()):
-            stored_entry.batch.held_count = 0  # A real start makes new batches.
+            stored_entry.batch.stored_count = 0  # A real start makes new batches.
         for slot in sorted(self.entries):
             slots.put_back(slot, self.entries[slot])
         open_ = [

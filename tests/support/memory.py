@@ -17,6 +17,6 @@ NAMESPACES = (
 CONFIGURATION = configuration_of(shards=1, namespaces=NAMESPACES)
 
 
-def held_of(crafted: craft.Crafted, batch: Batch | None = None, position: int = 0) -> StoredEntry:
+def stored_entry_of(crafted: craft.Crafted, batch: Batch | None = None, position: int = 0) -> StoredEntry:
     made = batch or Batch.of(craft.certificate(CONFIGURATION, [crafted]), b"", b"")
     return StoredEntry(crafted.digest, crafted.raw, crafted.salted, made, position, b"")

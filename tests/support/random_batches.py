@@ -123,7 +123,7 @@ def state_of(alone: Alone) -> list[Any]:
         {slot: held and held.digest for slot, held in journal.entries.items()},
         {slot: [p.header for p in here] for slot, here in journal.promises.items()},
         [batch.certificate for batch in journal.released],
-        [(slot, held.digest, held.salted, held.batch.held_count) for slot, held in slots.current.items()],
+        [(slot, held.digest, held.salted, held.batch.stored_count) for slot, held in slots.current.items()],
         [(shard.floor_us, shard.sum, list(shard.slots)) for shard in slots.shards],
         slots.feed.since(slots.feed.tail),
         (slots.feed.head, slots.evicted_count, slots.floors.max_us),

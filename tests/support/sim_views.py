@@ -37,7 +37,7 @@ class View:
         self.now_us = 10**9
         self.violations: list[str] = []
 
-    def in_line_us(self, client: int, slot: bytes) -> int:
+    def in_queue_us(self, client: int, slot: bytes) -> int:
         return 0
 
     def moves_since(self, client: int, time_us: int) -> int:

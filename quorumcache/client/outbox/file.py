@@ -14,7 +14,7 @@ from io import FileIO
 from pathlib import Path
 from typing import Final, TypeVar
 
-from quorumcache.client.outbox.incarnations import home_of
+from quorumcache.client.outbox.incarnations import mount_of
 from quorumcache.client.outbox.presence import DATABASE_RANGE, INDEX_RANGE, set_presence
 from quorumcache.client.outbox.tables import OUTBOX_FORMAT, OUTBOX_SCHEMA, Tables
 from quorumcache.client.sqlite_thread import SqliteThread
@@ -202,7 +202,7 @@ class OutboxFile:
             elif version < OUTBOX_FORMAT:
                 tables.upgrade(version)
                 database.execute(f"PRAGMA user_version={OUTBOX_FORMAT}")
-            tables.note_mount(home_of(self._path))
+            tables.note_mount(mount_of(self._path))
             _compare(tables, inode, *(_PROGRESS.unpack(noted) if len(noted) == _PROGRESS.size else (0, 0)))
 
         self._tell(self._transact(prepare, progress, syncs=True)[1])
@@ -263,7 +263,7 @@ def _compare(tables: Tables, inode: int, last: int, sends: int) -> None:
         tables.distrust("the file is older than its last delivery, so this change may have counted")
     if (lost := last - tables.fact("last")) > 0:
         tables.note_loss(f"the file lacks its last {lost} changes, after a power cut, damage or its replacement")
-        tables.begin_life()  # A clone may have the lost adds.
+        tables.begin_incarnation()  # A clone may have the lost adds.
 
 
 def _try_lock(file: FileIO) -> bool:

@@ -25,7 +25,7 @@ INCARNATIONS_MAX: Final = 256
 _SALT_BYTES: Final = 3
 
 
-def home_of(path: str) -> str:
+def mount_of(path: str) -> str:
     """Return a text that differs for two clones of a disk which are mounted at the same time."""
     try:
         system = Path("/proc/sys/kernel/random/boot_id").read_text().strip()

@@ -102,7 +102,7 @@ class Receipts:
             # The run stays, so that a waiting row of this incarnation meets the twin too.
             tables.bury(replace(receipt.change, amounts=amounts, life=b""), "undecided", _REPLACED)
             if receipt.change.life == tables.fact("life"):
-                tables.begin_life()
+                tables.begin_incarnation()
         return False
 
     @contextmanager

@@ -135,11 +135,11 @@ class Tables:
                 change.life = life
                 row = change.place, body_of(change), place
                 self.execute("UPDATE waiting SET place = ?, body = ? WHERE place = ?", row)
-        self.begin_life()
+        self.begin_incarnation()
 
     # --- incarnations ---
 
-    def begin_life(self) -> None:
+    def begin_incarnation(self) -> None:
         """Give all further adds other rows and fields."""
         self.execute("UPDATE about SET life = ?, brief_until = NULL", (fresh_bytes(),))
         self.execute("DELETE FROM runs WHERE place NOT IN (SELECT place FROM waiting)")
@@ -149,7 +149,7 @@ class Tables:
         if self.fact("home") != mount:
             self.note("home", mount)
             if self._incarnations_in(time.time() // PERIOD_S) < INCARNATIONS_MAX:
-                self.begin_life()
+                self.begin_incarnation()
 
     def _incarnations_in(self, period: float) -> int:
         return self.fact("lives") if self.fact("period") == period else 0
@@ -282,7 +282,7 @@ class Tables:
             self.execute("DELETE FROM waiting WHERE place = ?", (change.place,))
             self.bury(replace(present, send=None), "undecided", message)
         if change.life == self.fact("life"):
-            self.begin_life()
+            self.begin_incarnation()
 
     def distrust(self, message: str) -> None:
         """Make dead letters of all waiting changes, because another copy of the file may deliver them too."""
@@ -290,7 +290,7 @@ class Tables:
             for change in self.page(0)[0]:
                 self.execute("DELETE FROM waiting WHERE number = (SELECT min(number) FROM waiting)")
                 self.bury(replace(change, send=None), "undecided", message)
-        self.begin_life()
+        self.begin_incarnation()
         self.increase("turn")
 
     # --- dead letters ---
@@ -380,7 +380,7 @@ class Tables:
         if (change := change_in(body)) is None:
             self.execute("DELETE FROM waiting WHERE number = ?", (number,))
             self.note_loss("a change has a wrong checksum: check the disk", body if isinstance(body, bytes) else None)
-            self.begin_life()  # It may have had a send.
+            self.begin_incarnation()  # It may have had a send.
         return change
 
     def _update(self, place: bytes, change: Pending) -> None:

@@ -132,11 +132,13 @@ def _check_key(slots: Slots, base_slot: bytes, key: Key) -> None:
     assert key.expiring_count == fresh.expiring_count, "a key counts its expiring fields"
     assert key.newest_us >= fresh.newest_us, "`newest_us` covers all entries of a key"
     assert key.digest() == fresh.digest(), "a key's digest is that of its entries"
-    assert key.wear is None or base_slot in slots.tracked_keys, "compaction finds each worn key"
+    assert key.checkpoint_state is None or base_slot in slots.tracked_keys, "compaction finds each worn key"
     assert key.removed_size == fresh.removed_size, "a key counts the bytes of its tombstones"
     if (kind := slots.type_of(base_slot)) is not None and key.checkpoint is not None:
         void = {header_slot(raw) for raw in key.headers() if kind.is_void(key.checkpoint, raw)}
-        assert void <= set(key.wear.sweep.slots if key.wear and key.wear.sweep else ()), "no void field stays"
+        assert void <= set(
+            key.checkpoint_state.sweep.slots if key.checkpoint_state and key.checkpoint_state.sweep else ()
+        ), "no void field stays"
 
 
 def _check_entries(slots: Slots) -> None:
@@ -168,7 +170,7 @@ def _check_memory(slots: Slots) -> None:
     for slot, cost in costs.items():
         used[memory.pool_of(slot)] += cost
     batches = Counter([stored.batch for stored in entries])
-    assert all(batch.held_count == count for batch, count in batches.items()), "a batch counts its entries"
+    assert all(batch.stored_count == count for batch, count in batches.items()), "a batch counts its entries"
     assert memory.indexed_batches() <= batches.keys(), "no batch stays in memory without an entry"
     assert memory.bytes_used == used.total() + sum(map(batch_cost, batches)), "the node counts the bytes that it holds"
     for batch, pool in {(x.batch, memory.pool_of(slot)) for slot, x in current.items()}:

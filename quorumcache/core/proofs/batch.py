@@ -43,7 +43,7 @@ class Batch(msgspec.Struct, eq=False, gc=False):
     #: The batch's number in storage, or 0.
     row: int = 0
     #: How many stored entries share this object.
-    held_count: int = 0
+    stored_count: int = 0
     #: With `leaves`: `merkle.upper_of` them, once somebody has asked for a path. Without: the partial tree of the paths
     #: that entries share (`merkle.tree_bytes`).
     tree: bytearray | None = None

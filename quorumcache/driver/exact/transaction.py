@@ -269,7 +269,7 @@ class Transaction:
         connection, retries = self._operations.connection, self._retries
         for slot in self._read:
             connection.rewritten.note(slot, slot in self._writes)
-        if retries is not None and retries.would_line_up:
+        if retries is not None and retries.would_queue:
             # These commits would only learn that an earlier one has won, or spoil the turn of another task.
             self._check_unchanged([slot for slot in self._read if slot in connection.committing])
             self._check_unchanged([slot for slot in self._writes if retries.turn.is_behind_own(slot)])
@@ -301,7 +301,7 @@ class Transaction:
         operations = self._operations
         expected = {slot: each.version for slot, each in self._read.items()}
         retries, outer = Retries(operations, operations.configuration.op_time_us / 1e6), self._retries
-        gives_way = outer is not None and outer.would_line_up
+        gives_way = outer is not None and outer.would_queue
         while True:
             writes, lifetimes_us = {}, {}
             for slot, write in self._writes.items():
@@ -346,7 +346,7 @@ class Retries:
         self._slots: list[bytes] = []
 
     @property
-    def would_line_up(self) -> bool:
+    def would_queue(self) -> bool:
         """Whether the transaction has not waited yet, and has time for that."""
         return not self.turn.has_waited and not self.turn.is_over
 

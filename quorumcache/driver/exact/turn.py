@@ -62,7 +62,7 @@ class _Place:
             self._timer.cancel()
         engine = await self._operations.open()
         at_us, op_time_us = now_us(), engine.configuration.op_time_us
-        if engine.knowledge.has_line(self._slot):
+        if engine.knowledge.has_queue(self._slot):
             if self._ticket is None:
                 self._ticket = engine.knowledge.new_ticket(self._slot, self._wish, round(work_s * 1e6))
                 self._last_us = at_us + WORK_OP_TIMES_MAX * op_time_us

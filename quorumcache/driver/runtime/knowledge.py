@@ -7,7 +7,7 @@ from typing import Any
 
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.copies import Copies
-from quorumcache.core.client.exact.waiting import has_line, new_ticket
+from quorumcache.core.client.exact.waiting import has_queue, new_ticket
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.client.tickets import Ticket
 from quorumcache.core.config import Configuration
@@ -79,9 +79,9 @@ class Knowledge:
         """Return whether others wait for an exact slot."""
         return self._core.tickets.is_crowded(slot, now_us())
 
-    def has_line(self, slot: bytes) -> bool:
+    def has_queue(self, slot: bytes) -> bool:
         """Return whether enough nodes of the slot's group keep queues."""
-        return has_line(self._core, slot)
+        return has_queue(self._core, slot)
 
     def new_ticket(self, slot: bytes, wish: int, work_us: int) -> Ticket:
         """Return a ticket for `AwaitTurn`."""

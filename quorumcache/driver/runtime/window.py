@@ -64,8 +64,8 @@ class Window:
         self.is_closed = False
         self._cost_bytes = self._excused_count = 0
         self._costs: dict[Any, int] = {}  # Token -> cost, for operations above SMALL_BYTES.
-        self._line = CallQueue(callers.__len__, self._is_saturated)
-        self._waiting = self._line.waiters
+        self._queue = CallQueue(callers.__len__, self._is_saturated)
+        self._waiting = self._queue.waiters
         #: Later steps of calls that have begun. They go before the queue.
         self._begun: deque[Waiter] = deque()
         self._burst_count = 0
@@ -88,7 +88,7 @@ class Window:
     @property
     def refused_count(self) -> int:
         """The number of calls that were refused because of overload."""
-        return self._line.refused_count + self._large_queue.refused_count
+        return self._queue.refused_count + self._large_queue.refused_count
 
     @property
     def used(self) -> int:
@@ -98,7 +98,7 @@ class Window:
     @property
     def is_busy(self) -> bool:
         """Whether requests queue at the nodes, or the client refuses calls."""
-        return self.delay_s > BUSY_S or self._line.is_overloaded
+        return self.delay_s > BUSY_S or self._queue.is_overloaded
 
     @property
     def is_idle(self) -> bool:
@@ -196,7 +196,7 @@ class Window:
             return
         while not waiter.done():
             if not self.take():
-                self._line.join(waiter)
+                self._queue.join(waiter)
                 return
             waiter.begin()
 
@@ -213,7 +213,7 @@ class Window:
 
     def count_sequels(self, count: int) -> None:
         """Add to the number of open calls whose tasks have just been served."""
-        self._line.sequels_count += count
+        self._queue.sequels_count += count
 
     def turns_away(self, count: int) -> bool:
         """Return whether a gateway has to refuse `count` commands that came together. If so, call `note_refusal`.
@@ -221,12 +221,12 @@ class Window:
         The longest pipelines are refused first, because more commands wait behind them. A connection that waits for
         each reply still gets through.
         """
-        wait_s_max = GATEWAY_WAIT_S_MAX / (count if self._line.is_overloaded else min(count, 2))
-        return self._line.expected_wait_s > wait_s_max and self._is_saturated()
+        wait_s_max = GATEWAY_WAIT_S_MAX / (count if self._queue.is_overloaded else min(count, 2))
+        return self._queue.expected_wait_s > wait_s_max and self._is_saturated()
 
     def note_refusal(self) -> None:
         """Count a command that a gateway has refused."""
-        self._line.note_refusal()
+        self._queue.note_refusal()
 
     @asynccontextmanager
     async def large_call(self) -> AsyncIterator[None]:
@@ -290,8 +290,8 @@ class Window:
                 waiter.begin()
             if waiter.done() or self._burst_count >= max(self.size, BURST_MIN):
                 self._burst_count = 0
-                if not (begun.popleft() if begun else self._line.pop()).done():
-                    self._line.join(waiter)
+                if not (begun.popleft() if begun else self._queue.pop()).done():
+                    self._queue.join(waiter)
 
     def _leave_large(self, count: int) -> None:
         self._large_count -= count
@@ -303,7 +303,7 @@ class Window:
 
     def stop(self) -> None:
         """Cancel all timers."""
-        self._line.stop()
+        self._queue.stop()
         self._large_queue.stop()
         if self._rest is not None:
             self._rest.cancel()
@@ -312,7 +312,7 @@ class Window:
         """End the wait of all calls. They raise `error` with the text `detail`."""
         self.is_closed, self._error, self._detail = True, error, detail
         waiters, self._begun = self._begun, deque()
-        for queue in (self._line, self._large_queue):
+        for queue in (self._queue, self._large_queue):
             waiters += [queue.pop() for _ in range(len(queue.waiters))]
         for waiter in waiters:
             if not waiter.done():

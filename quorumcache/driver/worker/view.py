@@ -147,7 +147,7 @@ class AgentView:
     def is_crowded(self, slot: bytes) -> bool:
         return self.tickets.is_crowded(slot, now_us())
 
-    def has_line(self, slot: bytes) -> bool:
+    def has_queue(self, slot: bytes) -> bool:
         """Return True. Without a queue, the agent ends the wait at once."""
         return True
 

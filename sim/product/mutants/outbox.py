@@ -57,7 +57,7 @@ def _outbox_drops_undecided(patches: Patches) -> None:
 
 @add("outbox, lives: a clone and its original send their adds to one field", workload="outbox")
 def _outbox_clone_shares_life(patches: Patches) -> None:
-    patches.wrap(Tables, "begin_life", lambda begin: lambda self: self.fact("life") or begin(self))
+    patches.wrap(Tables, "begin_incarnation", lambda begin: lambda self: self.fact("life") or begin(self))
 
 
 @add("outbox, lives: clones send the adds that waited to different fields", workload="outbox")

@@ -116,7 +116,7 @@ class Injector:
     def _on_client(self, name: str, engine: Engine) -> None:
         last = self._callers[name].last if name in self._callers else ClientCall(name, 0, ())
         engine.callers = self._callers[name] = _Callers(last, self._simulation.lives[name], self._reach)
-        engine.window._line._open_count = engine.callers.__len__  # The window tells overload by their number.
+        engine.window._queue._open_count = engine.callers.__len__  # The window tells overload by their number.
 
     def _on_request(self, client: str, request: m.Request) -> None:
         if client in self._callers and (step := step_of(type(request))):

@@ -44,7 +44,7 @@ def _propose_needless(stage: Stage, liar: bytes) -> None:
 
     def lying(job: Compaction, base_slot: bytes, round_us: int, now_us: int) -> int:
         key = job.node.slots.keys.get(base_slot)
-        if job.node.key != liar or key is None or key.wear is None or key.checkpoint is not None:
+        if job.node.key != liar or key is None or key.checkpoint_state is None or key.checkpoint is not None:
             return look_at(job, base_slot, round_us, now_us)
         if job._may_propose(base_slot, round_us):
             job._propose_own(base_slot, round_us, now_us)
@@ -60,7 +60,7 @@ async def _needless_checkpoints_are_few(stage: Stage, cluster: Cluster, programs
     await programs.insist(create)
     liar, *peers = stage.world.random("liar").sample(cluster.nodes, len(cluster.nodes))
     for base_slot in liar.node.slots.keys:
-        liar.node.slots.follow_wear(base_slot)
+        liar.node.slots.track_key(base_slot)
     _propose_needless(stage, liar.node.key)
     await asyncio.sleep(5 * OP_TIME_US / 1e6)
     count = max(sum(key.checkpoint is not None for key in peer.node.slots.keys.values()) for peer in peers)

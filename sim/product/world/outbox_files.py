@@ -43,5 +43,5 @@ def simulate_outboxes(patches: Patches, on_death: Callable[[], list[Callable[[],
     patches.set(OutboxFile, "__init__", make_mortal)
     patches.set(OutboxFile, "_transact", transact_quickly)
     patches.set(couriers, "FOR_FORKS", {})  # A real fork must not wake simulated clients.
-    patches.set(file, "home_of", lambda path: path)
+    patches.set(file, "mount_of", lambda path: path)
     patches.set(file, "_release_copies", lambda: None)  # The other processes' files are no copies from a fork.

@@ -152,7 +152,7 @@ async def test_many_restarts_leave_no_further_fields(
     cluster: LocalCluster, tmp_path: Path, monkeypatch: Any, is_reboot: bool, incarnations_count: int
 ) -> None:
     monkeypatch.setattr(tables, "INCARNATIONS_MAX", 3)
-    monkeypatch.setattr(file, "home_of", lambda path: os.urandom(8 * is_reboot).hex())
+    monkeypatch.setattr(file, "mount_of", lambda path: os.urandom(8 * is_reboot).hex())
     for number in range(1, 7):
         await leave_add(cluster, tmp_path, 1)
         assert await deliver(cluster, tmp_path) == (number, [])
@@ -418,7 +418,7 @@ async def test_a_send_that_lower_totals_overtake_is_repeated(client: Client, tmp
 
 @pytest.fixture
 def sign_of_clone(monkeypatch: Any) -> None:
-    monkeypatch.setattr(file, "home_of", str)
+    monkeypatch.setattr(file, "mount_of", str)
 
 
 @pytest.mark.usefixtures("sign_of_clone")

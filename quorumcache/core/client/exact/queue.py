@@ -19,7 +19,7 @@ from quorumcache.core.client.exact.draft import Asked, Changer, ExactItem, Givin
 from quorumcache.core.client.exact.early import EarlyVote
 from quorumcache.core.client.exact.last_entries import LastEntries
 from quorumcache.core.client.exact.silence import SilenceCheck, may_be_silent
-from quorumcache.core.client.exact.waiting import WAIT_OP_TIMES_MAX, Waiting, has_line, leave, new_ticket
+from quorumcache.core.client.exact.waiting import WAIT_OP_TIMES_MAX, Waiting, has_queue, leave, new_ticket
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.failures import of_write
 from quorumcache.core.client.operation import NEVER_US, Operation
@@ -257,7 +257,7 @@ class ExactQueue:
 
     def _may_wait(self, slot: bytes, change: Changer, now_us: int) -> bool:
         lacks_turn = all(turn.until_us <= now_us for turn in self._turns_for(slot, change))
-        return lacks_turn and has_line(self._context, slot)
+        return lacks_turn and has_queue(self._context, slot)
 
     def _wait(self, slot: bytes, now_us: int) -> None:
         context = self._context
@@ -367,7 +367,7 @@ class ExactQueue:
         return started
 
     def _respects_queue(self, item: ExactItem) -> bool:
-        return type(item.change) is not Swap and has_line(self._context, item.slot)
+        return type(item.change) is not Swap and has_queue(self._context, item.slot)
 
     def _is_apart(self, slot: bytes, now_us: int) -> bool:
         until_us = self._apart_us.get(slot, 0)

@@ -44,7 +44,7 @@ _POLL_US: Final = 2_000
 _POLL_DOUBLINGS_MAX: Final = 6
 
 
-def has_line(context: ClientContext, slot: bytes) -> bool:
+def has_queue(context: ClientContext, slot: bytes) -> bool:
     """Return whether enough nodes of the slot's group keep queues."""
     members = context.configuration.group_of(slot).members
     return len(context.speakers(members, TURNS_PROTOCOL)) >= context.configuration.q

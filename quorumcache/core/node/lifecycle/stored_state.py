@@ -130,7 +130,7 @@ def resume(
         _, node = found[0]
     node.slots.journal = Journal()
     _drop_unserved(node)
-    node.slots.bury(now_us, len(node.slots.current))  # Unless they are batched, the tombstones may not fit.
+    node.slots.batch_tombstones(now_us, len(node.slots.current))  # Unless they are batched, the tombstones may not fit.
     if not found:
         write_changes(storage, node)
         node.slots.journal = None

@@ -93,8 +93,8 @@ def store_all(slots: Slots, entries: Mapping[bytes, tuple[StoredEntry, Promise]]
                 place.value_uses += 1
             if place.cost != cost:
                 memory.charge(slot, cost - place.cost)
-            if before.batch.held_count > 1 and not before.path and not memory.has_quotas:
-                before.batch.held_count -= 1
+            if before.batch.stored_count > 1 and not before.path and not memory.has_quotas:
+                before.batch.stored_count -= 1
             elif memory.release(before.batch, slot) and journal is not None:
                 journal.released.append(before.batch)
         current[slot] = stored

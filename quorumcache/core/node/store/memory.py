@@ -230,17 +230,17 @@ class Memory:
 
     def hold(self, batch: Batch, key: bytes, count: int = 1) -> None:
         """Count `count` more entries of `batch`, in the pool of `key`."""
-        if batch.held_count == 0:
+        if batch.stored_count == 0:
             self.bytes_used += batch_cost(batch)
             if (name := _name_of(batch)) is not None:
                 self._batches.setdefault(name, batch)
         if self.has_quotas or key[: 1 + key[0]] in self._by_namespace:
             self._count_share(batch, self.pool_of(key), count)
-        batch.held_count += count
+        batch.stored_count += count
 
     def _count_share(self, batch: Batch, pool: Pool, change: int) -> None:
-        """Let `pool` pay for `batch` while it has entries of it. Call this before `held_count` changes."""
-        before = batch.held_count  # A batch of one header is in one pool, or costs nothing.
+        """Let `pool` pay for `batch` while it has entries of it. Call this before `stored_count` changes."""
+        before = batch.stored_count  # A batch of one header is in one pool, or costs nothing.
         if batch.count > 1:
             before = self._shares.get(share := (batch, pool.number), 0)
             if before + change:
@@ -254,7 +254,7 @@ class Memory:
 
     def pays_for(self, batch: Batch, key: bytes) -> bool:
         """Return whether `hold` would certainly add no cost, to the node or to the quota of `key`."""
-        return (batch, self.pool_of(key).number) in self._shares if self.has_quotas else batch.held_count > 0
+        return (batch, self.pool_of(key).number) in self._shares if self.has_quotas else batch.stored_count > 0
 
     def grow_batch(self, batch: Batch, size: int, saved: Counter[Pool]) -> bool:
         """Add `size` bytes to the cost of a stored batch, whose entries will cost `saved` less.
@@ -280,16 +280,16 @@ class Memory:
         """Count one entry less of the batch, under this key, and return whether it was the batch's last."""
         if self.has_quotas or key[: 1 + key[0]] in self._by_namespace:
             self._count_share(batch, self.pool_of(key), -1)
-        batch.held_count -= 1
+        batch.stored_count -= 1
         if self.with_paths and key in (slots := self.with_paths.get(batch, [])):
             slots.remove(key)
             if not slots:
                 del self.with_paths[batch]
-        if batch.held_count == 0:
+        if batch.stored_count == 0:
             self.bytes_used -= batch_cost(batch)
             if (name := _name_of(batch)) is not None and self._batches.get(name) is batch:
                 del self._batches[name]
-        return batch.held_count == 0
+        return batch.stored_count == 0
 
     def batch_with(self, certificate: Certificate) -> Batch | None:
         """Return the batch with this certificate if entries may share it, and the node holds one of them."""

@@ -343,19 +343,22 @@ class Slots(Promises):
         base_slot = base_slot_of(slot)
         self._forget_field(self.keys[base_slot].remove(slot), base_slot)
 
-    def follow_wear(self, base_slot: bytes) -> CheckpointState:
+    def track_key(self, base_slot: bytes) -> CheckpointState:
         """Return the `CheckpointState` of a key. The node remembers the key's past from the first call on."""
         key = self.keys[base_slot]
-        if key.wear is None:
-            key.wear, self.tracked_keys[base_slot] = CheckpointState(max(key.newest_us, key.barrier_us)), None
-        return key.wear
+        if key.checkpoint_state is None:
+            key.checkpoint_state, self.tracked_keys[base_slot] = (
+                CheckpointState(max(key.newest_us, key.barrier_us)),
+                None,
+            )
+        return key.checkpoint_state
 
     def note_waste(self, base_slot: bytes) -> None:
         """Keep a `CheckpointState` for a key whose fields have changed, if it may need a checkpoint."""
-        if (state := self.keys[base_slot].wear) is not None:
+        if (state := self.keys[base_slot].checkpoint_state) is not None:
             state.due_us = 0
         elif self.has_waste(base_slot):
-            self.follow_wear(base_slot)
+            self.track_key(base_slot)
 
     def has_waste(self, base_slot: bytes) -> bool:
         """Return whether enough of a key's fields are or will be waste to pay for a checkpoint."""
@@ -376,7 +379,7 @@ class Slots(Promises):
 
     def begin_sweep(self, base_slot: bytes) -> CheckpointState:
         """Let compaction drop the void fields of a set or map, and return the key's `CheckpointState`."""
-        key, kind, state = self.keys[base_slot], self.type_of(base_slot), self.follow_wear(base_slot)
+        key, kind, state = self.keys[base_slot], self.type_of(base_slot), self.track_key(base_slot)
         assert isinstance(kind, NamedFields)
         assert key.checkpoint is not None
         state.sweep = large_checkpoints.Sweep(kind, key.checkpoint, list(key.fields))
@@ -399,7 +402,7 @@ class Slots(Promises):
     def _doubt_grants(self, promises: Iterable[Promise]) -> None:
         """Become unsure of each key with an open grant, because the node no longer knows what it has granted."""
         for promise in filter(self.binds, promises):
-            state = self.follow_wear(base_slot_of(promise.header.slot))
+            state = self.track_key(base_slot_of(promise.header.slot))
             state.granted, state.is_unsure = None, True
 
     def drop(self, slot: bytes, *, evicted: bool = False) -> None:
@@ -661,8 +664,8 @@ class Slots(Promises):
         if key is None:
             return  # Without its base, a field means nothing.
         self.shard(slot).sum = b""
-        if key.wear is not None:
-            key.wear.forget_until(key.newest_us)
+        if key.checkpoint_state is not None:
+            key.checkpoint_state.forget_until(key.newest_us)
         if slot in self.current:
             before = key.remove(slot)
             del self.current[slot]
@@ -719,8 +722,8 @@ class Slots(Promises):
         self._reap, self.tracked_keys, self.promised_ends = old._reap, old.tracked_keys, old.promised_ends
         self.floors.take_over(old.floors)
         for key in map(self.keys.get, self.tracked_keys) if self.rounds.length_us != old.rounds.length_us else ():
-            if key is not None and key.wear is not None:
-                key.wear.forget_until(key.newest_us)
+            if key is not None and key.checkpoint_state is not None:
+                key.checkpoint_state.forget_until(key.newest_us)
         self.evicted_count, self.reaped_count = old.evicted_count, old.reaped_count
         self.merged_evicted_count, self.misses = old.merged_evicted_count, old.misses
         self.away_us, self.behind_us = old.away_us, old.behind_us
@@ -732,7 +735,7 @@ class Slots(Promises):
             self.values.take_over(old.values)
         if not is_same:
             for stored in self.current.values():
-                stored.batch.held_count = 0
+                stored.batch.stored_count = 0
             for slot, stored in self.current.items():
                 self.memory.hold(stored.batch, slot)
                 if stored.batch.origin.ballot:
@@ -784,7 +787,7 @@ class Slots(Promises):
         value_cost = len(stored.salted) + HOT_OVERHEAD_BYTES if is_hot else 0
         self.memory.charge_exact(slot, sign * (self._exact_cost(stored) - value_cost), sign * value_cost)
 
-    def bury(self, now_us: int, count_max: int) -> None:
+    def batch_tombstones(self, now_us: int, count_max: int) -> None:
         """Put at most `count_max` recent exact tombstones into batches, and plan to remove those that are due."""
         batches, current = self.tombstone_batches, self.current
         if self.frozen or self.departure is not None:
@@ -978,7 +981,7 @@ class Slots(Promises):
         if self.frozen:
             return 0
         self.floors.merge_slots(self.caught_up_us)
-        self.bury(now_us, 2 * count_max)
+        self.batch_tombstones(now_us, 2 * count_max)
         self._review_overdue(4 * count_max)
         while reaped < count_max and looks < 4 * count_max and (plan := self._reap.take_due(now_us)):
             due_us, slot, digest = plan.due_us, plan.slot, plan.entry_digest

@@ -86,7 +86,7 @@ class Compaction:
         """Propose a checkpoint if one is due, and if it is this node's turn. Return the work done."""
         node, slots, rounds = self.node, self.node.slots, self.node.slots.rounds
         key, kind = slots.keys.get(base_slot), slots.type_of(base_slot)
-        if key is None or kind is None or (state := key.wear) is None:
+        if key is None or kind is None or (state := key.checkpoint_state) is None:
             slots.tracked_keys.pop(base_slot, None)
             return 0
         cut_us, is_bound = rounds.cut_us(round_us), state.granted is not None or state.is_unsure
@@ -99,7 +99,7 @@ class Compaction:
             return 0
         needs_no_checkpoint = state.due_us == TIME_US_MAX and not is_bound
         if needs_no_checkpoint and max(key.newest_us, state.examined_us) < cut_us:
-            key.wear = None
+            key.checkpoint_state = None
             return 0
         spares_old_clients = node.has_outdated_sessions and _is_small(kind, key)
         is_early = cut_us < state.due_us or spares_old_clients

@@ -16,7 +16,7 @@ from quorumcache.core.proofs.batch import Batch
 from tests.support import craft
 from tests.support.batches import Alone, Draft
 from tests.support.cluster import START_US, configuration_of
-from tests.support.memory import CONFIGURATION, QUOTA, held_of
+from tests.support.memory import CONFIGURATION, QUOTA, stored_entry_of
 
 
 def slots_of(bytes_max: int) -> Slots:
@@ -26,7 +26,7 @@ def slots_of(bytes_max: int) -> Slots:
 def put(slots: Slots, namespace: str, key: str, time_us: int, size: int = 1000) -> bool:
     """Store an entry in a batch of its own, at the time of its stamp. Return whether it was stored."""
     crafted = craft.craft(slot_of(namespace.encode(), key.encode()), time_us, bytes(size))
-    return slots.store(slot_of(namespace.encode(), key.encode()), held_of(crafted), time_us)
+    return slots.store(slot_of(namespace.encode(), key.encode()), stored_entry_of(crafted), time_us)
 
 
 def fill(slots: Slots, namespace: str, count: int, size: int = 1000, start_us: int = START_US) -> int:
@@ -119,7 +119,7 @@ def test_each_namespace_pays_for_a_shared_batch() -> None:
     crafted = [craft.craft(slot_of(names[i % 3].encode(), b"k%d" % i), START_US) for i in range(60)]
     batch = Batch.of(craft.certificate(CONFIGURATION, crafted), b"".join(c.digest for c in crafted), b"")
     for i, each in enumerate(crafted):
-        slots.store(slot_of(names[i % 3].encode(), b"k%d" % i), held_of(each, batch, i), START_US)
+        slots.store(slot_of(names[i % 3].encode(), b"k%d" % i), stored_entry_of(each, batch, i), START_US)
     shared = batch_cost(batch)
     own = sum(slots.cost_of(stored) for _, stored in slots)
     assert slots.memory.bytes_used == own + shared
@@ -228,11 +228,11 @@ def test_limits_for_entries_and_promises_add_up_to_the_memory() -> None:
 def test_expiry_notes_of_overwritten_entries_are_bounded() -> None:
     """The node notes when each entry expires. Notes of overwritten entries stay behind, but their number is bounded."""
     slots = Slots(configuration_of(shards=1), floor_us=0, recovering=False, bytes_max=1 << 20, promises_max=100)
-    batch = held_of(craft.craft("k0", START_US)).batch
+    batch = stored_entry_of(craft.craft("k0", START_US)).batch
     for i in range(5000):
         key = f"k{i % 10}"
         crafted = craft.craft(key, START_US + i, expires_at_us=START_US + 10**9)
-        slots.store(slot_of(b"test", key.encode()), held_of(crafted, batch), START_US + i)
+        slots.store(slot_of(b"test", key.encode()), stored_entry_of(crafted, batch), START_US + i)
     assert len(slots._reap) < 10 * 3 // 2 + 2 * 1024
 
 
@@ -241,7 +241,7 @@ def test_a_tick_reaps_a_bounded_part_of_what_is_due() -> None:
     slots = Slots(configuration_of(shards=1), floor_us=0, recovering=False, bytes_max=1 << 24, promises_max=100)
     for i in range(1000):
         crafted = craft.craft(f"k{i % 500}", START_US + i, expires_at_us=START_US + 10)
-        slots.store(slot_of(b"test", b"k%d" % (i % 500)), held_of(crafted), START_US + i)
+        slots.store(slot_of(b"test", b"k%d" % (i % 500)), stored_entry_of(crafted), START_US + i)
     later_us = START_US + 10**9
     assert slots.reap(later_us, 16) <= 16
     assert len(slots._reap) >= 1000 - 4 * 16
@@ -254,7 +254,7 @@ def test_a_tick_reaps_a_bounded_part_of_what_is_due() -> None:
 def test_batches_are_still_shared_in_the_next_epoch() -> None:
     old, new = slots_of(16 * QUOTA), slots_of(16 * QUOTA)
     key = slot_of(b"test", b"k")
-    certificate = msgspec.structs.replace(held_of(craft.craft(key, START_US, b"")).batch.certificate, count=2)
+    certificate = msgspec.structs.replace(stored_entry_of(craft.craft(key, START_US, b"")).batch.certificate, count=2)
     batch = Batch.of(certificate)
     old.memory.hold(batch, key)
     new.take_over(old)

@@ -22,7 +22,7 @@ def slots_of(bytes_max: int = 1 << 20, *, recovering: bool = False, shards: int 
     return Slots(configuration, floor_us=0, recovering=recovering, bytes_max=bytes_max, promises_max=100)
 
 
-def held_of(crafted: craft.Crafted, batch: Batch | None = None, position: int = 0) -> StoredEntry:
+def stored_entry_of(crafted: craft.Crafted, batch: Batch | None = None, position: int = 0) -> StoredEntry:
     certificate = craft.certificate(CONFIGURATION, [crafted]) if batch is None else None
     made = batch or Batch.of(certificate)  # type: ignore[arg-type]
     return StoredEntry(crafted.digest, crafted.raw, crafted.salted, made, position, b"")
@@ -30,7 +30,7 @@ def held_of(crafted: craft.Crafted, batch: Batch | None = None, position: int = 
 
 def put(slots: Slots, key: str, time_us: int = START_US, value: bytes | None = b"v" * 100, **more: int) -> bool:
     crafted = craft.craft(key, time_us, value, **more)  # type: ignore[arg-type]
-    return slots.store(slot(key), held_of(crafted), max(time_us, START_US))
+    return slots.store(slot(key), stored_entry_of(crafted), max(time_us, START_US))
 
 
 def keys(slots: Slots) -> set[str]:
@@ -46,7 +46,7 @@ def test_busy_slots_do_not_hide_an_older_slot_from_eviction() -> None:
     for i in range(40):
         put(slots, f"busy{i}", LATE_US)
     slots.memory.bytes_max = slots.memory.bytes_used
-    new = held_of(craft.craft("new", LATE_US, b"v" * 100))
+    new = stored_entry_of(craft.craft("new", LATE_US, b"v" * 100))
     assert any(slots.store(slot("new"), new, LATE_US + 20_000 * i) for i in range(10))
     assert "old" not in keys(slots)
     assert len(keys(slots)) == 41
@@ -94,7 +94,7 @@ def test_a_batch_is_paid_for_as_long_as_one_of_its_entries_is_held() -> None:
     batch = [craft.craft(f"k{i}", START_US) for i in range(1000)]
     shared = Batch.of(craft.certificate(CONFIGURATION, batch), b"".join(c.digest for c in batch), b"")
     for i in range(3):
-        slots.store(slot(f"k{i}"), held_of(batch[i], shared, i), START_US)
+        slots.store(slot(f"k{i}"), stored_entry_of(batch[i], shared, i), START_US)
     whole = slots.memory.bytes_used
     assert whole > 32_000
     for i in range(2):

@@ -17,7 +17,7 @@ from quorumcache.core.node.store.values import ValueStore
 from tests.support import craft
 from tests.support.batches import Alone
 from tests.support.cluster import START_US, configuration_of
-from tests.support.memory import CONFIGURATION, QUOTA, held_of
+from tests.support.memory import CONFIGURATION, QUOTA, stored_entry_of
 
 Disk = dict[int, bytes]
 
@@ -34,7 +34,9 @@ class Kept:
 
     def put(self, name: str, time_us: int, size: int, namespace: bytes = b"test") -> bool:
         slot = slot_of(namespace, name.encode())
-        return self.slots.store(slot, held_of(craft.craft(slot, time_us, bytes((time_us & 255,)) * size)), time_us)
+        return self.slots.store(
+            slot, stored_entry_of(craft.craft(slot, time_us, bytes((time_us & 255,)) * size)), time_us
+        )
 
     def write(self) -> None:
         """Give each entry in the journal a row on the disk, as storage does."""

@@ -270,7 +270,7 @@ def test_memory_and_limits_are_counted_correctly_in_the_next_epoch(
         anew.leave_values_to_storage(kept_bytes_max=16)
     copies = deepcopy(new.current)
     for stored in copies.values():
-        stored.batch.held_count = 0
+        stored.batch.stored_count = 0
     for place, stored in copies.items():
         anew.slots.put_back(place, stored)
     assert new.memory.bytes_used == anew.slots.memory.bytes_used

@@ -39,7 +39,7 @@ def test_a_node_that_recovered_has_each_certificate_once() -> None:
     assert len(slots.current) == COUNT
     assert len(batches_of(restart)) == 1
     (batch,) = {stored.batch.certificate: stored.batch for stored in slots.current.values()}.values()
-    assert batch.held_count == COUNT
+    assert batch.stored_count == COUNT
     for stored in slots.current.values():
         restart.cluster.nodes[1].verifier.check_entry(stored.entry())
 

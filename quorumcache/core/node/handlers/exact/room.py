@@ -77,7 +77,7 @@ def room(node: NodeState, request: AskRoom, now_us: int) -> RoomReply:
     slots, prefix = node.slots, bytes((len(request.namespace),)) + request.namespace
     if prefix not in node.configuration.exact_prefixes:
         raise Malformed("only exact namespaces can be full")
-    slots.bury(now_us, _BATCHED_MAX)
+    slots.batch_tombstones(now_us, _BATCHED_MAX)
     memory, values, pool = slots.memory, slots.values, slots.memory.pool_of(prefix)
     reserve = min(pool.bytes_max or memory.bytes_max, memory.bytes_max) * _RESERVED_PARTS // _PARTS
     used, most, counts_values = pool.exact_bytes, max(0, memory.exact_bytes_max(pool) - reserve), values is None

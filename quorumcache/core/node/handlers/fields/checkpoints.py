@@ -39,7 +39,7 @@ def compute(node: NodeState, base_slot: bytes, cut_us: int) -> Checkpoint | None
 
     For a large key, this takes long unless `work_on` has returned True.
     """
-    key, kind, state = node.slots.keys[base_slot], node.slots.type_of(base_slot), node.slots.follow_wear(base_slot)
+    key, kind, state = node.slots.keys[base_slot], node.slots.type_of(base_slot), node.slots.track_key(base_slot)
     assert kind is not None
     if not _reaches(key, state, cut_us):
         return None
@@ -56,7 +56,7 @@ def compute(node: NodeState, base_slot: bytes, cut_us: int) -> Checkpoint | None
 
 def work_on(node: NodeState, base_slot: bytes, cut_us: int) -> bool:
     """Compute one piece of a large key's checkpoint. Return True if `compute` has little left to do."""
-    key, state = node.slots.keys[base_slot], node.slots.follow_wear(base_slot)
+    key, state = node.slots.keys[base_slot], node.slots.track_key(base_slot)
     if not _reaches(key, state, cut_us):
         return True
     if cut_us not in state.drafts:
@@ -124,7 +124,7 @@ def _refusal_of_round(node: NodeState, position: int, header: Header, now_us: in
         return m.Refusal(position, m.AHEAD, now_us)
     if not may_take_part(node, base_slot):
         return m.Refusal(position, m.BUSY, 0, None, "it cannot vouch for the key's fields at present")
-    state, late_us = slots.follow_wear(base_slot), now_us - slots.promise_age_us
+    state, late_us = slots.track_key(base_slot), now_us - slots.promise_age_us
     floor_us = max(slots.shard(base_slot).floor_us, last_round_us(node, base_slot), state.examined_us, late_us)
     return m.Refusal(position, m.BELOW_FLOOR, floor_us) if round_us <= floor_us else None
 
@@ -137,7 +137,7 @@ def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | Non
     if (refusal := _refusal_of_round(node, wanted.position, header, now_us)) is not None:
         return refusal
     base_slot, round_us = base_slot_of(header.slot), rounds.start_us(header.time_us)
-    state, cut_us = slots.follow_wear(base_slot), rounds.cut_us(round_us)
+    state, cut_us = slots.track_key(base_slot), rounds.cut_us(round_us)
     state.examined_us = round_us
     own = compute(node, base_slot, cut_us)
     state.drafts.pop(cut_us, None)
@@ -166,7 +166,7 @@ def is_void(kind: FieldType, key: Key, raw: bytes) -> bool:
 
 def is_doomed(kind: FieldType, key: Key, header: Header) -> bool:
     """Return whether a checkpoint that the node has granted, and not yet stored, would make a live put void."""
-    granted = None if key.wear is None else key.wear.granted
+    granted = None if key.checkpoint_state is None else key.checkpoint_state.granted
     return granted is not None and not is_dead(header.raw, granted.cut_us) and kind.is_void(granted, header.raw)
 
 
@@ -183,13 +183,13 @@ def stored(node: NodeState, base_slot: bytes) -> None:
 def sweep(node: NodeState, base_slot: bytes) -> bool:
     """Drop one piece of a large key's void fields. Return whether there is more to do at present."""
     slots, key = node.slots, node.slots.keys.get(base_slot)
-    if key is None or key.wear is None or key.wear.sweep is None or slots.frozen:
+    if key is None or key.checkpoint_state is None or key.checkpoint_state.sweep is None or slots.frozen:
         return False
-    for slot in key.wear.sweep.step(key.fields):
+    for slot in key.checkpoint_state.sweep.step(key.fields):
         slots.replace_field(slot)
-    if key.wear.sweep.slots:
+    if key.checkpoint_state.sweep.slots:
         return True
-    key.wear.sweep = None
+    key.checkpoint_state.sweep = None
     key.shrink()
     slots.note_waste(base_slot)
     _end_grants(node, base_slot)
@@ -198,7 +198,7 @@ def sweep(node: NodeState, base_slot: bytes) -> bool:
 
 def _end_grants(node: NodeState, base_slot: bytes) -> None:
     """Free the node from its grants after it has stored a checkpoint, unless one of them is later."""
-    state = node.slots.follow_wear(base_slot)
+    state = node.slots.track_key(base_slot)
     if checkpoint_slot(base_slot) not in node.slots.open:
         state.granted = None
         state.is_unsure &= state.sweep is not None  # The doomed entry may still be there.
@@ -216,12 +216,12 @@ def confirmation(node: NodeState, header: Header) -> int:
         return m.OK
     if is_checkpoint_slot(header.slot):
         return m.REVOKED
-    if key.wear is None or (kind := node.slots.type_of(base_slot)) is None:
+    if key.checkpoint_state is None or (kind := node.slots.type_of(base_slot)) is None:
         return m.OK
     if is_doomed(kind, key, header):
         return m.REVOKED
     # After a restart, the node no longer knows which entries are doomed.
-    is_unpledged = key.wear.granted is None
+    is_unpledged = key.checkpoint_state.granted is None
     return m.RECOVERING if key.is_unsure and is_unpledged else m.OK
 
 

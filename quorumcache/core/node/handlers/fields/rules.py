@@ -334,8 +334,8 @@ def store(node: NodeState, kind: FieldType, header: Header, stored: StoredEntry,
                 if other != slot and kind.replaced(field.header, (header.raw,)):
                     _note_replaced(node, key, field.header, header.time_us)
                     slots.replace_field(other)
-        if key.wear is not None and checkpoints.is_doomed(kind, key, header):
-            key.wear.is_unsure = True
+        if key.checkpoint_state is not None and checkpoints.is_doomed(kind, key, header):
+            key.checkpoint_state.is_unsure = True
         slots.note_waste(base_slot)
     return m.OK
 
@@ -373,8 +373,8 @@ def may_be_void_elsewhere(node: NodeState, kind: FieldType, header: Header, now_
 
 
 def _note_replaced(node: NodeState, key: Key, raw: bytes, at_us: int) -> None:
-    if key.wear is not None:
-        key.wear.note_replaced(raw, at_us, node.slots.rounds)
+    if key.checkpoint_state is not None:
+        key.checkpoint_state.note_replaced(raw, at_us, node.slots.rounds)
 
 
 def outline(node: NodeState, request: m.Outline, now_us: int, client: bytes | None) -> m.Reply:

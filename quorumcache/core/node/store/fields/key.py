@@ -69,6 +69,7 @@ class Key:
         "base",
         "checkpoint",
         "checkpoint_entry",
+        "checkpoint_state",
         "counts",
         "expiries",
         "expiring_count",
@@ -82,7 +83,6 @@ class Key:
         "revoked_count",
         "size",
         "suspected_us",
-        "wear",
     )
 
     def __init__(self, base: StoredEntry, revoked: frozenset[bytes] = frozenset()) -> None:
@@ -97,7 +97,7 @@ class Key:
         #: The checkpoint, and its entry. Only a counter has that among its `fields` too.
         self.checkpoint: Checkpoint | None = None
         self.checkpoint_entry: StoredEntry | None = None
-        self.wear: CheckpointState | None = None
+        self.checkpoint_state: CheckpointState | None = None
         self.barrier_us = 0
         #: True if the generation is a leftover (§8, rule 11), so that a new one may begin. A later entry ends that.
         self.is_given_up = False
@@ -121,7 +121,7 @@ class Key:
     @property
     def is_unsure(self) -> bool:
         """Return whether the node must not show the key to readers until its next checkpoint."""
-        return self.wear is not None and self.wear.is_unsure
+        return self.checkpoint_state is not None and self.checkpoint_state.is_unsure
 
     @property
     def is_nearly_full(self) -> bool:
@@ -155,8 +155,8 @@ class Key:
     def revoke(self, revoked: frozenset[bytes]) -> None:
         """Take the new set of `revoked` writers, and count the fields again if that changes any."""
         changed, self.revoked = revoked ^ self.revoked, revoked
-        if self.wear is not None:
-            self.wear.drafts.clear()
+        if self.checkpoint_state is not None:
+            self.checkpoint_state.drafts.clear()
         if changed.isdisjoint([stored.header[WRITER_AT] for stored in self.fields.values()]):
             return
         self._drop_buckets()
@@ -196,7 +196,7 @@ class Key:
                 self.raise_barrier(stored.time_us)
             self.fields = {}
             self.size = self.removed_count = self.removed_size = self.expiring_count = self.revoked_count = 0
-            self.checkpoint = self.checkpoint_entry = self.wear = None
+            self.checkpoint = self.checkpoint_entry = self.checkpoint_state = None
             self.generation = generation
             self.newest_us = 0
             self._drop_buckets()
@@ -209,8 +209,8 @@ class Key:
         """Make `stored` a field's entry, or the checkpoint."""
         if (time_us := stored.time_us) > self.newest_us:
             self.newest_us, self.is_given_up = time_us, False
-        if self.wear is not None:
-            self.wear.note_stored(stored.header)
+        if self.checkpoint_state is not None:
+            self.checkpoint_state.note_stored(stored.header)
         if is_checkpoint_slot(slot):
             self.checkpoint = Checkpoint(stored.salted, metadata_of(stored.header)[GENERATION_BYTES:])
             self.checkpoint_entry = stored
@@ -226,8 +226,8 @@ class Key:
 
     def remove(self, slot: bytes) -> StoredEntry:
         """Remove a field, and return its entry."""
-        if self.wear is not None:
-            self.wear.note_removed(slot)
+        if self.checkpoint_state is not None:
+            self.checkpoint_state.note_removed(slot)
         if is_checkpoint_slot(slot) and (stored := self.checkpoint_entry) is not None:
             self.checkpoint = self.checkpoint_entry = None
             if slot not in self.fields:

@@ -86,7 +86,7 @@ def test_a_proposer_gets_few_checkpoints_without_waste():
         finish(case.client, put(case.client, "set", b"member", key=name))
         case.base, slots = base_slot("set", name), case.cluster.nodes[proposer].slots
         slots.tracked_keys.clear()
-        slots.follow_wear(case.base).is_unsure = True
+        slots.track_key(case.base).is_unsure = True
         return case.propose(proposer, [0, 1], after_us) is not None
 
     assert [is_granted(3, f"k{number}") for number in range(NEEDLESS_MAX + 1)] == [True] * NEEDLESS_MAX + [False]
@@ -149,7 +149,7 @@ def test_no_read_shows_a_late_write_that_a_held_back_checkpoint_would_undo(resta
     for node in case.cluster.nodes.values():
         node.tick(case.cluster.now_us)
         if restarts:
-            node.slots.keys[case.base].wear = None
+            node.slots.keys[case.base].checkpoint_state = None
             node.slots.resume(case.cluster.now_us)
     assert m.OK not in case.send(late, 0, 1)
     case.send(late, 2, 3)

@@ -122,14 +122,14 @@ def test_pieces_give_the_same_checkpoint_as_one_step_whatever_comes_between(seed
 
     for node in (whole, split):
         node.commit(begin)
-        node.node.slots.follow_wear(BASE)
+        node.node.slots.track_key(BASE)
     for _ in range(40):
         write((whole, split))
     while not checkpoints.work_on(split.node, BASE, cut_us):
         write((whole, split))
     write((whole, split))
     key = split.node.slots.keys[BASE]
-    assert key.wear.drafts
+    assert key.checkpoint_state.drafts
     assert checkpoints.compute(whole.node, BASE, cut_us) is not None
     assert checkpoints.compute(split.node, BASE, cut_us) == checkpoints.compute(whole.node, BASE, cut_us)
 
