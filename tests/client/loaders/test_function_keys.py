@@ -102,10 +102,10 @@ def test_keys_never_change() -> None:
 def test_keys_are_the_same_in_every_process() -> None:
     """Keys are the same in every process, although sets of strings have another order in each."""
     code = """
-from quorumcache.client.loaders.function_keys import Keys, Known
+from quorumcache.client.loaders.function_keys import FunctionKeys, Known
 one = lambda tags: tags in {"a", "b", "c"}
 tags = {"red", "green", "blue"}
-print(Keys(one, None, Known()).key_of((tags,), {}), Keys(one, "{tags}", Known()).key_of((tags,), {}))
+print(FunctionKeys(one, None, Known()).key_of((tags,), {}), FunctionKeys(one, "{tags}", Known()).key_of((tags,), {}))
 """
     said = {
         subprocess.run(
