@@ -2,8 +2,11 @@
 
 The *agent* is one client that talks to the nodes for all worker processes of a machine. It limits its operations in
 flight, and that limit is its *window*. If the window is full, each worker's operations wait in a queue of their own,
-and free places go to the workers in rotation. To the nodes, all workers are the same client. So a key that keeps
-concurrent values side by side (*siblings*) gets only one write at a time (§6).
+and free places go to the workers in rotation.
+
+Some keys keep concurrent values side by side (*siblings*). A reader that has seen one write of a client is assumed to
+have seen that client's earlier writes too. All workers count as one client, so overlapping writes could be replaced
+unseen. The agent therefore sends only one write at a time to such a key (§6).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Keeps one busy client from starving the others at a node, by deciding whose requests the node handles next.
 
 Here a *key* is a client's public key. All sessions with the same key share one time slice in each iteration of the
-event loop. So do all clients without a key. When the slice is used up, their next requests wait, and other keys are
-served first.
+event loop. All clients without a key share one slice too. When the slice is used up, their next requests wait, and
+other keys are served first.
 
 A key is *heavy* if it uses much time, and *light* otherwise. While light keys have requests, heavy keys rest after each
 piece of work. So light keys seldom have to wait.

@@ -9,8 +9,9 @@ move. Any writer may take the next step (executor/moves.py), so a crash leaves n
     end      end that generation
     release  store the root without the generation
 
-A *generation* is one key with fields, from its creation to its deletion. A root that a command has just created counts
-as a claim too, because a map of that name may have begun meanwhile. docs/internals/redis-storage.md has details.
+A *generation* is one key with fields, from its creation to its deletion. A root that a command has just created also
+counts as a claim. Another client may have written fields under the same name meanwhile, and these must be merged too.
+docs/internals/redis-storage.md has details.
 """
 
 from __future__ import annotations

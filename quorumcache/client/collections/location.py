@@ -2,8 +2,8 @@
 
 A map or set normally has one entry for each field, in a namespace of its type. For atomic commands, a gateway moves the
 whole key to the *exact* namespace, which has compare-and-set. There, one entry called the *root* stands for the key.
-Handles, listings and watches all ask this module whether a key can move, and whether it has moved.
-redis_store/location.py describes the move.
+The client's map and set objects, its key listings and its watches all ask this module whether a key can move, and
+whether it has moved. redis_store/location.py describes the move.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """Collects garbage: deletes the pieces (*pages*) of large values that no key refers to any longer.
 
-Pages stay behind if a writer crashes, if a key expires, or if a write replaces a large value without noticing it. A
-sweep lists all pages of a namespace. Each value has an *owner record* that names its key, and the sweep checks whether
-that key's entry, the *root*, still refers to the pages. A writer stores the root last. So the sweep spares all pages
-whose root may still arrive.
+Pages stay behind if their writer crashes, or if their key expires or is overwritten. A writer first stores an *owner
+record* that names the key, then the pages, and last the key's own entry (*root*), which lists them. A sweep deletes the
+pages that the root does not list.
+
+Until the root arrives, a slow writer looks like a crashed one. So a writer has only 120 s from its owner record to its
+root. The sweep spares the pages for that time, plus a margin for delays and clock differences.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""Keeps two copies of an outbox file, as on cloned disks, from overwriting each other's adds to a counter.
+"""Keeps two copies of an outbox file, as on cloned disks, from overwriting each other's increments of a counter.
 
-An outbox stores changes on disk until the cluster has confirmed them. It writes the totals of its adds into its own
-field of the counter, so two copies with the same field would lose adds. Each add therefore belongs to an *incarnation*
-of the file, whose random name selects the field. Another incarnation begins when the file is opened on another *mount*:
-after a reboot, or on another machine or device. Random numbers in the totals reveal copies that still share a field
-(docs/internals/outbox.md).
+An outbox is a file that stores a client's changes until the cluster has confirmed them. A counter's value is the sum of
+its *fields*, one for each writer. An outbox writes the running total of its increments into its field. If two copies of
+the file used the same field, each would overwrite the other's total.
+
+So the file takes another random name after a reboot, or if it is opened on another machine or device. Its time under
+one name is an *incarnation*, and each incarnation has its own field (docs/internals/outbox.md).
 """
 
 from __future__ import annotations

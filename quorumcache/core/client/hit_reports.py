@@ -1,7 +1,7 @@
 """Reports cache hits to the nodes that a read has left out.
 
 A fast read asks only 2f+1 of a key's 3f+1 nodes. The others (the *reserve*) would take the key for unused, and evict
-it. So the client sends them its hits in batches (§4, read 1h).
+it. So the client tells those nodes in batches which keys it has read (§4, read 1h).
 """
 
 from __future__ import annotations

@@ -2,8 +2,9 @@
 
 Their answers can help, but a slow or lying node must not delay every operation. A *needed* wait may prevent a miss, an
 error or a gap in a watch. It lasts its full time, unless the nodes are disconnected. An *optional* wait only saves the
-work of another round trip. Each node pays for it from a *credit*, which only its answers during such waits can fill. So
-a node cannot waste much more time than it has saved (§14, waits after a quorum).
+work of another round trip. Its length depends on the slow node's *credit*: the time that earlier waits for that node
+have saved. A node loses its credit if a wait for it runs out. So a node cannot waste much more time than it has saved
+(§14, waits after a quorum).
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
 """Keeps a large batch of writes from blocking a node: it is handled in pieces, with other requests in between.
 
-Each piece of a prepare or commit follows the usual rules at its own time, as if it were a separate request. Only the
-reply waits for the last piece. Until then, the node's approval of a write (*promise*) ages and ends like any other
-(§3).
+Each piece of a write request follows the usual rules at its own time, as if it were a separate request. Only the reply
+waits for the last piece. So the node's approval (*promise*) of a write in an early piece may expire before the reply is
+sent (§3).
 
-The caller may continue a request only under the cluster configuration (*epoch*) in which it began. It has to store the
-changes of each piece before it handles another request. Otherwise the piece could be lost: if storage fails to write
-the other request's changes, the node undoes all unstored changes, including those of the piece.
+The caller may continue a request only under the cluster configuration (*epoch*) in which it began. The caller also has
+to store the changes of each piece before it handles another request. Otherwise the piece could be lost: if storage
+fails to write the other request's changes, the node undoes all unstored changes, including those of the piece.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 A client limits its operations in flight. That limit is its *window*, and further calls wait here for a place in it. A
 long queue alone is no overload: a program may start 100,000 calls at once, and wait for all of them. The client is
-overloaded only if its queue is slow and still grows. It then refuses the calls that have waited too long. Deletes may
-wait longer, because a refused delete leaves an old value in the cache (§14b).
+overloaded only if its queue is slow and still grows. The client then refuses the calls that have waited too long.
+Deletes may wait longer, because a refused delete leaves an old value in the cache (§14b).
 """
 
 from __future__ import annotations

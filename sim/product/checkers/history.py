@@ -5,7 +5,8 @@ gives the same replies. The search is that of Wing & Gong, with Lowe's cache of 
 sim/checkers/linearizability.py).
 
 Clocks differ, so expiry is not one moment. A call may see a key as expired if it ends after the earliest such moment,
-and as live if it begins before the latest. A call that changes nothing leaves that choice open for the next call.
+and as live if it begins before the latest. Between these moments, one read may thus see the key as expired, and a later
+read as live.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Runs the gateway's real code for atomic Redis commands without a cluster: `InMemory().run("lpush", "k", 1)`.
 
-The stored records are in a dict, and commands run one at a time. So a test can try a command quickly. A checker can
+The stored records are in a dict, and commands run one at a time. So a test can try a command quickly. A simulation can
 also replay commands in order, and compare the replies with those that a cluster gave.
 """
 

@@ -1,4 +1,4 @@
-"""Tells a checker which reply a Redis command should get, and how the command should change its keys.
+"""Tells a test which reply a Redis command should get, and how the command should change its keys.
 
 This is a small Redis on a dict, with only the commands that the simulated users send. It shares no code with the
 product's Redis gateway, so a bug there cannot hide by occurring here too. Streams are in stream_model.py.

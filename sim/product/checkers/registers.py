@@ -1,8 +1,8 @@
 """Checks that reads are fresh enough, for data such as a map's fields, which does not promise linearizability.
 
 Each such value must be a *regular register*: a read returns the last completed write, or a write that overlaps the
-read. `Registers` records when each write and read began and ended, and finds a read that breaks this rule. Each
-register begins as None.
+read. `Registers` records when each write and read began and ended, and finds a read that breaks this rule. Before its
+first write, a value is None.
 """
 
 from __future__ import annotations

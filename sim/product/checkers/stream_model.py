@@ -1,4 +1,4 @@
-"""Tells a checker which reply a Redis stream command, such as XADD, should get, and how it should change the stream.
+"""Tells a test which reply a Redis stream command, such as XADD, should get, and how it should change the stream.
 
 This is the part of redis_model.py for streams. It covers only the cases that the simulated users send. A stream has one
 consumer group at most, and all ids have the sequence number 0.

@@ -2,7 +2,7 @@
 
 An agent is a local process through which many worker processes share one client. Each mutant removes one precaution
 that this sharing needs. For example, a worker repeats its requests after the agent has crashed, or one worker starves
-the others. The workload `agents` must detect each.
+the others. The test scenario (*workload*) `agents` must detect each mutant.
 """
 
 from __future__ import annotations

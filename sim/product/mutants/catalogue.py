@@ -1,8 +1,9 @@
-"""Lists the deliberate bugs (mutants) that prove that the simulator's checkers can find real ones.
+"""Lists the deliberate bugs (mutants) that prove that the simulator's checks can find real ones.
 
-A mutant is a function that patches the product for one run. It names a workload, whose random seeds must then find a
-violation. The other arguments of `_mutant` are settings of a `Plan`, and only seeds that choose these settings are
-tried. `PRODUCT_MUTANTS` has the mutants of this module, of the others in this package, and of day/mutants.py.
+A mutant is a function that patches the product for one run. It names a test scenario (*workload*), which must then
+report a broken guarantee for some random seed. Each seed chooses the settings of its run, a `Plan`. The other arguments
+of `_mutant` restrict the search to seeds with those settings. `PRODUCT_MUTANTS` has the mutants of this module, of the
+others in this package, and of day/mutants.py.
 """
 
 from __future__ import annotations

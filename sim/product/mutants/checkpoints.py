@@ -1,9 +1,9 @@
-"""Deliberate bugs (mutants) that test the simulator's checks of counters, sets, maps and siblings.
+"""Deliberate bugs (mutants) that test whether the simulator notices lost or leftover parts of sets, maps and counters.
 
-Such a key is stored as many entries, its *fields*. Nodes free the obsolete fields by agreeing on a summary, a
-*checkpoint*. Each mutant breaks one rule for checkpoints, for members that expire, or for the fields of a revoked
-writer. That includes the command `keep-data`, which preserves such a writer's data. Each mutant names the workload that
-must detect it (§6).
+These types store each part, such as a set's member, as a separate entry (*field*). Nodes free the fields of removed
+members by agreeing on a summary of the key, a *checkpoint*. Most mutants break a rule for checkpoints, or for members
+that expire. Others mishandle the fields of a writer whose signing key an administrator has revoked. Each mutant names
+the test scenario (*workload*) that must detect it (§6).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Deliberate bugs (mutants) that test whether the simulator notices harm from old data that turns up late.
 
 Examples are a node that starts from an old copy of its disk, and entries of a removed namespace. Others are a delayed
-deletion by a writer that has left, and the delayed last write of a large value. Each mutant breaks one rule for such
-data, and names the workload that must detect it (§7, §9).
+deletion by a writer whose access has ended, and the delayed last write of a large value. Each mutant breaks one rule
+for such data, and names the test scenario (*workload*) that must detect it (§7, §9).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Deliberate bugs (mutants) that test the simulator's checks of overload.
 
 A client protects busy nodes: it batches calls, limits those in flight, and refuses calls that have queued for too long.
-Each mutant breaks one such rule, or the estimate of the nodes' delay behind them. The workload `peaks` must detect each
-(§14b).
+To tell whether nodes are busy, it measures how long its requests queue there. Each mutant breaks one of these
+protections, or that measurement. The test scenario (*workload*) `peaks` must detect each mutant (§14b).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Deliberate bugs (mutants) that test the simulator's checks of loaders.
 
 A loader is the user's function that computes a value after a cache miss, as in `get_or_set`. Concurrent callers share
-one run of it. Each mutant breaks one rule for the timeout, cancellation, errors or result of such a run, and names the
-workload that must detect it.
+one run of the loader. Each mutant breaks one rule for the timeout, cancellation, errors or result of such a run, and
+names the test scenario (*workload*) that must detect it.
 """
 
 from __future__ import annotations

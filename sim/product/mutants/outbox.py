@@ -2,7 +2,7 @@
 
 An outbox is a file in which a client queues changes, and from which it delivers each exactly once. Each mutant breaks a
 rule of docs/internals/outbox.md, so that a change counts twice or is lost. The scripts of workloads/outbox_scripts.py
-catch them with any seed.
+must detect each mutant, with any random seed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Deliberate bugs (mutants) that test the simulator's checks of writers that lose their access.
 
-An administrator may revoke or replace a writer's signing key while that writer is in the middle of a call. Its
-unfinished writes and deletions must not block any key, and its revoked values must not be shown. Each mutant breaks one
-rule for this, and names the workload that must detect it.
+An administrator may revoke or replace a writer's signing key while that writer is in the middle of a call. The writer's
+unfinished writes and deletions must not block any cache key. Readers must not show values that were signed with a
+revoked key. Each mutant breaks one rule for this, and names the test scenario (*workload*) that must detect it.
 """
 
 from __future__ import annotations

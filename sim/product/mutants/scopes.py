@@ -1,8 +1,7 @@
 """Deliberate bugs (mutants) that test the simulator's checks of scopes.
 
-A scope is a block of code, such as one web request, in which the client remembers reads and defers writes. Each mutant
-lets a scope show an outdated value, lose a write's order or error, or make needless round trips. One more breaks a
-shortcut in the locking of the cache backends for web frameworks.
+A scope is a block of code, such as one web request, in which the client remembers reads and defers writes. The mutants
+let a scope show an outdated value, lose a write's order or error, or make needless round trips.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Deliberate bugs (mutants) that test the simulator's checks of clients with `verify=True`.
 
 Such a client checks the writer's signature on all that it reads, so it shows no forged value even if all nodes lie.
-Each mutant leaves out one of its checks. The workload `takeover`, in which all nodes lie together, must detect each
-(§4, verified reads).
+Each mutant leaves out one of the client's checks. The test scenario (*workload*) `takeover`, in which all nodes lie
+together, must detect each mutant (§4, verified reads).
 """
 
 from __future__ import annotations

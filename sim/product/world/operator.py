@@ -1,9 +1,9 @@
 """Plays the human operator, who must step in if a compare-and-set ("exact") key stays blocked after all faults.
 
-The operator follows docs/operate/lost-memory.md: find the key with `status --deep`, then run `accept-loss`. That is
-allowed for one cause only, which the product's guarantees exclude. A node has been short of memory, and a node missed
-the key's write or deletion while another had lost its disk. The checker `blocked-keys` fails for any other cause, and
-if the manual's steps do not work.
+The operator follows docs/operate/lost-memory.md: find the key with `status --deep`, then run `accept-loss`. The product
+may block a key only if two things have both happened. First, some node has run out of memory. Second, one node missed
+the key's write or deletion while another had lost its disk. The run fails its check `blocked-keys` if a key is blocked
+without both, or if the manual's steps do not work.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Gives a simulated process a limited CPU, so that it can be overloaded.
 
 In an ordinary simulated process, a callback takes no virtual time. In a `FiniteProcess`, each callback reports the cost
-of its work, and the next callback waits for that long. The constants are a node's costs. Only those of signatures are
-measured, so they predict no real throughput.
+of its work, and the next callback waits for that long. The constants are the CPU times of a node's work. Only the times
+of signatures are measured, so a simulated run does not predict real throughput.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Lets a simulated test make calls as a Python application would, in processes that may crash during a call.
 
 `Programs` keeps three simulated processes, each with a real `Client`. It runs each call in one of them, and replaces
-those that were killed. `until_done` retries an administrator's command in the same way.
+those that were killed. `until_done` retries an administrator's command until it succeeds.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Holds all that the parts of one simulated run share: its processes, network, settings and report.
 
 `Stage` starts processes, and kills or pauses them in the middle of their work. It also knows when the time for faults
-is over, so that the final checks can begin. The simulated users and the checkers must survive those faults. So they run
-in a process of their own, the *director*, which never fails.
+is over, so that the final checks can begin. The simulated users, and the code that checks their results, must survive
+those faults. So they run in a process of their own, the *director*, which never fails.
 """
 
 from __future__ import annotations

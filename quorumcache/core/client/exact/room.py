@@ -1,8 +1,8 @@
 """Finds out how much room is left in a namespace whose keys the nodes never evict (an *exact* namespace).
 
-Such a namespace can fill up, so its clients have to delete keys in time. The client asks all nodes. Up to f replicas
-may lie, so it takes the (f+1)-th lowest answer of each replica group. The fullest group decides the estimate for the
-cluster (§17, "Room").
+Such a namespace can fill up, so its clients have to delete keys in time. The client asks all nodes. In each group of
+nodes that store the same keys, up to f may lie. So the client ignores the f lowest answers of a group, and takes the
+next one. The fullest group decides the estimate for the cluster (§17, "Room").
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 One request must not occupy the node for long, so the size of a reply and the number of examined keys are bounded. A
 scan walks the partitions (*shards*) of one replica group in ascending order, and each shard's keys in the order of
-their encoded bytes. It examines only keys with the requested prefix. But it always examines all of those in a shard,
-because store/index.py has another order (§4, scan and watch).
+their encoded bytes. It examines only keys with the requested prefix. The limit on examined keys applies only between
+shards, so one large shard can exceed it (§4, scan and watch).
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Collects evidence against writers and nodes that break the protocol, so that administrators can remove them.
 
 Two signed statements that contradict each other prove to anybody that their signer is faulty. An example is two
-different writes with the same key and version. The node keeps one proof for each such signer, up to a limit. On request
-it also signs its own answer to a read, so that a lie of its own could be proven (§16).
+different writes with the same key and version. The node keeps one proof for each such signer, up to a limit. On
+request, the node also signs its answer to a read. If that answer is a lie, the client can then use it as evidence
+(§16).
 """
 
 from __future__ import annotations

@@ -4,8 +4,9 @@ Readers must never see two values with the same version (*stamp*). So the node c
 remembers a *promise* to approve no other header with that key and stamp. It replies with its signature, a *grant*. The
 client needs 2f+1 grants to commit, if f nodes may lie (§3).
 
-`refusal_of` has the rules for one header. `promise` skips it for ordinary headers, so a new rule also needs a condition
-there. tests/core/node/store/test_bulk.py checks that the two agree.
+`refusal_of` has the rules for one header. For speed, `promise` approves ordinary headers without calling it. If you add
+a rule, make sure that `promise` sends the affected headers to `refusal_of`. tests/core/node/store/test_bulk.py checks
+that the two agree.
 """
 
 from __future__ import annotations

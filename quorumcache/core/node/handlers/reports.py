@@ -2,9 +2,10 @@
 
 For each partition of the keys (*shard*), a peer can get a checksum, a list of keys, or pages of whole entries.
 
-A key with fields, such as a map, may continue on the next page. That page repeats the key's main entry (*base*), so the
-reader sees whether the key changed. A key whose fields replace each other is not split if it fits on one page.
-Otherwise a new field in the first part could replace one in the second, and the reader would miss both.
+A key with many entries (*fields*), such as a map, may continue on the next page. That page repeats the key's main entry
+(*base*), so the peer sees whether the key changed. In some types, writing one field removes another. Such a key is not
+split if it fits on one page. Otherwise a write between two pages could add a field to the page already sent, and remove
+one from the next. The peer would then get neither field.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Answers requests that still arrive for a configuration of the cluster (an *epoch*) that this node has ended.
 
 Clients are rejected, because they could otherwise miss a write of the next epoch. But nodes that take over a part of
-the keys still need the old data, so they may fetch it for a while. proofs/seals.py ends the epoch, and
+the keys still need the old data, so those nodes may fetch it for a while. proofs/seals.py ends the epoch, and
 node/upkeep/recovery.py has the side that fetches (§9).
 """
 

@@ -1,9 +1,9 @@
 """Switches a running node to the cluster's next configuration, in step with the other nodes.
 
 Two configurations (*epochs*) must never serve at once, or a read could miss a write. So each node first *seals* its
-epoch: it stops serving, and signs that. Anybody who has the signed next configuration can ask for this. Sealed nodes
-tell each other, so the change completes even if the sender stops. This module also routes each request to the state of
-its epoch.
+epoch: it stops serving, and signs a statement that it has stopped. Anybody who has the signed next configuration can
+ask a node to seal. Sealed nodes tell each other, so the change completes even if that requester crashes. This module
+also routes each request to the state of its epoch.
 
 proofs/seals.py says how many seals are enough, node/upkeep/epoch_state.py what a node keeps, and ended_epoch.py what it
 still answers for an ended epoch (§9).

@@ -1,8 +1,9 @@
 """Loads a node's data from storage, and carries that data over when the cluster's configuration changes.
 
-Stored data belongs to one version of the configuration, an *epoch*. It moves to the next epoch in one transaction. If
-the node crashes before that, or the write fails, the record beside its signing key still shows the new epoch. The next
-start then finds data of the previous epoch, and moves it. membership.py decides when an epoch begins.
+Stored data belongs to one version of the configuration, an *epoch*. It moves to the next epoch in one transaction.
+Before that, the node notes the new epoch in a separate record (key_record.py). So if the transaction fails or the node
+crashes, the next start sees that the data is one epoch behind, and moves it. membership.py decides when an epoch
+begins.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Helps a peer to find out whether its old entry was deleted long ago, or whether the other nodes have missed it.
 
-Nodes soon forget the deletion of a compare-and-set (*exact*) key, so both cases look the same. A node therefore answers
-with its *fence*: the time up to which it refuses all writes of a key that it lacks. It adds the time up to which it
-knows that a quorum refuses them. Entries up to that time are obsolete. upkeep/exact/disputes.py has the side that asks
-(§17, obsolete entries).
+Nodes soon forget the deletion of a compare-and-set (*exact*) key, so both cases look the same. To keep deleted keys
+from coming back, a node refuses old writes of keys that it lacks. Its *fence* is the time up to which it refuses them.
+An entry that a quorum refuses is *obsolete*, and the peer may drop it. So this node answers with its own fence, and
+with the time up to which it knows that a quorum refuses the key. upkeep/exact/disputes.py has the side that asks (§17,
+obsolete entries).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Keeps a node from filling up so far that clients can no longer delete anything.
 
-Keys that are written by compare-and-set (*exact* keys) are never evicted, and even a delete needs room at first. So a
-nearly full node refuses writes that add data, and keeps a reserve for the writes that free room again. This module also
-tells clients how much room is left (§17).
+Keys that are written by compare-and-set (*exact* keys) are never evicted, and even a delete needs room at first, for
+its record. So a nearly full node refuses writes that add data, and keeps a reserve for the writes that free room again.
+This module also tells clients how much room is left (§17).
 """
 
 from __future__ import annotations

@@ -2,10 +2,11 @@
 
 Keys with this guarantee are called *exact*. A write takes three rounds, as in Byzantine consensus. The node *votes* for
 one proposal in each numbered attempt (*ballot*). It *locks* a proposal that has a quorum of votes, and *stores* one
-that a quorum has locked. It also reports entries and locks to recovering nodes (§17).
+that a quorum has locked. It also reports its entries and locks to peers that have lost theirs or have just joined
+(§17).
 
-store/exact/instances.py holds the votes and locks. handlers/exact/fast_path.py skips these rules for ordinary batches,
-so add each new rule there too.
+store/exact/instances.py holds the votes and locks. For speed, handlers/exact/fast_path.py has its own copy of these
+rules for batches without conflicts. If you change a rule here, change that copy too.
 """
 
 from __future__ import annotations

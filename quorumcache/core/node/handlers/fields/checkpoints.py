@@ -1,8 +1,9 @@
 """Keeps long-lived sets, maps and counters from growing for ever with removed members and other dead entries.
 
-A *checkpoint* summarizes such a key as of a past time, the *cut*. Once a quorum has signed it, nodes drop the entries
-that it makes unnecessary (*void*). A false checkpoint would destroy data, so a node signs only the one that it computes
-itself. This module computes, signs and stores checkpoints. upkeep/compaction.py proposes them (§6, checkpoints).
+A *checkpoint* summarizes such a key as of a past time, the *cut*. Once a quorum has signed the checkpoint, nodes drop
+the entries that it makes unnecessary (*void*). A false checkpoint would destroy data, so a node signs a checkpoint only
+if it computes the same one itself. This module computes, signs and stores checkpoints. upkeep/compaction.py proposes
+them (§6, checkpoints).
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Lets many clients change one set, map or counter at once: the node's rules to approve, store and read its parts.
+"""Lets many clients change one set, map or counter at once: a node's rules for writing and reading parts of such a key.
 
-Such a key has a main entry (*base*), and a separate entry for each member or share (*field*). Each creation of the key
-begins a new *generation*, so that the fields of a deleted key cannot come back.
+The key has a main entry (*base*). Each member, or each writer's part of a counter, is a separate entry (*field*). Each
+creation of the key begins a new *generation*. A node stores only fields of the current generation, so that the fields
+of a deleted key cannot come back.
 
-A node stores a field only under the current generation, and drops a key only as a whole. So a node that reports a
-generation has every field that it ever stored under it, except those that compaction (checkpoints.py) removed (§6).
+A node must drop a key only as a whole, never single fields. Readers assume that a node with the base still has every
+field that it stored, and could otherwise miss a completed write. The only exception is checkpoints.py, which removes
+fields that a signed summary has replaced (§6).
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Lets a node tell a returning peer that an old entry is obsolete, without remembering each deleted key.
 
-Each peer names a *fence*: a time up to which it refuses writes of the compare-and-set keys that it lacks. Background
-repair then compares the keys of the two nodes. It shows that the peer also lacks all keys that this node lacks, with a
-few exceptions. This module keeps that fence and those exceptions for each peer and partition (§17, obsolete entries).
+An entry is *obsolete* if a quorum of nodes lacks its key and refuses the entry as too old. So this node needs to know
+which entries its peers refuse. Each peer names a *fence*: the time up to which it refuses writes of the compare-and-set
+keys that it lacks. Background repair then shows that the peer lacks the same keys as this node, with a few exceptions.
+This module keeps the fence and the exceptions for each peer and partition of the keys (§17, obsolete entries).
 """
 
 from __future__ import annotations

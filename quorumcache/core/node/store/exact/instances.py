@@ -1,9 +1,11 @@
 """Remembers a node's part in unfinished compare-and-sets, so that it never supports two conflicting writes.
 
-The node first *votes* for a proposed write, and *locks* it once a quorum has voted. Each key with a recent vote, a lock
-or the trace of a forgotten lock has one `Instance`. This module bounds their memory, and forgets old ones. It also
-knows the keys in which the node must not vote, because it may have lost earlier votes. The rules are in
-node/handlers/exact/rules.py (§17).
+The node first *votes* for a proposed write, and *locks* it once a quorum has voted. An `Instance` holds the vote and
+lock of one key. This module bounds their memory, and forgets old ones. That is safe because the node refuses to vote on
+any attempt that is as old as a forgotten one.
+
+A node that restarts without its stored data no longer knows how it voted. So this module also lists the keys on which
+the node must not vote until its peers have reported their state. node/handlers/exact/rules.py has the rules (§17).
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Keeps a node from forgetting old compare-and-set entries and locks during a network partition, and just after it.
+"""Keeps a node from forgetting old compare-and-set writes during a network partition, and just after it.
 
-The partition may have interrupted writes that only this node can pass on. So the node first gives background repair
-time to do that, unless it is short of room. The rule only avoids keys that nobody can write any longer. No safety
-guarantee depends on it (§17).
+The partition may have interrupted a write that only this node can pass on. If the node forgot that write, the nodes
+could disagree on its key, and no client could write the key any longer. So the node first gives background repair time
+to pass the write on, unless the node is short of room. This only keeps keys available: no safety guarantee depends on
+it (§17).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Lets a full node keep some records of deleted and expired keys for a peer that is down.
 
-A peer that misses the end of a compare-and-set key returns with the old value. Nodes with free room keep the deletion
-marker (*tombstone*) or the expired entry until that peer has it. But a cache is normally full, so it would never wait.
-This module gives such entries a bounded share of the node's room (§17, repair 7).
+A peer that misses the deletion or expiry of a compare-and-set key returns with the old value. Nodes with free room keep
+the deletion marker (*tombstone*) or the expired entry until that peer has it. But a cache is normally full, so its
+nodes would never keep them. This module gives such entries a bounded share of the node's room (§17, repair 7).
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Stores the deletion markers (*tombstones*) of one signed batch together, in a quarter of the memory.
 
-A node keeps the tombstone of a compare-and-set key for 19 s, and a full cache deletes a key for each one that it takes.
-Most bytes of a tombstone are its proofs. In one batch they have the same signatures, and their Merkle paths follow from
-the headers. So a `TombstoneBatch` has only the parts that differ, and rebuilds a tombstone on demand. This changes no
-answer of the node, and nothing in its storage (§17, "Signed together").
+A node keeps the tombstone of a compare-and-set key for 19 s, and a full cache deletes a key for each key that it adds.
+Most bytes of a tombstone prove that it is valid. The tombstones of one batch have the same signatures, and their Merkle
+paths can be computed again. So a `TombstoneBatch` has only the parts that differ, and rebuilds a tombstone on demand.
+This changes no answer of the node, and nothing in its storage (§17, "Signed together").
 """
 
 from __future__ import annotations

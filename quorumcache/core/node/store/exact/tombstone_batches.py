@@ -1,8 +1,11 @@
 """Tracks the memory that recent deletions take, so that they do not fill a node.
 
-A deleted compare-and-set key leaves a marker (*tombstone*) for some seconds, and tombstone_batch.py packs those into
-batches. This module knows all such batches of a node: their memory, and when each may be forgotten. It also computes
-how fast clients may delete further keys.
+A deleted compare-and-set key leaves a marker (*tombstone*) for some seconds, so that a delayed write cannot bring the
+key back. tombstone_batch.py packs tombstones into batches. This module counts the memory of a node's batches, and knows
+when each may be forgotten.
+
+It also computes how fast clients can delete keys without filling the node with tombstones. The node does not enforce
+this rate. It only reports it, and a Redis gateway slows its evictions accordingly.
 """
 
 from __future__ import annotations

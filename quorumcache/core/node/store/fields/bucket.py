@@ -1,7 +1,7 @@
 """Keeps the hash of a large set or map cheap to update, by hashing its entries (*fields*) in 256 buckets.
 
 Clients compare the hashes of a key that several nodes report. After a write, a node hashes only the changed bucket
-again. A `Bucket` keeps its fields sorted at each change, so that this needs no sorting (§6).
+again. A `Bucket` keeps its fields sorted at each change, so that hashing needs no sorting (§6).
 """
 
 from __future__ import annotations

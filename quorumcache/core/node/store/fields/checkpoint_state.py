@@ -1,8 +1,9 @@
 """Lets all nodes compute the same summary of a set, map or counter, although clients keep writing to it.
 
-The summary (*checkpoint*) replaces dead entries, and describes the key as of a past time, the *cut*. So
-`CheckpointState` remembers the key's recently replaced entries, and the checkpoint that the node has signed. `Rounds`
-derives from the time which node may propose a checkpoint, and for which cut (§6, checkpoints).
+The summary (*checkpoint*) replaces dead entries, and describes the key as of a past time, the *cut*. Later writes may
+have replaced entries that the key had at the cut. So `CheckpointState` remembers recently replaced entries. It also
+holds the checkpoint that the node has signed. `Rounds` derives from the time which node may propose a checkpoint, and
+for which cut (§6, checkpoints).
 """
 
 from __future__ import annotations

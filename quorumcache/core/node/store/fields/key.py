@@ -1,8 +1,8 @@
 """Holds a set, map, counter or other key with many parts in a node's memory, and hashes it for readers.
 
-Such a key has a main entry (*base*), and a separate entry for each member or share (*field*). Readers compare the
-answers of nodes by hashes (*digests*), so `Key` provides those for the whole key, a range or one field. core/types/
-says what fields mean. node/handlers/fields/rules.py has the rules for writes (§6).
+Such a key has a main entry (*base*), and a separate entry (*field*) for each member, or for each writer's part of a
+counter. Readers compare the answers of nodes by hashes (*digests*), so `Key` provides those for the whole key, a range
+or one field. core/types/ says what fields mean. node/handlers/fields/rules.py has the rules for writes (§6).
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""Settles a compare-and-set key that some nodes have, while others lack it and refuse its entry as too old.
+"""Decides whether this node should have an old compare-and-set entry that some nodes have and others lack.
 
-The key may have been deleted long ago, or the other nodes may have missed the write. One peer cannot tell which, so the
-node asks all replicas. Depending on the answers, it drops its entry, or takes the others' entry despite its age. A
-recovering node may also learn that it can vote on the key again. node/handlers/exact/fences.py has the peers' side
-(§17).
+Nodes soon forget deletions. So they refuse an old entry for a key that they lack, because it could undo a deletion. But
+they may only have missed the write. To tell which, this node asks all peers that store the key (§17):
+
+- If this node has the entry and a quorum refuses it, this node drops it.
+- If this node lacks the entry and a quorum has it, this node fetches it despite its age.
+- If this node is still rebuilding the key from its peers, it notes which entries recovery.py may ignore as too old.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Fetches an old compare-and-set entry that this node has missed, while its peers are in the middle of replacing it.
 
-A peer that has accepted (*locked*) a replacement does not vouch for its entry in the usual way (disputes.py). The
-replacement may already be decided, so the node takes the lock together with the entry. Only an `ExactReport` shows
-locks. A page of it is large, so the node asks about few keys (§17, obsolete entries, rule 6).
+This node normally takes an old entry only if a quorum of peers confirms the entry (disputes.py). But a peer that has
+accepted (*locked*) a replacement confirms nothing, because the replacement may already be decided. So this node asks
+for the peers' full reports (`ExactReport`), and takes the lock together with the entry. These reports are large, so the
+node asks about only a few keys at a time (§17, obsolete entries, rule 6).
 """
 
 from __future__ import annotations

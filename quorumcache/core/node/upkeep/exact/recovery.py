@@ -1,9 +1,10 @@
-"""Rebuilds a node's compare-and-set entries and locks from its peers, so that it can safely vote on writes again.
+"""Rebuilds a node's compare-and-set state from its peers, so that it can safely vote on writes again.
 
-A node that lost its state could contradict its earlier votes. So it first waits until every attempt older than its
-start has expired, and then asks the other replicas, one partition (*shard*) after another. A node that has just joined
-asks the previous replicas at once. Neither votes in a shard until a quorum of other nodes has reported. Administrators
-can end the wait by accepting a loss (docs/operate/lost-memory.md; §17).
+A node that lost its state could contradict its earlier votes. So it first waits until every write that began before its
+restart has timed out, and then asks the other replicas, one partition (*shard*) after another. A node that has just
+joined asks the previous replicas at once. Neither kind of node votes in a shard until a quorum of other nodes has
+reported. If the reports leave a key unclear, administrators can unblock it by accepting that data may be lost
+(docs/operate/lost-memory.md; §17).
 """
 
 from __future__ import annotations

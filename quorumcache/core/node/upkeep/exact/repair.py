@@ -1,9 +1,9 @@
 """Extends the background comparison between nodes (*anti-entropy*) to keys that are written by compare-and-set.
 
-Copying the newer entry is not enough for these keys, because nodes soon forget deletions. So this module follows the
-rounds of `AntiEntropy`, and records how far each peer agrees with this node. It passes keys that an ordinary commit
-cannot repair to `Disputes`. It also pings all peers, so that the node notices a network partition (§17, obsolete
-entries).
+Copying the newer entry is not enough for these keys, because nodes soon forget deletions. A node should forget a
+deletion only after its peers have seen it. So this module follows the rounds of `AntiEntropy`, and records up to which
+time each peer has the same entries. If only one of two nodes has an old entry, the module passes its key to `Disputes`.
+It also pings all peers, so that the node notices a network partition (§17, obsolete entries).
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Decides which state a recovering node may adopt for a compare-and-set key, if its peers report different ones.
+"""Decides which state of a compare-and-set key a node may adopt from its peers, if they report different ones.
 
-Peers may lag, lie, or have forgotten a deletion. From their reports, this module picks the entry and the accepted
-replacement (*lock*) that are safe to store. If a peer may know something newer, the key stays *doubtful*, and the node
-does not vote on it. The functions change nothing: upkeep/exact/recovery.py applies the result (§17, start).
+A node asks for these reports if it has lost its data or has just joined. Peers may lag, lie, or have forgotten a
+deletion. From their reports, this module picks the entry and the accepted replacement (*lock*) that are safe to store.
+If a peer may know something newer, the key stays *doubtful*, and the node does not vote on it. The functions change
+nothing: upkeep/exact/recovery.py applies the result (§17, start).
 """
 
 from __future__ import annotations
