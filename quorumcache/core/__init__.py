@@ -3,6 +3,8 @@
 Nothing here awaits, reads a clock, draws randomness, or uses files, sockets or third-party cryptography. The time
 (microseconds since 1970), random bytes and signing functions are arguments.
 
+Throughout the source, a reference such as §17 means that section of the specification in docs/internals/spec/.
+
 Twelve files hold the main rules of a plain write and read. Read them in this order:
 
 1. model.py: keys, stamps and entries, and their bytes.
