@@ -156,7 +156,7 @@ class Trust:
 
 
 @dataclass
-class KeeperReport:
+class Report:
     """The results of `Keeper.run`."""
 
     results: dict[str, Counter[Result]] = field(default_factory=dict)
@@ -201,14 +201,14 @@ class Keeper:
         self._timeout_s = timeout_s
         infos = ((each.epoch, each.writer_by_key(writer)) for each in source.earlier())
         self._last_active_epoch = max((epoch for epoch, info in infos if info and info.status == "active"), default=0)
-        self._report = KeeperReport()
+        self._report = Report()
         self._show: Callable[[str], None] = lambda text: None
         self._pages_count = 0
         #: The headers of the writer's marks in the trusted transaction that was examined last.
         self._trusted_marks: set[bytes] = set()
         self._has_met_mark = False
 
-    async def run(self, namespaces: Sequence[str], show: Callable[[str], None]) -> KeeperReport:
+    async def run(self, namespaces: Sequence[str], show: Callable[[str], None]) -> Report:
         """Go through `namespaces`. Without anything to trust, only count. Raises the client's errors."""
         self._show = show
         await (operations := self._source.client._operations).open()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from quorumcache.core.config import Configuration, SignedConfiguration, WriterInfo
-    from quorumcache.ops.revocation import KeeperReport, Result
+    from quorumcache.ops.revocation import Report, Result
     from quorumcache.wire.keys import SigningKey
 
 #: A draft waits this long for the nodes, and counts this long in each namespace. A revocation may be urgent.
@@ -104,7 +104,7 @@ def keep_data(
             opened.verify(show)
         spare = cluster_file_of(path).with_name(f"keep-data-{old.key.hex()[:16]}.backup")
 
-        async def run() -> KeeperReport:
+        async def run() -> Report:
             async with open_source(signed, secret, timeout_s=timeout, data_keys=secrets) as source:
                 trust = Trust(until_epoch or 0, opened, drop_untrusted)
                 keeper = Keeper(
@@ -155,7 +155,7 @@ def _check_means(config: Configuration, names: list[str], secret: SigningKey | N
         raise Misuse(f"clients encrypt {', '.join(encrypted)}: give --data-keys, or choose others with --namespace")
 
 
-def _show_report(report: KeeperReport, name: str, cluster: Path, *, writes: bool) -> None:
+def _show_report(report: Report, name: str, cluster: Path, *, writes: bool) -> None:
     for space, results in report.results.items():
         counts = ", ".join(
             f"{results[result]:,} {words}" for result, words in _REVOCATION_WORDS.items() if results[result]
@@ -178,7 +178,7 @@ def _show_report(report: KeeperReport, name: str, cluster: Path, *, writes: bool
     say(f"\nNext: {shlex.join(['quorumcache', 'admin', 'revoke-writer', name, '--cluster', str(cluster)])}")
 
 
-def _problems_in(report: KeeperReport) -> list[str]:
+def _problems_in(report: Report) -> list[str]:
     totals, problems = sum(report.results.values(), Counter["Result"]()), []
     if totals["crowded"]:
         problems.append(
