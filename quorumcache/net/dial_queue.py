@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
+from contextvars import Context
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -45,7 +46,8 @@ class DialQueue:
         if self._waiting:
             permit, _ = self._waiting.popitem(last=False)
             permit.set_result(None)
-            self._current = permit, self._loop.call_later(PERMIT_S, self._advance)
+            # The timer belongs to no client. The simulator stops the callbacks of a client that it kills or pauses.
+            self._current = permit, self._loop.call_later(PERMIT_S, self._advance, context=Context())
 
 
 # A queue keeps its loop alive, so no other loop can have the same id.

@@ -178,6 +178,18 @@ def test_a_timeline_stops_only_the_client_that_it_names(verb: str) -> None:
     assert once(program, f"at 1 s {verb} client 2; at 4 s heal") == [2, 4]
 
 
+def test_a_process_that_dies_while_it_dials_keeps_no_other_from_connecting() -> None:
+    async def program(cluster):
+        dying = asyncio.ensure_future(sim.process(cluster.client))
+        await asyncio.sleep(0.001)
+        assert dying.cancel()
+        cache = await cluster.client()
+        await cache.set("k", b"1")
+        assert await cache.get("k") == b"1"
+
+    sim.check(program, [0], faults=0, time_s_max=30)
+
+
 def test_the_report_of_a_hang_leaves_out_killed_threads() -> None:
     def work(cluster):
         cache = cluster.sync_client()
