@@ -101,9 +101,10 @@ async def _reach_nodes(engine: Engine, wait_s_max: float, is_patient: bool) -> N
     if engine.up_count < configuration.q:
         addresses = {info.name: info.address for info in configuration.nodes}
         problems = "; ".join(f"{name} at {addresses[name]}: {why}" for name, why in engine.unreachable.items())
+        within = f" within {waited_s:.1f} s" if (waited_s := loop.time() - began_s) >= 0.1 else ""
         raise Unavailable(
             f"only {engine.up_count} of {len(engine.links)} nodes of cluster {configuration.cluster_id} could be "
-            f"reached within {loop.time() - began_s:.1f} s, {configuration.q} are needed. {problems}"
+            f"reached{within}, {configuration.q} are needed. {problems}"
         )
 
 
