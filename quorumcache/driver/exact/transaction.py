@@ -167,7 +167,7 @@ class Transaction:
         slot = self._slot(key)
         stored = self._stored(slot) if slot in self._read or slot in self._writes else None
         old = present(stored or b"", 0, self._operations.cluster_us())
-        source = self._origins.source_of(value, old.data if old.exists else None)
+        source = self._origins.source_of(slot, value, old.data if old.exists else None)
         self._put(slot, _Write(self._operations.encode(value, source), ttl, keep_ttl))
 
     def delete(self, key: Key) -> None:

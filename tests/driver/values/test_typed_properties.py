@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 from typing_extensions import TypedDict
 
 from quorumcache import Client, InvalidValue, Misuse
+from quorumcache.driver.values.origins import Origins
 from quorumcache.driver.values.serializers import serializer_of
 
 Level = IntEnum("Level", "LOW HIGH")
@@ -184,14 +185,61 @@ class Car:
     owner: Old
 
 
-async def test_a_transfer_between_frozen_records_keeps_the_unknown_fields_of_each(client: Client) -> None:
+@pytest.mark.parametrize(("amount", "names_original"), [(3, False), (10, True)])
+async def test_a_transfer_between_frozen_records_keeps_the_unknown_fields_of_each(
+    client: Client, amount: int, names_original: bool
+) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
     ada, bob = {"name": "ada", "balance": 10, "vip": True}, {"name": "bob", "balance": 0, "vip": False}
     await newer.set_many({"a": ada, "b": bob})
     async with older.transaction() as t:
-        for key, account in (await t.get_many(["a", "b"])).items():
-            t.set(key, replace(account, balance=10 - account.balance))
-    assert await newer.get_many(["a", "b"]) == {"a": ada | {"balance": 0}, "b": bob | {"balance": 10}}
+        for (key, account), change in zip((await t.get_many(["a", "b"])).items(), (-amount, amount), strict=True):
+            if names_original:
+                t.set(key, account)
+            t.set(key, replace(account, balance=account.balance + change))
+    assert await newer.get_many(["a", "b"]) == {"a": ada | {"balance": 10 - amount}, "b": bob | {"balance": amount}}
+
+
+@dataclass(frozen=True)
+class Booking:
+    guest: int
+    row: str
+    seat: str
+
+
+@pytest.mark.parametrize("names_original", [False, True])
+@pytest.mark.parametrize("unknown", [{"paid": False}, {}])
+async def test_a_swap_of_copies_is_refused_however_much_they_keep_of_their_keys(
+    client: Client, names_original: bool, unknown: dict[str, bool]
+) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Booking))
+    places = {"a": {"row": "front", "seat": "left"}, "b": {"row": "back", "seat": "right"}}
+    guests = {"a": {"guest": 7, "paid": True}, "b": {"guest": 8} | unknown}
+    await newer.set_many({key: places[key] | guests[key] for key in "ab"})
+    with nullcontext() if names_original else pytest.raises(InvalidValue, match="the field 'guest'"):
+        async with older.transaction() as t:
+            for key, booking in zip("ba", [await t.get("a"), await t.get("b")], strict=True):
+                if names_original:
+                    t.set(key, booking)
+                t.set(key, replace(booking, **places[key]))
+    seated = zip("ab", "ba" if names_original else "ab", strict=True)
+    assert await newer.get_many(["a", "b"]) == {key: places[key] | guests[guest] for key, guest in seated}
+
+
+@pytest.mark.parametrize("has_unknown", [False, True])
+async def test_a_transaction_examines_each_value_a_fixed_number_of_times(
+    client: Client, monkeypatch: pytest.MonkeyPatch, has_unknown: bool
+) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    stored = {f"k{at}": {"name": f"n{at}", "balance": at} | ({"rank": at} if has_unknown else {}) for at in range(50)}
+    await newer.set_many(stored)
+    looks, unknown_in = [], Origins._unknown_in
+    monkeypatch.setattr(Origins, "_unknown_in", lambda self, data: looks.append(data) or unknown_in(self, data))
+    async with older.transaction() as t:
+        for key, account in (await t.get_many(stored)).items():
+            t.set(key, replace(account, balance=-1))
+    assert await newer.get_many(stored) == {key: value | {"balance": -1} for key, value in stored.items()}
+    assert len(looks) <= 8 * len(stored)
 
 
 ADA = {"name": "ada", "balance": 10, "vip": True}
@@ -211,7 +259,7 @@ async def test_a_copy_that_moves_to_another_key_is_refused(client: Client, targe
         t.set("b", replace(await t.get("a"), name="ada2"))
         t.delete("a")
 
-    with pytest.raises(InvalidValue, match="another key"):
+    with pytest.raises(InvalidValue, match="first set its key to the original"):
         await older.transact(rename)
     assert await newer.get("a") == ADA
 
