@@ -68,6 +68,15 @@ class Program:
         """Whether it can make a call."""
         return not (self.is_closed or self.process.is_stopped)
 
+    @property
+    def lacks_two_nodes(self) -> bool:
+        """Whether a node still recovers, while its client pauses before it dials a node again. Reads may then miss."""
+        client = self._agent.client if self._agent else vars(self).get("client")
+        if client is None or not self.is_ready or all(node.is_recovered for node in self._cluster.nodes):
+            return False
+        engine = client._operations.connection.engine
+        return engine.is_open and bool(engine.unreachable)
+
     @cached_property
     def client(self) -> Client:
         """The client, which connects at its first call."""

@@ -106,7 +106,10 @@ class Users:
         """Repeat an action until it succeeds. Raises TimeoutError."""
         async with asyncio.timeout(HEALING_S_MAX):
             while True:
-                run = self._new_run(act, program or self._pick(), family)
+                caller = program or self._pick()
+                while self._stage.is_healed and caller.lacks_two_nodes:  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+                run = self._new_run(act, caller, family)
                 run.key, run.copied, run.is_calm = key or run.key, copied, self._stage.is_healed
                 if await self._perform(act, run):
                     return

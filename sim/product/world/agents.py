@@ -77,6 +77,11 @@ class SimulatedAgent(AgentAddress):
         self._agent: Agent | None = None
         self._start()
 
+    @property
+    def client(self) -> Client | None:
+        """The agent's own client, or None while it starts."""
+        return self._agent.client if self._agent else None
+
     def description(self) -> Description:
         return self._description
 
