@@ -146,3 +146,16 @@ async def test_an_add_outlasts_a_late_node_although_a_liar_makes_it_try_often(mo
         monkeypatch.setattr(cluster.node(2), "stored", lambda *_: late.done() or asyncio.shield(late))
         await counter.add()
         assert await counter.value() == 2
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+async def test_beside_a_liar_a_write_waits_for_a_node_that_always_needs_two_grace_times(
+    namespace: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spaces = [NamespaceInfo("exact", type="exact")]
+    async with LocalCluster(tls=False, op_time=5.0, namespaces=spaces, byzantine={3: "lying-floor"}) as cluster:
+        client = await cluster.client(namespace=namespace)
+        with monkeypatch.context() as patch:
+            patch.setattr(cluster.node(2), "stored", lambda *_: asyncio.ensure_future(asyncio.sleep(0.4)))
+            await client.set("key", b"value")
+        assert await client.get("key", strict=True) == b"value"

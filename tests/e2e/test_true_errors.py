@@ -1,10 +1,11 @@
 """Errors name the cause that an operator has to fix."""
 
+import asyncio
 import time
 
 import pytest
 
-from quorumcache import QuorumCacheError
+from quorumcache import OutcomeUnknown, QuorumCacheError
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.redis_store.errors import error_reply_of
 from quorumcache.storage import NotStored, SqliteStorage
@@ -40,3 +41,13 @@ async def test_a_full_disk_is_not_called_full_memory(namespace: str, monkeypatch
         with pytest.raises(QuorumCacheError, match="disk") as caught:
             await client.set("key", b"value")
     assert "memory" not in str(error_reply_of(caught.value))
+
+
+async def test_a_write_beside_a_liar_names_the_node_that_did_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with LocalCluster(tls=False, op_time=2, namespaces=SPACES, byzantine={3: "lying-floor"}) as cluster:
+        await (client := await cluster.client(namespace="exact")).set("key", b"old")
+        late = asyncio.ensure_future(asyncio.sleep(3))
+        monkeypatch.setattr(cluster.node(2), "stored", lambda *_: late.done() or asyncio.shield(late))
+        with pytest.raises(OutcomeUnknown, match="n2 did not answer; n3 accepts only"):
+            await client.set("other", b"new")
+        await late

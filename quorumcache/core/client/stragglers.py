@@ -36,6 +36,7 @@ class StragglerWait:
     def __init__(self, trips: RoundTrips, grace_us: int, op_time_us: int) -> None:
         self._trips = trips
         self._grace_us = grace_us
+        self._op_time_us = op_time_us
         self._uncertain_us = min(UNCERTAIN_WAIT_FACTOR * grace_us, op_time_us // 2)
         self._credits_us: dict[tuple[int, type], int] = {}
         #: The nodes that have ever let a wait run out. They get no advance for a further kind of step.
@@ -52,6 +53,14 @@ class StragglerWait:
         others = [node for node in tally.members if tally.awaits(node)]
         tally.grace_us = 0 if others and self.are_away(others, tally.quorum_us) else most_us
         tally.on_awaited = None
+
+    def plan_after_refusal(self, tally: Tally[Any], end_us: int) -> None:
+        """Do `plan_needed` for a write that fails at `end_us`. The wait grows with the time that the write has taken.
+
+        A liar can refuse each attempt. A correct node that is always a little late must then get its chance.
+        """
+        left_us = end_us - tally.quorum_us
+        self.plan_needed(tally, max(1, self._grace_us, min(self._op_time_us - left_us, left_us // 2)))
 
     def plan_optional(self, tally: Tally[Any], step: type, asked_us: int, most_us: int) -> None:
         """Give `tally`, which has its quorum, the grace time that its silent nodes are worth, up to `most_us`."""

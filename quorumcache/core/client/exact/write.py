@@ -117,6 +117,7 @@ class ExactWrite(Operation):
         "_replaced",
         "_request",
         "_signed",
+        "_silent",
         "_slot",
         "_tally",
         "_waits_for_clock",
@@ -149,6 +150,7 @@ class ExactWrite(Operation):
         self._obstacles = Obstacles(context, item.slot)
         self._floor_us = 0
         self._recovering = frozenset[int]()  # The nodes that answered SILENT.
+        self._silent: list[int] = []  # The nodes whose answers could have saved the last failed round.
         self._request: m.Vote | m.Lock | m.Commit | None = None
         self._commit: Entry | None = None
         self._signed: dict[int, bytes] = {}
@@ -483,7 +485,9 @@ class ExactWrite(Operation):
         grace_us = max(1, context.configuration.grace_us)
         has_time = 2 * (self.end_us - now_us) > context.configuration.op_time_us and not context.is_distant
         can_afford_ballot = has_time and self._pauses < _HASTY_BALLOTS_MAX
-        if can_afford_ballot and self._answers_with(*RIVAL_CODES):
+        if not self._answers_with(*RIVAL_CODES):
+            context.straggler_wait.plan_after_refusal(tally, self.end_us)
+        elif can_afford_ballot:
             context.straggler_wait.plan_optional(tally, m.Vote, self.began_us, grace_us)
         else:
             context.straggler_wait.plan_needed(tally, grace_us)
@@ -592,7 +596,7 @@ class ExactWrite(Operation):
         """Choose the next step after a ballot that failed."""
         q = self._context.configuration.q
         assert self._mine is not None
-        blocker = self._obstacles.blocker
+        blocker, self._silent = self._obstacles.blocker, self._tally.silent() if self._may_get_signatures() else []
         if (
             blocker is not None
             and self._replaced
@@ -683,9 +687,16 @@ class ExactWrite(Operation):
 
     def _give_up(self, now_us: int, failed: Failed | None) -> None:
         blame = blame_text(self._obstacles.rivals.values(), self._context.configuration, self._context.writer)
-        failed = failed or Failed(UNAVAILABLE, self._reason)
+        failed = failed or Failed(UNAVAILABLE, self._silence_text(now_us) + self._reason)
         failed = replace(failed, detail=failed.detail + blame)
         self._end(Failed(UNKNOWN, failed.detail) if self._is_sent else failed, now_us)
+
+    def _silence_text(self, now_us: int) -> str:
+        """Name the nodes that the write has waited for. `_reason` has only the last refusal, which may be a liar's."""
+        configuration = self._context.configuration
+        has_waited = self._request is not None and now_us - self.began_us > configuration.grace_us
+        names = [configuration.nodes[node].name for node in (self._tally.silent() if has_waited else self._silent)]
+        return f"{' and '.join(names)} did not answer; " if names else ""
 
     def _end(self, outcome: Outcome, now_us: int) -> None:
         self.finished = True
