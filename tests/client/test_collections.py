@@ -225,7 +225,7 @@ async def test_misuse_of_collections_gives_clear_errors(cluster: LocalCluster) -
 async def test_a_counter_is_refused_if_no_namespace_has_that_type() -> None:
     async with LocalCluster(tls=False, namespaces=()) as plain:
         client = await plain.client()
-        with pytest.raises(Misuse, match="has none of type counter"):
+        with pytest.raises(Misuse, match="has no namespace of type counter"):
             client.counter("hits")
 
 

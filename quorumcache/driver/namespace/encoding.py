@@ -89,8 +89,8 @@ class Encoding:
         if (kind := self.settings.kind or info.type) != info.type:
             if (name := self.configuration.first_of_type.get(kind)) is None:
                 raise Misuse(
-                    f"the namespace {info.name!r} is of type {info.type}, and the cluster has none of type "
-                    f"{kind}: have its administrators add one"
+                    f"the cluster has no namespace of type {kind}, which this call needs. Have its administrators "
+                    f"add one: quorumcache admin add-namespace NAME --type {kind}"
                 )
             info = _namespace_in(self.configuration, name)
         self.namespace = info.name
