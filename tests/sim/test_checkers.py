@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,6 +14,7 @@ from quorumcache.core.config import amend
 from quorumcache.core.model import encode_header, slot_of, stamp_of
 from quorumcache.core.proofs.evidence import Equivocation, SignedHeader
 from quorumcache.core.types.base import field_slot, generation_of
+from sim.checkers import ALL
 from sim.checkers.confirmed import Confirmed
 from sim.checkers.convergence import Convergence
 from sim.checkers.durability import Durability
@@ -406,3 +409,11 @@ def test_a_miss_is_allowed_after_all_nodes_reaped_the_key() -> None:
             node.node.slots.keys.clear()
         checker.ended(view.op("read", 20, 40, outcome=MISS, **place))
         assert bool(view.violations) == fails
+
+
+def test_each_verdict_of_a_load_names_a_checker() -> None:
+    """`Cluster.fail` drops the verdict of a checker that does not judge the run, and so that of a misspelt one."""
+    sources = "".join(path.read_text() for path in (Path(__file__).parents[2] / "sim").rglob("*.py"))
+    named = set(re.findall(r'cluster\.(?:fail|leave_out)\(\s*"([^"]+)"', sources))
+    assert "liveness" in named
+    assert named <= {checker.name for checker in ALL}
