@@ -172,7 +172,8 @@ class Transaction:
 
     def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits."""
-        self._writes[self._slot(key)] = _Write(None)
+        self._writes[slot := self._slot(key)] = _Write(None)
+        self._origins.note_delete(slot, self._old_value(slot))
 
     def _put(self, slot: bytes, write: _Write) -> None:
         if write.ttl is not None or not write.keeps_ttl:
@@ -255,7 +256,7 @@ class Transaction:
                     "nothing was written, because the transaction did not wait for one of its calls: put `await` "
                     "before each get, get_many, ttl and incr, in an async function"
                 )
-            self._origins.check_moves((self._old_value(slot), write.data) for slot, write in self._writes.items())
+            self._origins.check_moves({slot: (self._old_value(slot), x.data) for slot, x in self._writes.items()})
             await self._commit()
         elif isinstance(error, Exception) and not isinstance(error, QuorumCacheError) and len(self._read) > 1:
             # A key that changed between two reads may have caused the error. If one did, raise a conflict instead.

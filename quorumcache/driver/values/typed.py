@@ -19,6 +19,7 @@ from quorumcache.driver.values.unknown_fields import (
     drop_former_names,
     extras_in,
     json_of,
+    sorted_json_of,
     tree_of,
     unknown_fields,
     would_erase,
@@ -99,13 +100,15 @@ class TypedSerializer:
         """Return `source` as the type would write it, or null if the type cannot read it."""
         return b"null" if (value := _read_or_none(self, source)) is None else self._encode(value)
 
-    def unknown_in(self, source: bytes) -> bytes:
-        """Return a text of the unknown fields in `source`, for comparisons. It is empty if there are none."""
+    def unknown_in(self, source: bytes) -> Unknown:
+        """Describe the unknown fields in `source`."""
         if (forms := self._forms_of(source)) is None:
-            return b""
+            return Unknown(b"", frozenset())
         self._drop_former_names(forms, are_all_probed=False)
-        fields = [(name, stored[name]) for stored, _, name in extras_in(forms.stored, forms.known)]
-        return json_of({"": fields}) if fields else b""
+        extras = extras_in(forms.stored, forms.known)
+        fields = [(name, stored[name]) for stored, _, name in extras]
+        nested = {id(known): known for _, known, _ in extras if known is not forms.known[""]}
+        return Unknown(json_of({"": fields}) if fields else b"", frozenset(map(sorted_json_of, nested.values())))
 
     def _forms_of(self, source: bytes) -> _Forms | None:
         """Return None if the type cannot read `source`, or would write the same bytes."""
@@ -151,6 +154,16 @@ class TypedSerializer:
                 raise
             return whole
         return marked(whole, short)
+
+
+class Unknown(NamedTuple):
+    """A `text` of a value's unknown fields, which is empty without any, and the nested objects that have some.
+
+    These `holders` are JSON as the type would write it.
+    """
+
+    text: bytes
+    holders: frozenset[bytes]
 
 
 class _Forms(NamedTuple):

@@ -41,6 +41,24 @@ def json_of(tree: dict[str, Any]) -> bytes:
     return msgspec.json.encode(tree[""])
 
 
+def sorted_json_of(part: Any) -> bytes:
+    """Return a part of a tree as JSON, in which equal parts have the same text."""
+    return msgspec.json.encode(part, order="sorted")
+
+
+def nested_objects_in(tree: dict[str, Any]) -> set[bytes]:
+    """Return the `sorted_json_of` each object inside a value, at any depth."""
+    found, left = set(), [tree[""]]
+    while left:
+        if type(part := left.pop()) is list:
+            left += part
+        elif type(part) is dict:
+            left += part.values()
+            if part is not tree[""]:
+                found.add(sorted_json_of(part))
+    return found
+
+
 def would_erase() -> InvalidValue:
     """Return the error for a change whose result has no certain place for an unknown field."""
     return InvalidValue(
@@ -73,7 +91,7 @@ def _changed_items(stored: list[Any], known: list[Any]) -> list[tuple[Any, Any]]
 
 
 def _texts_of(items: list[Any]) -> set[bytes]:
-    return {msgspec.json.encode(item, order="sorted") for item in items}
+    return set(map(sorted_json_of, items))
 
 
 def drop_former_names(extras: Sequence[Extra], is_ignored: Callable[[], bool]) -> None:

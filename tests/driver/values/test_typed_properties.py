@@ -233,8 +233,8 @@ async def test_a_transaction_examines_each_value_a_fixed_number_of_times(
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
     stored = {f"k{at}": {"name": f"n{at}", "balance": at} | ({"rank": at} if has_unknown else {}) for at in range(50)}
     await newer.set_many(stored)
-    looks, unknown_in = [], Origins._unknown_in
-    monkeypatch.setattr(Origins, "_unknown_in", lambda self, data: looks.append(data) or unknown_in(self, data))
+    looks, text_in = [], Origins._text_in
+    monkeypatch.setattr(Origins, "_text_in", lambda self, data: looks.append(data) or text_in(self, data))
     async with older.transaction() as t:
         for key, account in (await t.get_many(stored)).items():
             t.set(key, replace(account, balance=-1))
@@ -259,7 +259,7 @@ async def test_a_copy_that_moves_to_another_key_is_refused(client: Client, targe
         t.set("b", replace(await t.get("a"), name="ada2"))
         t.delete("a")
 
-    with pytest.raises(InvalidValue, match="first set its key to the original"):
+    with pytest.raises(InvalidValue, match=r"call t.set\(key, original\)"):
         await older.transact(rename)
     assert await newer.get("a") == ADA
 
@@ -272,7 +272,7 @@ async def test_a_copy_that_moves_is_refused_even_if_all_its_fields_have_changed(
         t.set("b", Account("ada2", (await t.get("a")).balance - 1))
         t.delete("a")
 
-    with pytest.raises(InvalidValue, match="deletes one value and creates another"):
+    with pytest.raises(InvalidValue, match="a copy of one that the transaction deletes"):
         await older.transact(rename)
     assert await newer.get_many(["a", "b"]) == {"a": ADA}
 
@@ -307,6 +307,34 @@ async def test_a_swap_of_nested_objects_with_unknown_fields_is_refused(client: C
         first.owner, second.owner = second.owner, first.owner
         with pytest.raises(InvalidValue, match="another key"):
             t.set("a", first)
+
+
+async def test_items_with_unknown_fields_do_not_join_another_keys_list(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", list[Old]))
+    await newer.set_many(carts := {"a": [NEW], "b": [NEW | {"n": 2}]})
+
+    async def merge(t: Any, more: list[Old] | None = None) -> None:
+        first, second = await t.get("a"), await t.get("b")
+        second += more or first
+        t.set("b", second)
+
+    with pytest.raises(InvalidValue, match="'b' has a nested object of another key"):
+        await older.transact(merge)
+    await older.transact(lambda t: merge(t, [Old(3)]))
+    assert await newer.get("b") == [*carts["b"], {"n": 3}]
+
+
+async def test_a_delete_before_a_set_makes_it_a_plain_write(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    await newer.set_many({"a": ADA, "b": ADA | {"name": "bob"}})
+    async with older.transaction() as t:
+        ada = (await t.get_many(["a", "b"]))["a"]
+        for key in "abc":
+            t.delete(key)
+        t.set("a", ada)
+        t.set("c", Account("carl", 1))
+    expected = {"a": {"name": "ada", "balance": 10}, "c": {"name": "carl", "balance": 1}}
+    assert await newer.get_many(["a", "b", "c"]) == expected
 
 
 def test_a_model_whose_serializer_needs_all_fields_is_stored_without_marks() -> None:
