@@ -15,6 +15,7 @@ from typing import Any, Final
 from quorumcache.client import Client
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, get_or_set, policy_of, read_cached
 from quorumcache.client.loaders.run import BlockingLoader
+from quorumcache.core.config import Configuration
 from quorumcache.errors import DeadlineExceeded
 from quorumcache.testing.behaviours import BEHAVIOURS
 from sim.product.world.agents import SimulatedAgent
@@ -95,7 +96,9 @@ _STORIES: Final[dict[str, Callable[[_Story], Awaitable[str]]]] = {
 
 async def run(stage: Stage) -> None:
     """Play each story in both kinds of namespace, with and without an agent."""
-    draw, cluster = stage.world.random("workload"), Cluster(stage)
+    # A lease lasts only while its reads are less than `max_skew` apart. Other workloads make that a few round trips.
+    cluster = Cluster(stage, has_real_times=True, max_skew_us=Configuration.max_skew_us)
+    draw = stage.world.random("workload")
     agent, other = SimulatedAgent(cluster, partial(stage.process, "agent")), cluster.client()
     await cluster.recovered()
     await asyncio.sleep(3)  # Nodes that have just started have floors in the future.

@@ -60,6 +60,7 @@ class Cluster:
         more: Sequence[NamespaceInfo] = (),
         slowness: int = 0,
         has_real_times: bool = False,
+        max_skew_us: int = CLOCK_SKEW_US,
         limits: NodeLimits | list[NodeLimits] | None = None,
     ) -> None:
         self.stage = stage
@@ -75,7 +76,7 @@ class Cluster:
             cluster_id=name,
             f=1,
             shards=_SHARDS,
-            max_skew_us=CLOCK_SKEW_US,
+            max_skew_us=max_skew_us,
             op_time_us=op_time_us,
             grace_us=op_time_us // 25,
             tls=False,
