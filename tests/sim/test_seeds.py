@@ -209,3 +209,8 @@ def test_a_writer_that_runs_out_of_time_does_not_read_past_an_undecided_mark() -
 @pytest.mark.thorough
 def test_an_outdated_hint_does_not_hold_back_the_tokens_of_short_watches() -> None:
     assert not sim.run(SimConfig(), 68002020).violations
+
+
+@pytest.mark.thorough
+def test_a_batch_whose_fields_all_wait_for_their_base_can_plan_its_wait() -> None:
+    assert not sim.run(SimConfig(), 172).violations

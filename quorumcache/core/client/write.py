@@ -216,7 +216,8 @@ class WriteBatch(Operation):
         if undecided and all(self._may_outbid(i, now_us) for i in undecided):
             straggler_wait.plan_optional(tally, m.Prepare, self._asked_us, grace_us)
         else:
-            straggler_wait.plan_after_refusal(tally, max(self._writes[i].deadline_us for i in asked))
+            end_us = max((self._writes[i].deadline_us for i in asked), default=now_us)
+            straggler_wait.plan_after_refusal(tally, end_us)
         return straggler_wait.runs_out(tally, now_us)
 
     def _may_outbid(self, i: int, now_us: int) -> bool:
