@@ -28,7 +28,7 @@ class _Ownership:
 
     def __init__(self, run: ActionRun, options: dict[str, Any]) -> None:
         self._run, self._is_background = run, options["background"]
-        self._timeout_s = options["timeout"] or math.inf
+        self._timeout_s = options["background_timeout"] or options["timeout"] or math.inf
         self._is_running = self._has_left = False
         #: The client's number of hidden errors at the moment when the loader failed.
         self._hidden_count: int | None = None
@@ -83,7 +83,7 @@ def _cached(run: ActionRun, loader: Callable[[], Awaitable[Any]], ending: str = 
 
 def _options(run: ActionRun, life: Life) -> dict[str, Any]:
     choice = run.draw.choice
-    return {
+    options: dict[str, Any] = {
         "eagerness": choice((0, 0, 1, 1e6)),
         "stale": choice((0, 0.5)) if life.ttl_s < math.inf else 0,
         "timeout": choice((None, None, 0.05, 0.2)),
@@ -94,6 +94,7 @@ def _options(run: ActionRun, life: Life) -> dict[str, Any]:
         "keep_none": run.flip(),
         "background": run.flip(0.4),
     }
+    return options | {"background_timeout": 1 if options["background"] and options["timeout"] == 0.2 else None}
 
 
 @ACTIONS.on(*VALUES, weight=3)

@@ -18,6 +18,8 @@ def collect(event, arguments):
         leave_to_parent(Copy())
         print("kept")
 
+if child := os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 sys.addaudithook(collect)
 leave_to_parent(Copy())
 """

@@ -24,6 +24,8 @@ from sim.product.workloads import ONLY_BY_NAME, PARTS_OF_WHOLE, WORKLOADS, workl
 HANDLES = (CounterHandle, SetHandle, MapHandle, SiblingsHandle)
 PUBLIC = (Client, Lock, NearCache, Transaction, Watch, CachedFunction, *HANDLES)
 SECOND = 1_000_000
+#: The methods that have a workload of their own.
+ELSEWHERE = {"outbox": ".workloads.outbox", "scope": ".workloads.scopes", "barrier": ".workloads.scopes"}
 
 
 def spy_on(owner: type, name: str, unused: set[str], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -38,7 +40,7 @@ def spy_on(owner: type, name: str, unused: set[str], monkeypatch: pytest.MonkeyP
 
     @functools.wraps(method)
     def spy(*args: Any, **kwargs: Any) -> Any:
-        if (".workloads.outbox" if name == "outbox" else ".whole") in sys._getframe(1).f_globals["__name__"]:
+        if ELSEWHERE.get(name, ".whole") in sys._getframe(1).f_globals["__name__"]:
             given = signature.bind(*args, **kwargs).arguments
             unused.difference_update(f"{title}({x})" for x in given if given[x] is not signature.parameters[x].default)
         return method(*args, **kwargs)
@@ -64,6 +66,7 @@ def test_seeds_use_each_public_method_and_give_each_option_another_value(monkeyp
 
     monkeypatch.setattr(Users, "tour", long_tour)
     assert not run_seed(127, "outbox").violations
+    assert not run_seed(127, "scopes").violations
     for seed in range(80):
         workload = "workers" if seed % 4 == 3 else "whole"
         result = run_seed(seed, workload, long_chance=0, node_fault_s=0, admin_command="nothing")
