@@ -67,5 +67,6 @@ async def test_a_lying_a_slow_and_a_dead_node(browser: webdriver.Chrome, tmp_pat
         finally:
             process.terminate()
             _, errors = await process.communicate()
-        assert (process.returncode, errors) == (0, b"")
+        assert process.returncode == 0
+        assert [b"INFO the dashboard has stopped" in line for line in errors.splitlines()] == [True], errors
         await shows("stale", "The dashboard does not answer")

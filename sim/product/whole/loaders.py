@@ -119,6 +119,9 @@ async def load(run: ActionRun) -> None:
             kept = FOR_EVER if life is FOR_EVER else Life(Span(run.now_us, run.now_us), life.ttl_s, options["stale"])
             step = put(run, key, content, kept)
             step.span.start_us, step.is_leased = running.start_us, True
+        elif options["eagerness"] or options["stale"]:  # A refresh that finds nothing removes the old value.
+            step = put(run, key, MISSING)
+            step.span.start_us, step.is_leased = running.start_us, True
         return content
 
     with suppress(_SourceFailed), ownership.calling():
