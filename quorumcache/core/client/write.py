@@ -215,9 +215,10 @@ class WriteBatch(Operation):
         undecided = [i for i in asked if tally.result_for(self._granted(i)) == PENDING]
         if undecided and all(self._may_outbid(i, now_us) for i in undecided):
             straggler_wait.plan_optional(tally, m.Prepare, self._asked_us, grace_us)
+        elif not asked or any(self._writes[i].metadata or self._writes[i].begins for i in asked):
+            straggler_wait.plan_needed(tally, grace_us)  # The rivals of a field often need several attempts.
         else:
-            end_us = max((self._writes[i].deadline_us for i in asked), default=now_us)
-            straggler_wait.plan_after_refusal(tally, end_us)
+            straggler_wait.plan_after_refusal(tally, max(self._writes[i].deadline_us for i in asked))
         return straggler_wait.runs_out(tally, now_us)
 
     def _may_outbid(self, i: int, now_us: int) -> bool:
