@@ -10,6 +10,7 @@ from quorumcache.core.model import Entry, slot_of, slot_parts
 from sim.checkers.base import describe
 from sim.scripts.catalogue import script
 from sim.scripts.director import LANE, Director
+from sim.world.clients import ClientProcess
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 
@@ -27,6 +28,11 @@ def _succeeds(director: Director, op: Op) -> Iterator[int]:
 def _end_roles(director: Director) -> None:
     for liar in director.liars:
         liar.role = None
+
+
+def _name_of(director: Director, client: ClientProcess) -> str:
+    assert client.key is not None
+    return next(each.name for each in director.cluster.configuration.writers if each.key == client.key.public)
 
 
 def _outlive_a_creation(director: Director, holders: Sequence[NodeProcess]) -> Iterator[int]:
@@ -150,6 +156,28 @@ def deletion_at_one_node(director: Director) -> Iterator[int]:
     yield from _succeeds(director, director.start_keyed(director.reader, "put 2"))
 
 
+@script("map", epochs=True, keeps_state=True, shards=1, max_skew_ms=20)
+def deletion_by_former_writer(director: Director) -> Iterator[int]:
+    """A deletion reaches one node, and its writer is retired. The other nodes have to take it from that one."""
+    cluster, holder, writer, former = director.cluster, director.forgetful, director.writer, director.reader
+    peers = [node for node in cluster.nodes if node is not holder]
+    if not _has_no_other_faults(director):  # Checkers of other runs do not expect a script to retire a client.
+        return
+    _end_roles(director)
+    yield from director.ended(director.start_keyed(writer, "put 1"))
+    director.hold(m.Commit, [former], cluster.nodes)
+    director.hold(m.Outline, peers, [holder], m.Report)
+    yield from director.ended(director.start_keyed(former, "drop"))
+    director.release([former], [holder])
+    yield director.op_time_us
+    director.order(amend.retire_writer(cluster.configuration, _name_of(director, former)), holder)
+    yield 3 * director.op_time_us
+    director.cut(director.liars, [writer, *cluster.nodes])
+    director.release(peers, [holder])
+    yield 8 * director.op_time_us
+    yield from _succeeds(director, director.start_keyed(writer, "put 2"))
+
+
 @script("map", keeps_state=True, shards=1, max_skew_ms=20, weight=3)
 def deletion_at_absent_nodes(director: Director) -> Iterator[int]:
     """Correct nodes return with a failed deletion. The key was written since, so they have to take it again."""
@@ -192,8 +220,7 @@ def _revoke_while_behind(director: Director, *, is_exact: bool) -> Iterator[int]
         yield from director.ended(revoked.start_exact("set", slot, phase="faults", lane=LANE, ttl_us=0))
     else:
         yield from director.ended(director.start(revoked, "write"))
-    assert revoked.key is not None
-    name = next(each.name for each in cluster.configuration.writers if each.key == revoked.key.public)
+    name = _name_of(director, revoked)
     director.order(amend.revoke_writer(cluster.configuration, name, for_old_versions=True), director.forgetful)
     yield 3 * director.op_time_us
     for node in director.behind:
