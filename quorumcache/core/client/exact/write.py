@@ -596,7 +596,8 @@ class ExactWrite(Operation):
         """Choose the next step after a ballot that failed."""
         q = self._context.configuration.q
         assert self._mine is not None
-        blocker, self._silent = self._obstacles.blocker, self._tally.silent() if self._may_get_signatures() else []
+        self._silent = self._tally.silent() if self._may_get_signatures() else []
+        blocker = self._obstacles.blocker
         if (
             blocker is not None
             and self._replaced
