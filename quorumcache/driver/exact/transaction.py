@@ -126,8 +126,11 @@ class Transaction:
         for slot in slots.values():
             if slot not in self._writes and is_long_string(self._read[slot].value or b""):
                 self._read[slot] = await self._whole(slot, self._read[slot])
-        stored = ((key, self._stored(slot)) for key, slot in slots.items())
-        return values_of(((key, data) for key, data in stored if data is not None), self._value_of)
+        stored = {key: data for key, slot in slots.items() if (data := self._stored(slot)) is not None}
+        values = values_of(stored.items(), self._operations.value_of)
+        for key, value in values.items():
+            self._origins.note(slots[key], value, stored[key])
+        return values
 
     @_must_be_awaited
     async def ttl(self, key: Key) -> float | None:
@@ -173,7 +176,7 @@ class Transaction:
     def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits."""
         self._writes[slot := self._slot(key)] = _Write(None)
-        self._origins.note_delete(slot, self._old_value(slot))
+        self._origins.note_delete(slot)
 
     def _put(self, slot: bytes, write: _Write) -> None:
         if write.ttl is not None or not write.keeps_ttl:
@@ -190,11 +193,6 @@ class Transaction:
                 await self._retries.before_reading(unread)
             with self._going_on():
                 self._read = await read_versions(self._operations, unread) | self._read
-
-    def _value_of(self, stored: bytes) -> Any:
-        value = self._operations.value_of(stored)
-        self._origins.note(value, stored)
-        return value
 
     def _old_value(self, slot: bytes) -> bytes | None:
         return self._read[slot].value if slot in self._read else None

@@ -1,25 +1,51 @@
 """Keeps a transaction from giving one record the unknown fields of another, or from dropping them in a move.
 
-An object that `get` has returned keeps its fields under any key. A copy does not know its original, so it takes the
-fields of the value that it overwrites. A value is refused if its content shows that it stems from elsewhere.
+An object that `get` has returned keeps its fields under any key. All other objects take the fields that are stored in
+their place. So a value is refused if one of these was read under another key, or has content from there.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any, Final
+from functools import cached_property
+from typing import Any, Final, NamedTuple
 
 from quorumcache.core.model import slot_parts
 from quorumcache.driver.values.envelope import present
+from quorumcache.driver.values.sameness import records_in
 from quorumcache.driver.values.serializers import Serializer
 from quorumcache.driver.values.typed import TypedSerializer, Unknown
-from quorumcache.driver.values.unknown_fields import nested_objects_in, sorted_json_of, tree_of
+from quorumcache.driver.values.unknown_fields import FieldSets, fields_in
 from quorumcache.errors import InvalidValue
 
-#: The name of a known field, and its content as JSON.
-_Field = tuple[str, bytes]
 _NAME_ORIGINAL: Final = "If the value is a copy, call t.set(key, original) before t.set(key, copy)"
+
+
+class _Stored:
+    """A serialized value. It is examined at most once, and only on demand."""
+
+    def __init__(self, typed: TypedSerializer, data: bytes) -> None:
+        self._typed = typed
+        self.data = data
+
+    @cached_property
+    def unknown(self) -> Unknown:
+        return self._typed.unknown_in(self.data)
+
+    @cached_property
+    def known(self) -> FieldSets:
+        return fields_in(self._typed.known_in(self.data))
+
+
+class _Read(NamedTuple):
+    """A value that `get` has returned. It holds its objects, so that their ids stay in use."""
+
+    value: Any
+    stored: _Stored
+    #: The slot in which the transaction first found the record.
+    home: bytes
+    records: dict[int, Any]
 
 
 class Origins:
@@ -27,92 +53,93 @@ class Origins:
 
     def __init__(self, serializer: Serializer) -> None:
         self._typed = serializer if isinstance(serializer, TypedSerializer) else None
-        #: The id of an object -> the object, which keeps that id in use, and its serialized form.
-        self._objects: dict[int, tuple[Any, bytes]] = {}
-        #: The slots that were set to one of these objects. A later copy in such a slot stems from that object.
-        self._assigned: set[bytes] = set()
-        #: A slot that was deleted -> the serialized value that was read there. Its next write is a plain one.
-        self._deleted: dict[bytes, bytes | None] = {}
-        self._unknown: dict[bytes, Unknown] = {}
-        #: Each value that was read waits in the first list for the two sets, and then in the second for `_beside`.
-        self._unexamined: list[bytes] = []
-        self._unindexed: list[bytes] = []
-        #: The `Unknown.text` and `Unknown.holders` of the values that were read.
-        self._texts: set[bytes] = set()
-        self._holders: set[bytes] = set()
-        #: A known field -> the texts of the unknown fields that were read beside it.
-        self._beside: dict[_Field, set[bytes]] = {}
+        #: The id of a value -> its read.
+        self._reads: dict[int, _Read] = {}
+        #: A slot that was set to one of these values -> its home. A later copy in that slot stems from that value.
+        self._homes: dict[bytes, bytes] = {}
+        #: The slots that were deleted. Their next write is a plain one.
+        self._deleted: set[bytes] = set()
+        #: Whether any of the values has unknown fields. None until a check needs to know.
+        self._has_unknown: bool | None = None
 
-    def note(self, value: Any, stored: bytes) -> None:
+    def note(self, slot: bytes, value: Any, stored: bytes) -> None:
         """Record that `value` was read from the bytes `stored`."""
         if self._typed is not None and (data := present(stored).data):
-            self._objects[id(value)] = value, data
-            self._unexamined.append(data)
+            home = self._homes.get(slot, slot)
+            self._reads[id(value)] = _Read(value, _Stored(self._typed, data), home, records_in(value))
+            self._has_unknown = None
 
-    def note_delete(self, slot: bytes, read: bytes | None) -> None:
-        """Record the deletion of a slot, in which the transaction has `read` these bytes."""
-        if self._typed is not None:
-            self._deleted[slot] = read and present(read).data
+    def note_delete(self, slot: bytes) -> None:
+        """Record the deletion of a slot."""
+        self._deleted.add(slot)
+        self._homes.pop(slot, None)
 
     def source_of(self, slot: bytes, value: Any, replaced: bytes | None) -> bytes | None:
         """Return the serialized value whose unknown fields `value` keeps, if it takes the place of `replaced`.
 
-        Raises InvalidValue if `value` has content of another key's value, whose unknown fields would not follow.
+        Raises InvalidValue if `value` has a part of another key's value, whose unknown fields would not follow.
         """
-        origin = self._objects.get(id(value))
-        is_plain_write = origin is not None and origin[1] == self._deleted.get(slot)
-        source = replaced if origin is None or is_plain_write else origin[1]
-        if source and any(data != source for _, data in self._objects.values()):
-            self._check(slot, value, source, is_copy=origin is None and slot not in self._assigned)
-        if origin is not None:
-            self._assigned.add(slot)
-        return source
+        if (read := self._reads.get(id(value))) is None:
+            if self._typed is not None and replaced:
+                source = _Stored(self._typed, replaced)
+                self._check(slot, value, source, self._homes.get(slot, slot), is_guess=slot not in self._homes)
+            return replaced
+        is_plain_write = read.home == slot and slot in self._deleted
+        if not is_plain_write:
+            self._check(slot, value, read.stored, read.home, is_guess=False)
+        self._homes[slot] = read.home
+        return None if is_plain_write else read.stored.data
 
     def check_moves(self, changes: Mapping[bytes, tuple[bytes | None, bytes | None]]) -> None:
-        """Raise InvalidValue if unknown fields go with a deleted key, while a new object gets a new key.
+        """Raise InvalidValue if unknown fields get lost, while a value without any gets a new key.
 
         Each slot has its stored bytes before and after the commit. None is a missing or unread value.
         """
-        if not self._objects:
+        rewritten = {slot for slot, (_, new) in changes.items() if new and slot in self._deleted}
+        created = [slot for slot, (old, new) in changes.items() if new and not old and slot not in rewritten]
+        if not self._reads or not created:
             return
-        pairs = {slot: (old and present(old).data, new and present(new).data) for slot, (old, new) in changes.items()}
-        deleted = {self._text_in(old) for old, new in pairs.values() if old and new is None} - {b""}
-        created = ((slot, new) for slot, (old, new) in pairs.items() if new and not old and slot not in self._deleted)
-        if deleted and (bare := [slot for slot, new in created if not self._text_in(new)]):
-            lost = Counter(self._text_in(old) for old, _ in pairs.values() if old)
-            lost.subtract(self._text_in(new) for _, new in pairs.values() if new)
-            if any(lost[fields] > 0 for fields in deleted):
-                advice = f"{_NAME_ORIGINAL}. If it is a new record, call t.delete(key) before t.set"
-                raise _refusal(bare[0], "may be a copy of one that the transaction deletes", advice)
+        before = Counter(x for slot, (old, _) in changes.items() if slot not in rewritten for x in self._unknown(old))
+        if before and before - Counter(x for _, new in changes.values() for x in self._unknown(new)):
+            for slot in created:
+                if not self._unknown(changes[slot][1]):
+                    advice = f"{_NAME_ORIGINAL}. If it is a new record, call t.delete(key) before t.set"
+                    raise _refusal(slot, "may be a copy of one that the transaction removes", advice)
 
-    def _check(self, slot: bytes, value: Any, source: bytes, *, is_copy: bool) -> None:
+    def _check(self, slot: bytes, value: Any, source: _Stored, home: bytes, *, is_guess: bool) -> None:
+        """Compare `value`, which stems from the record `home`, with all other records."""
         assert self._typed is not None
-        while self._unexamined:
-            self._unindexed.append(data := self._unexamined.pop())
-            self._texts.add(self._text_in(data))
-            self._holders |= self._unknown[data].holders
-        own = {self._text_in(source)}
-        is_doubtful_copy = is_copy and not self._texts <= own
-        if not (self._holders or is_doubtful_copy):
+        reads = self._reads.values()
+        if all(read.home == home for read in reads):
             return
-        new, old = tree_of(self._typed.dumps(value)), tree_of(self._typed.known_in(source))
-        if not self._holders.isdisjoint(nested_objects_in(new) - nested_objects_in(old)):
+        if self._has_unknown is None:
+            self._has_unknown = any(read.stored.unknown.fields for read in reads)
+        if not (self._has_unknown or source.unknown.fields):
+            return
+        new, others = fields_in(self._typed.dumps(value)), [read for read in reads if read.home != home]
+        gained = FieldSets(new.top - source.known.top, new.nested - source.known.nested)
+        strangers = set(records_in(value)).difference([id(value)], *(x.records for x in reads if x.home == home))
+        if strangers and any(_lends_nested_object(other, source, strangers, gained) for other in others):
             advice = "Let the release that knows the fields make the change"
             raise _refusal(slot, "has a nested object of another key", advice)
-        if is_doubtful_copy:
-            while self._unindexed:
-                for field in _fields_in(tree_of(self._typed.known_in(data := self._unindexed.pop()))):
-                    self._beside.setdefault(field, set()).add(self._text_in(data))
-            for field in sorted(_fields_in(new) - _fields_in(old)):
-                if not self._beside.get(field, own) <= own:
-                    part = f"the field {field[0][:80]!r}" if field[0] else "the content"
+        if is_guess:
+            for other in others:
+                if other.stored.unknown != source.unknown and (taken := gained.top & other.stored.known.top):
+                    part = f"the field {name[:80]!r}" if (name := min(taken)[0]) else "the content"
                     raise _refusal(slot, f"has {part} of another key", _NAME_ORIGINAL)
 
-    def _text_in(self, data: bytes) -> bytes:
+    def _unknown(self, stored: bytes | None) -> tuple[bytes, ...]:
         assert self._typed is not None
-        if data not in self._unknown:
-            self._unknown[data] = self._typed.unknown_in(data)
-        return self._unknown[data].text
+        return self._typed.unknown_in(data).fields if stored and (data := present(stored).data) else ()
+
+
+def _lends_nested_object(other: _Read, source: _Stored, strangers: set[int], gained: FieldSets) -> bool:
+    """Return whether one of the nested objects `strangers` stems from `other`, and unknown fields could go astray."""
+    if id(other.value) in strangers and other.stored.unknown.fields:
+        return True
+    if not (source.unknown.are_nested or other.stored.unknown.are_nested):
+        return False
+    return not (other.records.keys().isdisjoint(strangers) and gained.nested.isdisjoint(other.stored.known.nested))
 
 
 def _refusal(slot: bytes, reason: str, advice: str) -> InvalidValue:
@@ -121,8 +148,3 @@ def _refusal(slot: bytes, reason: str, advice: str) -> InvalidValue:
         f"nothing was written, because the value for {key[:80]!r} {reason}. That could lose or misplace fields that "
         f"this program's type lacks. {advice}"
     )
-
-
-def _fields_in(tree: dict[str, Any]) -> set[_Field]:
-    fields = tree[""] if isinstance(tree[""], dict) else tree
-    return {(name, sorted_json_of(content)) for name, content in fields.items()}

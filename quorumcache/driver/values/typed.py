@@ -103,12 +103,11 @@ class TypedSerializer:
     def unknown_in(self, source: bytes) -> Unknown:
         """Describe the unknown fields in `source`."""
         if (forms := self._forms_of(source)) is None:
-            return Unknown(b"", frozenset())
+            return Unknown((), are_nested=False)
         self._drop_former_names(forms, are_all_probed=False)
         extras = extras_in(forms.stored, forms.known)
-        fields = [(name, stored[name]) for stored, _, name in extras]
-        nested = {id(known): known for _, known, _ in extras if known is not forms.known[""]}
-        return Unknown(json_of({"": fields}) if fields else b"", frozenset(map(sorted_json_of, nested.values())))
+        fields = sorted(sorted_json_of([name, stored[name]]) for stored, _, name in extras)
+        return Unknown(tuple(fields), are_nested=any(known is not forms.known[""] for _, known, _ in extras))
 
     def _forms_of(self, source: bytes) -> _Forms | None:
         """Return None if the type cannot read `source`, or would write the same bytes."""
@@ -157,13 +156,10 @@ class TypedSerializer:
 
 
 class Unknown(NamedTuple):
-    """A `text` of a value's unknown fields, which is empty without any, and the nested objects that have some.
+    """The unknown fields of a value as JSON, and whether an object inside the value has some of them."""
 
-    These `holders` are JSON as the type would write it.
-    """
-
-    text: bytes
-    holders: frozenset[bytes]
+    fields: tuple[bytes, ...]
+    are_nested: bool
 
 
 class _Forms(NamedTuple):

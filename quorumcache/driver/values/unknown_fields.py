@@ -21,6 +21,15 @@ _PROBE: Final[dict[str, Any]] = {"\0": []}
 _parse: Final = json.JSONDecoder(parse_float=msgspec.Raw, parse_constant=msgspec.Raw).decode
 #: The fields to keep: (id of an object in the new value, name) -> (that object, content).
 Found = dict[tuple[int, str], tuple[dict[str, Any], Any]]
+#: The name of a field, and its content as JSON.
+Field = tuple[str, bytes]
+
+
+class FieldSets(NamedTuple):
+    """The fields of a value itself, and those of the objects inside it at any depth."""
+
+    top: set[Field]
+    nested: set[Field]
 
 
 class Extra(NamedTuple):
@@ -46,17 +55,22 @@ def sorted_json_of(part: Any) -> bytes:
     return msgspec.json.encode(part, order="sorted")
 
 
-def nested_objects_in(tree: dict[str, Any]) -> set[bytes]:
-    """Return the `sorted_json_of` each object inside a value, at any depth."""
-    found, left = set(), [tree[""]]
+def fields_in(data: bytes) -> FieldSets:
+    """Return the fields of a JSON value. A value that is no object is one field without a name."""
+    tree = tree_of(data)
+    top = tree[""] if type(tree[""]) is dict else tree
+    nested, left = set[Field](), list(top.values())
     while left:
         if type(part := left.pop()) is list:
             left += part
         elif type(part) is dict:
             left += part.values()
-            if part is not tree[""]:
-                found.add(sorted_json_of(part))
-    return found
+            nested |= _fields_of(part)
+    return FieldSets(_fields_of(top), nested)
+
+
+def _fields_of(record: dict[str, Any]) -> set[Field]:
+    return {(name, sorted_json_of(content)) for name, content in record.items()}
 
 
 def would_erase() -> InvalidValue:

@@ -19,8 +19,8 @@ from hypothesis import strategies as st
 from typing_extensions import TypedDict
 
 from quorumcache import Client, InvalidValue, Misuse
-from quorumcache.driver.values.origins import Origins
 from quorumcache.driver.values.serializers import serializer_of
+from quorumcache.driver.values.typed import TypedSerializer
 
 Level = IntEnum("Level", "LOW HIGH")
 REPEATED = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
@@ -233,8 +233,8 @@ async def test_a_transaction_examines_each_value_a_fixed_number_of_times(
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
     stored = {f"k{at}": {"name": f"n{at}", "balance": at} | ({"rank": at} if has_unknown else {}) for at in range(50)}
     await newer.set_many(stored)
-    looks, text_in = [], Origins._text_in
-    monkeypatch.setattr(Origins, "_text_in", lambda self, data: looks.append(data) or text_in(self, data))
+    looks, loads = [], TypedSerializer.loads
+    monkeypatch.setattr(TypedSerializer, "loads", lambda self, data: looks.append(data) or loads(self, data))
     async with older.transaction() as t:
         for key, account in (await t.get_many(stored)).items():
             t.set(key, replace(account, balance=-1))
@@ -272,7 +272,7 @@ async def test_a_copy_that_moves_is_refused_even_if_all_its_fields_have_changed(
         t.set("b", Account("ada2", (await t.get("a")).balance - 1))
         t.delete("a")
 
-    with pytest.raises(InvalidValue, match="a copy of one that the transaction deletes"):
+    with pytest.raises(InvalidValue, match="a copy of one that the transaction removes"):
         await older.transact(rename)
     assert await newer.get_many(["a", "b"]) == {"a": ADA}
 
@@ -307,6 +307,84 @@ async def test_a_swap_of_nested_objects_with_unknown_fields_is_refused(client: C
         first.owner, second.owner = second.owner, first.owner
         with pytest.raises(InvalidValue, match="another key"):
             t.set("a", first)
+
+
+@dataclass
+class Ride:
+    driver: Booking
+
+
+RIDES = {
+    "a": {"driver": {"guest": 7, "row": "front", "seat": "left", "paid": True}},
+    "b": {"driver": {"guest": 8, "row": "back", "seat": "right", "paid": False}},
+}
+
+
+async def test_a_nested_object_that_is_changed_in_every_field_and_moved_is_refused(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Car))
+    await newer.set_many(cars := {"a": {"owner": NEW}, "b": {"owner": {"n": 2, "blocked": False}}})
+
+    async def take_over(t: Any) -> None:
+        first, second = await t.get("a"), await t.get("b")
+        first.owner = second.owner
+        first.owner.n += 10
+        t.set("a", first)
+
+    with pytest.raises(InvalidValue, match="'a' has a nested object of another key"):
+        await older.transact(take_over)
+    assert await newer.get_many(cars) == cars
+
+
+@pytest.mark.parametrize("source", ["a", "b"])
+async def test_a_changed_copy_of_a_nested_object_stays_under_its_key(client: Client, source: str) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Ride))
+    await newer.set_many(RIDES)
+    with nullcontext() if source == "a" else pytest.raises(InvalidValue, match="a nested object of another key"):
+        async with older.transaction() as t:
+            rides = await t.get_many(RIDES)
+            t.set("a", Ride(replace(rides[source].driver, seat="middle")))
+    assert await newer.get("a") == {"driver": RIDES["a"]["driver"] | ({"seat": "middle"} if source == "a" else {})}
+
+
+async def test_nested_objects_that_stay_in_place_may_trade_their_contents(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Car))
+    await newer.set_many({"a": {"owner": NEW}, "b": {"owner": {"n": 2, "blocked": False}}})
+    for change in (1, -1, 1):
+        async with older.transaction() as t:
+            first, second = await t.get("a"), await t.get("b")
+            first.owner.n += change
+            second.owner.n -= change
+            t.set("a", first)
+            t.set("b", second)
+            t.set("a", await t.get("a"))
+    assert await newer.get_many(["a", "b"]) == {
+        "a": {"owner": NEW | {"n": 2}},
+        "b": {"owner": {"n": 1, "blocked": False}},
+    }
+
+
+async def test_items_do_not_lose_their_unknown_fields_on_the_way_to_a_new_key(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", list[Old]))
+    await newer.set("cart", [NEW])
+
+    async def order(t: Any) -> None:
+        t.set("order", [Old(item.n + 1) for item in await t.get("cart")])
+        t.set("cart", [])
+
+    with pytest.raises(InvalidValue, match="'order' may be a copy"):
+        await older.transact(order)
+    assert await newer.get_many(["cart", "order"]) == {"cart": [NEW]}
+
+
+async def test_a_plain_write_keeps_nothing_of_a_record_that_was_set_before_it(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    await newer.set_many({"a": ADA, "b": {"name": "bob", "balance": 0, "vip": False}})
+    async with older.transaction() as t:
+        ada, bob = await t.get("a"), await t.get("b")
+        t.delete("a")
+        t.set("a", bob)
+        t.set("a", ada)
+    assert await newer.get("a") == {"name": "ada", "balance": 10}
 
 
 async def test_items_with_unknown_fields_do_not_join_another_keys_list(client: Client) -> None:
