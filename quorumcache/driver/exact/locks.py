@@ -44,7 +44,7 @@ from quorumcache.errors import (
     Unavailable,
 )
 
-#: A lock is renewed after a third of its remaining time, but not sooner than `_RENEW_S_MIN`.
+#: A lock is renewed after a third of its remaining time or `ttl`, but not sooner than `_RENEW_S_MIN`.
 _RENEW_PART: Final = 3
 _RENEW_S_MIN: Final = 0.05
 _HOLDER_BYTES: Final = 16
@@ -70,6 +70,8 @@ class Hold:
         self.data = escape(os.urandom(_HOLDER_BYTES))
         self.token = 0
         self.expires_at_us = 0
+        #: The earliest expiry that each extension or renewal under way can give the lock.
+        self.pending_ends_us: list[int] = []
         #: The event loop in which `acquire` runs, until it ends.
         self.acquiring_in: asyncio.AbstractEventLoop | None = None
         #: Whether `acquire` has got as far as an attempt.
@@ -92,8 +94,9 @@ class Hold:
         return self.acquiring_in is not None and not self.acquiring_in.is_closed()
 
     def confirm(self, header: bytes) -> None:
-        """Note that the nodes have stored the lock with `header`."""
-        self.expires_at_us, self.token = header_expires_at(header), stamp_time(header_stamp(header))
+        """Note that the nodes have stored the lock with `header`. A change under way may still shorten it."""
+        self.expires_at_us = min([header_expires_at(header), *self.pending_ends_us])
+        self.token = stamp_time(header_stamp(header))
 
     def end(self) -> None:
         """Give the lock up as far as this process is concerned, so that it is not renewed. Any thread may call this."""
@@ -177,7 +180,8 @@ class Lock:
     def extend(self, ttl: Duration | None = None) -> Coroutine[Any, Any, int]:
         """Hold the lock for `ttl` from now on, and return the new token.
 
-        The default is the lock's original `ttl`. Raises LockLost if the lock is no longer held.
+        The default is the lock's original `ttl`. A renewal never shortens that time. Raises LockLost if the lock is no
+        longer held.
         """
         return self._extend(self._hold_of(_task(), is_told=True), ttl)
 
@@ -365,9 +369,9 @@ class Lock:
     async def _keep(self, hold: Hold) -> None:
         """Extend the lock until it is released, or lost."""
         while True:
-            await asyncio.sleep(max(self._left_s(hold) / _RENEW_PART, _RENEW_S_MIN))
+            await asyncio.sleep(max(min(self._left_s(hold), self._ttl) / _RENEW_PART, _RENEW_S_MIN))
             try:
-                await self._prolong(hold, self._ttl)
+                await self._prolong(hold, self._ttl, is_renewal=True)
             except (Unavailable, OutcomeUnknown):
                 continue  # If the lock expires meanwhile, the next attempt raises LockLost.
             except QuorumCacheError:
@@ -380,16 +384,23 @@ class Lock:
             hold.is_taken = False  # The caller gets LockLost here, so the `with` statement need not raise it again.
             raise
 
-    async def _prolong(self, hold: Hold, ttl_s: float) -> int:
+    async def _prolong(self, hold: Hold, ttl_s: float, *, is_renewal: bool = False) -> int:
         operations = self._operations
         if hold.token or hold.is_unknown:
             life_us = operations.lifetime_us(ttl_s)
             await operations.open()
+            end_us = operations.cluster_us() + life_us
+            if is_renewal and (hold.pending_ends_us or hold.expires_at_us > end_us):
+                return hold.token  # It would take back time that the holder has asked for.
             # Until the outcome is known, assume that the lock ends at the old or the new expiry, whichever comes first.
-            hold.expires_at_us = min(hold.expires_at_us, operations.cluster_us() + life_us)
+            hold.expires_at_us = min(hold.expires_at_us, end_us)
             change = PutIfOwn(hold.data, Lifetime(life_us), or_free=False)
-            with unrefused():
-                outcome = await operations.compare_and_set(operations.exact_slot(self._key), change)
+            hold.pending_ends_us.append(end_us)
+            try:
+                with unrefused():
+                    outcome = await operations.compare_and_set(operations.exact_slot(self._key), change)
+            finally:
+                hold.pending_ends_us.remove(end_us)
             if isinstance(outcome, Failed):
                 raise error_of(outcome)
             if isinstance(outcome, Decided) and (hold.token or hold.is_unknown):
