@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 from weakref import WeakSet
 
 from quorumcache.core.client.exact.draft import Creating
-from quorumcache.core.client.expiry import Lifetime
+from quorumcache.core.client.expiry import Expiry, Lifetime
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Unchanged
 from quorumcache.core.messages.turns import FOR_VACANCY
 from quorumcache.core.model import SALT_BYTES, header_expires_at, header_stamp, stamp_time
@@ -324,7 +324,7 @@ class Lock:
                     hold.is_taken, hold.is_unknown = True, False
                     operations.connection.locks[slot] = self
                     if self._renew:
-                        hold.renewal = asyncio.create_task(self._keep(hold), name="renewing a lock")
+                        self._plan_renewals(hold)
                     return hold.token
                 # The attempt took so long that the lock may have expired already.
             elif isinstance(outcome, Unchanged):
@@ -366,6 +366,11 @@ class Lock:
         if renewal is not None and not renewal.get_loop().is_closed():
             renewal.cancel()
 
+    def _plan_renewals(self, hold: Hold) -> None:
+        if hold.renewal is not None:
+            hold.renewal.cancel()
+        hold.renewal = asyncio.create_task(self._keep(hold), name="renewing a lock")
+
     async def _keep(self, hold: Hold) -> None:
         """Extend the lock until it is released, or lost."""
         while True:
@@ -379,22 +384,28 @@ class Lock:
 
     async def _extend(self, hold: Hold, ttl: Duration | None) -> int:
         try:
-            return await self._prolong(hold, self._ttl if ttl is None else _lock_s(ttl))
+            token = await self._prolong(hold, self._ttl if ttl is None else _lock_s(ttl))
         except LockLost:
             hold.is_taken = False  # The caller gets LockLost here, so the `with` statement need not raise it again.
             raise
+        if hold.renewal is not None:
+            self._plan_renewals(hold)  # The lock may now end before the renewal that was planned.
+        return token
 
     async def _prolong(self, hold: Hold, ttl_s: float, *, is_renewal: bool = False) -> int:
         operations = self._operations
         if hold.token or hold.is_unknown:
             life_us = operations.lifetime_us(ttl_s)
             await operations.open()
+            if is_renewal and hold.pending_ends_us:
+                return hold.token  # It would follow the holder's extension, and undo it.
             end_us = operations.cluster_us() + life_us
-            if is_renewal and (hold.pending_ends_us or hold.expires_at_us > end_us):
-                return hold.token  # It would take back time that the holder has asked for.
+            expiry: Expiry = Lifetime(life_us)
+            if is_renewal and hold.expires_at_us > end_us:
+                expiry = end_us = hold.expires_at_us  # The write still notices a deleted key.
             # Until the outcome is known, assume that the lock ends at the old or the new expiry, whichever comes first.
             hold.expires_at_us = min(hold.expires_at_us, end_us)
-            change = PutIfOwn(hold.data, Lifetime(life_us), or_free=False)
+            change = PutIfOwn(hold.data, expiry, or_free=False)
             hold.pending_ends_us.append(end_us)
             try:
                 with unrefused():

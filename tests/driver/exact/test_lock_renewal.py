@@ -41,12 +41,23 @@ def test_a_renewal_does_not_undo_an_extension_that_it_meets(early_ms: float) -> 
     play(program)
 
 
-def test_renewals_go_on_if_the_holder_takes_back_an_extension() -> None:
+def test_a_renewal_notices_that_an_extended_lock_was_deleted() -> None:
+    async def program(client, other):
+        lock = client.lock("job", TTL_S, renew=True)
+        await lock.acquire()
+        await lock.extend(60)
+        await other.delete("job")
+        assert await lock.wait_lost(TTL_S)
+
+    play(program)
+
+
+@pytest.mark.parametrize("shorter_s", [None, TTL_S / 4])
+def test_renewals_go_on_if_the_holder_takes_back_an_extension(shorter_s: float | None) -> None:
     async def program(client, other):
         async with client.lock("job", TTL_S, renew=True) as lock:
             await lock.extend(600)
-            await asyncio.sleep(10)
-            await lock.extend()
+            await lock.extend(shorter_s)
             await asyncio.sleep(10)
             assert min(lock.left, await other.ttl("job")) > 0
 
