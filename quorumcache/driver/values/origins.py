@@ -1,7 +1,7 @@
 """Keeps a transaction from giving one record the unknown fields of another, or from dropping them in a move.
 
 An object that `get` has returned keeps its fields under any key. All other objects take the fields that are stored in
-their place. So a value is refused if one of these was read under another key, or has content from there.
+their place. So a value is refused if it holds an object that was read under another key, or seems to be a copy of one.
 """
 
 from __future__ import annotations
@@ -16,10 +16,12 @@ from quorumcache.driver.values.envelope import present
 from quorumcache.driver.values.sameness import records_in
 from quorumcache.driver.values.serializers import Serializer
 from quorumcache.driver.values.typed import TypedSerializer, Unknown
-from quorumcache.driver.values.unknown_fields import FieldSets, fields_in
+from quorumcache.driver.values.unknown_fields import Field, FieldSets, fields_in
 from quorumcache.errors import InvalidValue
 
-_NAME_ORIGINAL: Final = "If the value is a copy, call t.set(key, original) before t.set(key, copy)"
+#: Stands for a missing value.
+_NOTHING: Final = b"null"
+_NAME_ORIGINAL: Final = "If the value is a copy, call t.set(key, original) before t.set(key, copy), with the same ttl"
 
 
 class _Stored:
@@ -37,6 +39,10 @@ class _Stored:
     def known(self) -> FieldSets:
         return fields_in(self._typed.known_in(self.data))
 
+    @property
+    def is_of_the_type(self) -> bool:
+        return self._typed.known_in(self.data) != _NOTHING
+
 
 class _Read(NamedTuple):
     """A value that `get` has returned. It holds its objects, so that their ids stay in use."""
@@ -48,6 +54,14 @@ class _Read(NamedTuple):
     records: dict[int, Any]
 
 
+class _Loan(NamedTuple):
+    """Nested fields that the value in `slot` has gained, and that were read in the slot `lender`."""
+
+    slot: bytes
+    lender: bytes
+    fields: set[Field]
+
+
 class Origins:
     """The objects that one transaction has read. Only a type as the serializer has unknown fields."""
 
@@ -55,12 +69,15 @@ class Origins:
         self._typed = serializer if isinstance(serializer, TypedSerializer) else None
         #: The id of a value -> its read.
         self._reads: dict[int, _Read] = {}
-        #: A slot that was set to one of these values -> its home. A later copy in that slot stems from that value.
-        self._homes: dict[bytes, bytes] = {}
-        #: The slots that were deleted. Their next write is a plain one.
-        self._deleted: set[bytes] = set()
-        #: Whether any of the values has unknown fields. None until a check needs to know.
+        #: Whether any of these values has unknown fields. None until a check needs to know.
         self._has_unknown: bool | None = None
+        #: A slot that was set to one of these values -> the home of that value.
+        self._homes: dict[bytes, bytes] = {}
+        #: The slots of `_homes` that were not read since. A copy in such a slot has a known original.
+        self._named: set[bytes] = set()
+        #: The slots that were deleted at some time. A new object in such a slot is meant to have no unknown fields.
+        self._deleted: set[bytes] = set()
+        self._loans: list[_Loan] = []
 
     def note(self, slot: bytes, value: Any, stored: bytes) -> None:
         """Record that `value` was read from the bytes `stored`."""
@@ -68,6 +85,7 @@ class Origins:
             home = self._homes.get(slot, slot)
             self._reads[id(value)] = _Read(value, _Stored(self._typed, data), home, records_in(value))
             self._has_unknown = None
+            self._named.discard(slot)
 
     def note_delete(self, slot: bytes) -> None:
         """Record the deletion of a slot."""
@@ -79,35 +97,37 @@ class Origins:
 
         Raises InvalidValue if `value` has a part of another key's value, whose unknown fields would not follow.
         """
-        if (read := self._reads.get(id(value))) is None:
-            if self._typed is not None and replaced:
-                source = _Stored(self._typed, replaced)
-                self._check(slot, value, source, self._homes.get(slot, slot), is_guess=slot not in self._homes)
-            return replaced
-        is_plain_write = read.home == slot and slot in self._deleted
-        if not is_plain_write:
-            self._check(slot, value, read.stored, read.home, is_guess=False)
-        self._homes[slot] = read.home
-        return None if is_plain_write else read.stored.data
+        if (read := self._reads.get(id(value))) is not None:
+            self._check(slot, value, read.stored, read.home, may_be_foreign=False)
+            self._homes[slot] = read.home
+            self._named.add(slot)
+            return read.stored.data
+        if self._typed is not None and (replaced or slot not in self._deleted):
+            source = _Stored(self._typed, replaced or _NOTHING)
+            self._check(slot, value, source, self._homes.get(slot, slot), may_be_foreign=slot not in self._named)
+        return replaced
 
     def check_moves(self, changes: Mapping[bytes, tuple[bytes | None, bytes | None]]) -> None:
-        """Raise InvalidValue if unknown fields get lost, while a value without any gets a new key.
+        """Raise InvalidValue if content leaves one key and reaches another without its unknown fields.
 
         Each slot has its stored bytes before and after the commit. None is a missing or unread value.
         """
-        rewritten = {slot for slot, (_, new) in changes.items() if new and slot in self._deleted}
-        created = [slot for slot, (old, new) in changes.items() if new and not old and slot not in rewritten]
-        if not self._reads or not created:
+        if not self._reads:
             return
-        before = Counter(x for slot, (old, _) in changes.items() if slot not in rewritten for x in self._unknown(old))
-        if before and before - Counter(x for _, new in changes.values() for x in self._unknown(new)):
+        before = {slot: self._examined(old) for slot, (old, _) in changes.items()}
+        after = {slot: self._examined(new) for slot, (_, new) in changes.items()}
+        created = [slot for slot in changes if before[slot].data == _NOTHING and slot not in self._deleted]
+        if created and _unknown_fields_of(before) - _unknown_fields_of(after):
             for slot in created:
-                if not self._unknown(changes[slot][1]):
+                if after[slot].is_of_the_type and not after[slot].unknown.fields:
                     advice = f"{_NAME_ORIGINAL}. If it is a new record, call t.delete(key) before t.set"
                     raise _refusal(slot, "may be a copy of one that the transaction removes", advice)
+        for slot, lender, fields in self._loans:
+            if lender in after and (fields & after[slot].known.nested) - after[lender].known.nested:
+                raise _nested_refusal(slot)
 
-    def _check(self, slot: bytes, value: Any, source: _Stored, home: bytes, *, is_guess: bool) -> None:
-        """Compare `value`, which stems from the record `home`, with all other records."""
+    def _check(self, slot: bytes, value: Any, source: _Stored, home: bytes, *, may_be_foreign: bool) -> None:
+        """Compare `value` with all records but `home`. `may_be_foreign`: it could be a copy of any of them."""
         assert self._typed is not None
         reads = self._reads.values()
         if all(read.home == home for read in reads):
@@ -116,30 +136,35 @@ class Origins:
             self._has_unknown = any(read.stored.unknown.fields for read in reads)
         if not (self._has_unknown or source.unknown.fields):
             return
-        new, others = fields_in(self._typed.dumps(value)), [read for read in reads if read.home != home]
+        new, is_change = fields_in(self._typed.dumps(value)), source.data != _NOTHING
         gained = FieldSets(new.top - source.known.top, new.nested - source.known.nested)
-        strangers = set(records_in(value)).difference([id(value)], *(x.records for x in reads if x.home == home))
-        if strangers and any(_lends_nested_object(other, source, strangers, gained) for other in others):
-            advice = "Let the release that knows the fields make the change"
-            raise _refusal(slot, "has a nested object of another key", advice)
-        if is_guess:
-            for other in others:
-                if other.stored.unknown != source.unknown and (taken := gained.top & other.stored.known.top):
-                    part = f"the field {name[:80]!r}" if (name := min(taken)[0]) else "the content"
-                    raise _refusal(slot, f"has {part} of another key", _NAME_ORIGINAL)
+        own_ids = {each for read in reads if read.home == home for each in read.records}
+        strangers = records_in(value).keys() - own_ids - {id(value)}
+        for other in (read for read in reads if read.home != home):
+            unknown = other.stored.unknown
+            if is_change and unknown.fields and id(other.value) in strangers:
+                raise _nested_refusal(slot)
+            if strangers and (unknown.are_nested or source.unknown.are_nested):
+                if is_change and not other.records.keys().isdisjoint(strangers):
+                    raise _nested_refusal(slot)
+                if borrowed := gained.nested & other.stored.known.nested:
+                    self._loans.append(_Loan(slot, other.home, borrowed))
+            would_misplace = is_change and may_be_foreign and unknown != source.unknown
+            if would_misplace and (taken := gained.top & other.stored.known.top):
+                part = f"the field {name[:80]!r}" if (name := min(taken)[0]) else "the content"
+                raise _refusal(slot, f"has {part} of another key", _NAME_ORIGINAL)
 
-    def _unknown(self, stored: bytes | None) -> tuple[bytes, ...]:
+    def _examined(self, stored: bytes | None) -> _Stored:
         assert self._typed is not None
-        return self._typed.unknown_in(data).fields if stored and (data := present(stored).data) else ()
+        return _Stored(self._typed, (stored and present(stored).data) or _NOTHING)
 
 
-def _lends_nested_object(other: _Read, source: _Stored, strangers: set[int], gained: FieldSets) -> bool:
-    """Return whether one of the nested objects `strangers` stems from `other`, and unknown fields could go astray."""
-    if id(other.value) in strangers and other.stored.unknown.fields:
-        return True
-    if not (source.unknown.are_nested or other.stored.unknown.are_nested):
-        return False
-    return not (other.records.keys().isdisjoint(strangers) and gained.nested.isdisjoint(other.stored.known.nested))
+def _unknown_fields_of(values: Mapping[bytes, _Stored]) -> Counter[bytes]:
+    return Counter(field for value in values.values() for field in value.unknown.fields)
+
+
+def _nested_refusal(slot: bytes) -> InvalidValue:
+    return _refusal(slot, "has a nested object of another key", "Let the release that knows the fields make the change")
 
 
 def _refusal(slot: bytes, reason: str, advice: str) -> InvalidValue:

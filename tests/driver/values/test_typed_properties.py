@@ -343,6 +343,7 @@ async def test_a_changed_copy_of_a_nested_object_stays_under_its_key(client: Cli
         async with older.transaction() as t:
             rides = await t.get_many(RIDES)
             t.set("a", Ride(replace(rides[source].driver, seat="middle")))
+            t.delete("b")
     assert await newer.get("a") == {"driver": RIDES["a"]["driver"] | ({"seat": "middle"} if source == "a" else {})}
 
 
@@ -376,15 +377,60 @@ async def test_items_do_not_lose_their_unknown_fields_on_the_way_to_a_new_key(cl
     assert await newer.get_many(["cart", "order"]) == {"cart": [NEW]}
 
 
-async def test_a_plain_write_keeps_nothing_of_a_record_that_was_set_before_it(client: Client) -> None:
+async def test_records_that_are_deleted_and_set_again_keep_their_unknown_fields(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    await newer.set_many(ranks := {"a": ADA, "b": {"name": "bob", "balance": 0, "vip": False}})
+    async with older.transaction() as t:
+        accounts = await t.get_many(ranks)
+        for key, account in accounts.items():
+            t.delete(key)
+            t.set(key, account)
+    assert await newer.get_many(ranks) == ranks
+
+
+async def test_a_new_item_may_resemble_one_that_stays_under_another_key(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", list[Old]))
+    await newer.set_many({"a": [NEW], "b": []})
+    async with older.transaction() as t:
+        carts = await t.get_many(["a", "b"])
+        carts["b"].append(Old(1))
+        t.set("a", carts["a"])
+        t.set("b", carts["b"])
+    assert await newer.get_many(["a", "b"]) == {"a": [NEW], "b": [{"n": 1}]}
+
+
+async def test_a_nested_object_does_not_leave_its_unknown_fields_to_its_successor(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Car))
+    await newer.set("a", {"owner": NEW})
+
+    async def sell(t: Any) -> None:
+        t.set("b", Car((await t.get("a")).owner))
+        t.set("a", Car(Old(2)))
+
+    with pytest.raises(InvalidValue, match="'b' has a nested object of another key"):
+        await older.transact(sell)
+
+
+async def test_a_set_before_a_get_names_no_original_for_later_copies(client: Client) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
     await newer.set_many({"a": ADA, "b": {"name": "bob", "balance": 0, "vip": False}})
+
+    async def save_and_swap(t: Any) -> None:
+        t.set("a", await t.get("a"))
+        t.set("a", replace((await t.get_many(["a", "b"]))["b"]))
+
+    with pytest.raises(InvalidValue, match="of another key"):
+        await older.transact(save_and_swap)
+
+
+async def test_a_new_counter_is_no_copy_of_a_deleted_record(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    await newer.set("a", ADA)
     async with older.transaction() as t:
-        ada, bob = await t.get("a"), await t.get("b")
+        await t.get("a")
         t.delete("a")
-        t.set("a", bob)
-        t.set("a", ada)
-    assert await newer.get("a") == {"name": "ada", "balance": 10}
+        await t.incr("closed")
+    assert await newer.get_many(["a", "closed"]) == {"closed": 1}
 
 
 async def test_items_with_unknown_fields_do_not_join_another_keys_list(client: Client) -> None:
@@ -409,7 +455,7 @@ async def test_a_delete_before_a_set_makes_it_a_plain_write(client: Client) -> N
         ada = (await t.get_many(["a", "b"]))["a"]
         for key in "abc":
             t.delete(key)
-        t.set("a", ada)
+        t.set("a", replace(ada))
         t.set("c", Account("carl", 1))
     expected = {"a": {"name": "ada", "balance": 10}, "c": {"name": "carl", "balance": 1}}
     assert await newer.get_many(["a", "b", "c"]) == expected
