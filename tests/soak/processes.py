@@ -20,6 +20,7 @@ _MAX_SKEW_S: Final = 0.1
 _KEPT_S: Final = 3 * _OP_TIME_S + 4 * _MAX_SKEW_S
 #: After the faults, nodes have this long to repair each other. Anti-entropy puts off a shard that is being written.
 _REPAIR_S_MAX: Final = 60.0
+_RECONNECT_S_MAX: Final = 10.0
 _WRITERS: Final = 4
 _KEYS_EACH: Final = 25
 _TRIES: Final = 5
@@ -103,6 +104,7 @@ async def run(seed: int, seconds: float) -> Findings:
             await _kill_nodes(cluster, draw, seconds, findings)
             stop.set()
         await _await_repair(cluster, findings)
+        await _await_sessions(writers, findings)
         await cluster.kill(draw.randrange(4))
         await asyncio.gather(*(writer.audit() for writer in writers))
         _check_counter(writers, await writers[0].exact.incr("counter") - 1, findings)
@@ -130,6 +132,18 @@ async def _await_repair(cluster: LocalCluster, findings: Findings) -> None:
             break
         await asyncio.sleep(1)
     findings.counts["seconds of repair"] += round(loop.time() - start_s)
+
+
+async def _await_sessions(writers: list[Writer], findings: Findings) -> None:
+    """Wait for the clients' next dial. Until then a restarted node counts as down, and one more kill would exceed f."""
+    loop = asyncio.get_running_loop()
+    end_s = loop.time() + _RECONNECT_S_MAX
+    while absent := [writer.exact.unreachable for writer in writers if writer.exact.unreachable]:
+        if loop.time() > end_s:
+            findings.violations.append(f"clients lack nodes {_RECONNECT_S_MAX:g} s after the repair: {absent}")
+            break
+        findings.counts["waits for a session"] += 1
+        await asyncio.sleep(0.1)
 
 
 def _check_counter(writers: list[Writer], total: int, findings: Findings) -> None:
