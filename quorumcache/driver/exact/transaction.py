@@ -129,7 +129,7 @@ class Transaction:
         stored = {key: data for key, slot in slots.items() if (data := self._stored(slot)) is not None}
         values = values_of(stored.items(), self._operations.value_of)
         for key, value in values.items():
-            self._origins.note(slots[key], value, stored[key])
+            self._origins.note_get(slots[key], value, stored[key])
         return values
 
     @_must_be_awaited
@@ -170,8 +170,10 @@ class Transaction:
         slot = self._slot(key)
         stored = self._stored(slot) if slot in self._read or slot in self._writes else None
         old = present(stored or b"", 0, self._operations.cluster_us())
-        source = self._origins.source_of(slot, value, old.data if old.exists else None)
-        self._put(slot, _Write(self._operations.encode(value, source), ttl, keep_ttl))
+        source = self._origins.source_of(value, old.data if old.exists else None)
+        data = self._operations.encode(value, source)
+        self._origins.note_set(key, slot, value, source, data)
+        self._put(slot, _Write(data, ttl, keep_ttl))
 
     def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits."""
@@ -193,9 +195,6 @@ class Transaction:
                 await self._retries.before_reading(unread)
             with self._going_on():
                 self._read = await read_versions(self._operations, unread) | self._read
-
-    def _old_value(self, slot: bytes) -> bytes | None:
-        return self._read[slot].value if slot in self._read else None
 
     def _stored(self, slot: bytes) -> bytes | None:
         return self._writes[slot].data if slot in self._writes else self._read[slot].value
@@ -254,7 +253,8 @@ class Transaction:
                     "nothing was written, because the transaction did not wait for one of its calls: put `await` "
                     "before each get, get_many, ttl and incr, in an async function"
                 )
-            self._origins.check_moves({slot: (self._old_value(slot), x.data) for slot, x in self._writes.items()})
+            before = [each.value for each in self._read.values()]
+            self._origins.check_copies(before, [self._stored(slot) for slot in self._read.keys() | self._writes])
             await self._commit()
         elif isinstance(error, Exception) and not isinstance(error, QuorumCacheError) and len(self._read) > 1:
             # A key that changed between two reads may have caused the error. If one did, raise a conflict instead.

@@ -26,6 +26,7 @@ from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.envelope import Present
+from quorumcache.driver.values.origins import Origins
 from quorumcache.errors import Unavailable
 
 #: How often `update` calls a slow or async function before it gives up.
@@ -42,7 +43,7 @@ class Update:
 
     def __init__(self, operations: Operations, key: Key, function: Callable[[Any], Any], ttl: Duration | None) -> None:
         self._operations = operations
-        self._slot = operations.exact_slot(key)
+        self._key, self._slot = key, operations.exact_slot(key)
         self._function = function
         self._elsewhere: Callable[[Any], Awaitable[Any]] | None = None
         self._expiry = operations.expiry(ttl)
@@ -55,6 +56,7 @@ class Update:
         self.new: Any = None
         self._data: bytes | None = None
         self._old: Present | None = None
+        self._origins: Origins  # The objects in the function's last argument.
 
     @as_barrier
     async def quickly(self) -> bool:
@@ -149,10 +151,16 @@ class Update:
         connection.delayed_functions.note(self._code, took_s > QUICK_S_MAX)
 
     def _value_of(self, old: Present | None) -> Any:
-        return None if old is None or (data := old.value()) is None else self._operations.serializer.loads(data)
+        self._origins = Origins(self._operations.serializer)
+        if old is None or (data := old.value()) is None:
+            return None
+        self._origins.note_get(self._slot, value := self._operations.serializer.loads(data), data)
+        return value
 
     def _keep(self, old: Present | None, new: Any) -> None:
-        self._old, self.new, self._data = old, new, self._operations.encode_whole(new, old.data if old else None)
+        data = self._operations.encode_whole(new, source := old.data if old else None)
+        self._origins.note_set(self._key, self._slot, new, source, data)
+        self._old, self.new, self._data = old, new, data
 
     def _result(self) -> tuple[bytes, Expiry]:
         assert self._data is not None

@@ -224,9 +224,9 @@ class Encoding:
 
         `sources` are the serialized values from which it was computed. A type keeps their fields that it does not know.
         """
-        data = self.serializer.dumps(value)
         if sources and isinstance(self.serializer, TypedSerializer):
-            data = self.serializer.keeping(data, filter(None, sources))
+            return self.serializer.dumps_keeping(value, filter(None, sources))
+        data = self.serializer.dumps(value)
         if type(data) is not bytes:
             # For example json.dumps. Without this check, the whole batch would fail when it is sent.
             raise InvalidValue(

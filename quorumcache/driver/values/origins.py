@@ -1,175 +1,122 @@
-"""Keeps a transaction from giving one record the unknown fields of another, or from dropping them in a move.
+"""Keeps a transaction or an `update` from parting a record and its unknown fields.
 
-An object that `get` has returned keeps its fields under any key. All other objects take the fields that are stored in
-their place. So a value is refused if it holds an object that was read under another key, or seems to be a copy of one.
+A whole value that was read keeps these fields under any key. Any other object gets the fields that are stored in its
+place. So a change is refused if a nested object that was read moves to other fields, or a copy of another key's does.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
-from functools import cached_property
-from typing import Any, Final, NamedTuple
+from collections.abc import Collection, Iterable
+from typing import Any, Final
 
-from quorumcache.core.model import slot_parts
+from quorumcache.driver.values.arguments import Key
 from quorumcache.driver.values.envelope import present
-from quorumcache.driver.values.sameness import records_in
+from quorumcache.driver.values.records import Field, Place, StoredRecord, places_in
 from quorumcache.driver.values.serializers import Serializer
-from quorumcache.driver.values.typed import TypedSerializer, Unknown
-from quorumcache.driver.values.unknown_fields import Field, FieldSets, fields_in
+from quorumcache.driver.values.typed import TypedSerializer
 from quorumcache.errors import InvalidValue
 
-#: Stands for a missing value.
-_NOTHING: Final = b"null"
-_NAME_ORIGINAL: Final = "If the value is a copy, call t.set(key, original) before t.set(key, copy), with the same ttl"
-
-
-class _Stored:
-    """A serialized value. It is examined at most once, and only on demand."""
-
-    def __init__(self, typed: TypedSerializer, data: bytes) -> None:
-        self._typed = typed
-        self.data = data
-
-    @cached_property
-    def unknown(self) -> Unknown:
-        return self._typed.unknown_in(self.data)
-
-    @cached_property
-    def known(self) -> FieldSets:
-        return fields_in(self._typed.known_in(self.data))
-
-    @property
-    def is_of_the_type(self) -> bool:
-        return self._typed.known_in(self.data) != _NOTHING
-
-
-class _Read(NamedTuple):
-    """A value that `get` has returned. It holds its objects, so that their ids stay in use."""
-
-    value: Any
-    stored: _Stored
-    #: The slot in which the transaction first found the record.
-    home: bytes
-    records: dict[int, Any]
-
-
-class _Loan(NamedTuple):
-    """Nested fields that the value in `slot` has gained, and that were read in the slot `lender`."""
-
-    slot: bytes
-    lender: bytes
-    fields: set[Field]
+_HOW_TO_DECLARE: Final = (
+    "If the value is a copy, first call t.set(key, original), with the same ttl. If it is a new record, first call "
+    "t.delete(key)"
+)
 
 
 class Origins:
-    """The objects that one transaction has read. Only a type as the serializer has unknown fields."""
+    """The objects that one change has read. Only a type as the serializer has unknown fields."""
 
     def __init__(self, serializer: Serializer) -> None:
         self._typed = serializer if isinstance(serializer, TypedSerializer) else None
-        #: The id of a value -> its read.
-        self._reads: dict[int, _Read] = {}
-        #: Whether any of these values has unknown fields. None until a check needs to know.
-        self._has_unknown: bool | None = None
-        #: A slot that was set to one of these values -> the home of that value.
-        self._homes: dict[bytes, bytes] = {}
-        #: The slots of `_homes` that were not read since. A copy in such a slot has a known original.
-        self._named: set[bytes] = set()
-        #: The slots that were deleted at some time. A new object in such a slot is meant to have no unknown fields.
-        self._deleted: set[bytes] = set()
-        self._loans: list[_Loan] = []
+        #: By id: each value that was read, with its bytes.
+        self._reads: dict[int, tuple[Any, bytes]] = {}
+        #: By id: each object in these values, with their bytes and its place. A shared default has no bytes.
+        #: This stays empty until some value may have unknown fields.
+        self._origins: dict[int, tuple[Any, bytes | None, Place]] = {}
+        self._records: dict[bytes, dict[Place, StoredRecord]] = {}
+        #: The slots that were deleted, or set to a value that was read, and not read since. Copies may go there.
+        self._declared: set[bytes] = set()
+        #: For each other `set`: its key, the bytes before and after it, and the places of objects that were not read.
+        self._copies: list[tuple[Key, bytes | None, bytes, list[Place]]] = []
 
-    def note(self, slot: bytes, value: Any, stored: bytes) -> None:
-        """Record that `value` was read from the bytes `stored`."""
+    def note_get(self, slot: bytes, value: Any, stored: bytes) -> None:
+        """Note that `value` was read from the bytes `stored`."""
         if self._typed is not None and (data := present(stored).data):
-            home = self._homes.get(slot, slot)
-            self._reads[id(value)] = _Read(value, _Stored(self._typed, data), home, records_in(value))
-            self._has_unknown = None
-            self._named.discard(slot)
+            self._declared.discard(slot)
+            self._reads[id(value)] = value, data
+            if self._origins:
+                self._trace([(value, data)])
+            elif not self._typed.writes_as(value, data):
+                self._trace(self._reads.values())
+
+    def source_of(self, value: Any, replaced: bytes | None) -> bytes | None:
+        """Return the bytes whose unknown fields `value` keeps, if it takes the place of `replaced`."""
+        return self._reads[id(value)][1] if id(value) in self._reads else replaced
+
+    def note_set(self, key: Key, slot: bytes, value: Any, source: bytes | None, data: bytes) -> None:
+        """Note that `value` and `source` have become `data`. Raises InvalidValue if a nested object has moved."""
+        if self._typed is None or (source is None and slot in self._declared):
+            return
+        if not self._origins and not self._typed.writes_as(value, data):
+            self._trace(self._reads.values())
+        new_places = []
+        for place, each in places_in(value) if self._origins else ():
+            if id(each) not in self._origins:
+                new_places.append(place)
+                continue
+            _, read_in, read_at = self._origins[id(each)]
+            if read_in != source or read_at != place:
+                before = self._records_in(read_in).get(read_at)
+                if before and (after := self._records_in(data).get(place)) and after.unknown != before.unknown:
+                    raise _refusal(key, "a nested object from another place", "Leave that to a release that knows them")
+        if new_places and slot not in self._declared:
+            self._copies.append((key, source, data, new_places))
+        if id(value) in self._reads:
+            self._declared.add(slot)
 
     def note_delete(self, slot: bytes) -> None:
-        """Record the deletion of a slot."""
-        self._deleted.add(slot)
-        self._homes.pop(slot, None)
+        """Note the deletion of a slot."""
+        self._declared.add(slot)
 
-    def source_of(self, slot: bytes, value: Any, replaced: bytes | None) -> bytes | None:
-        """Return the serialized value whose unknown fields `value` keeps, if it takes the place of `replaced`.
-
-        Raises InvalidValue if `value` has a part of another key's value, whose unknown fields would not follow.
-        """
-        if (read := self._reads.get(id(value))) is not None:
-            self._check(slot, value, read.stored, read.home, may_be_foreign=False)
-            self._homes[slot] = read.home
-            self._named.add(slot)
-            return read.stored.data
-        if self._typed is not None and (replaced or slot not in self._deleted):
-            source = _Stored(self._typed, replaced or _NOTHING)
-            self._check(slot, value, source, self._homes.get(slot, slot), may_be_foreign=slot not in self._named)
-        return replaced
-
-    def check_moves(self, changes: Mapping[bytes, tuple[bytes | None, bytes | None]]) -> None:
-        """Raise InvalidValue if content leaves one key and reaches another without its unknown fields.
-
-        Each slot has its stored bytes before and after the commit. None is a missing or unread value.
-        """
-        if not self._reads:
+    def check_copies(self, before: Collection[bytes | None], after: Collection[bytes | None]) -> None:
+        """Raise InvalidValue if a copy may be from another key. These are the bytes of all slots of the transaction."""
+        if not self._copies or len(after) < 2:
             return
-        before = {slot: self._examined(old) for slot, (old, _) in changes.items()}
-        after = {slot: self._examined(new) for slot, (_, new) in changes.items()}
-        created = [slot for slot in changes if before[slot].data == _NOTHING and slot not in self._deleted]
-        if created and _unknown_fields_of(before) - _unknown_fields_of(after):
-            for slot in created:
-                if after[slot].is_of_the_type and not after[slot].unknown.fields:
-                    advice = f"{_NAME_ORIGINAL}. If it is a new record, call t.delete(key) before t.set"
-                    raise _refusal(slot, "may be a copy of one that the transaction removes", advice)
-        for slot, lender, fields in self._loans:
-            if lender in after and (fields & after[slot].known.nested) - after[lender].known.nested:
-                raise _nested_refusal(slot)
+        old, new = ([x for data in side for x in self._records_in(data).values()] for side in (before, after))
+        holders = {field: record for record in old for field in record.fields}
+        gone = _pairs_in(old) - _pairs_in(new)
+        lost = Counter(each.unknown for each in old) - Counter(each.unknown for each in new)
+        for key, source, data, places in self._copies:
+            own = {field for record in self._records_in(source).values() for field in record.fields}
+            for fields, unknown in filter(None, map(self._records_in(data).get, places)):
+                for field in sorted(fields - own):
+                    if (other := holders.get(field)) is None or other.unknown == unknown:
+                        continue
+                    has_moved = (field, other.unknown) in gone
+                    is_clone = len(fields & other.fields) > len(fields & own)
+                    # Without unknown fields, the copy does harm only if those of its original get lost.
+                    if (has_moved or is_clone) if unknown else (has_moved and other.unknown in lost):
+                        raise _refusal(key, f"the field {field[0][:80]!r} of another key", _HOW_TO_DECLARE)
 
-    def _check(self, slot: bytes, value: Any, source: _Stored, home: bytes, *, may_be_foreign: bool) -> None:
-        """Compare `value` with all records but `home`. `may_be_foreign`: it could be a copy of any of them."""
-        assert self._typed is not None
-        reads = self._reads.values()
-        if all(read.home == home for read in reads):
-            return
-        if self._has_unknown is None:
-            self._has_unknown = any(read.stored.unknown.fields for read in reads)
-        if not (self._has_unknown or source.unknown.fields):
-            return
-        new, is_change = fields_in(self._typed.dumps(value)), source.data != _NOTHING
-        gained = FieldSets(new.top - source.known.top, new.nested - source.known.nested)
-        own_ids = {each for read in reads if read.home == home for each in read.records}
-        strangers = records_in(value).keys() - own_ids - {id(value)}
-        for other in (read for read in reads if read.home != home):
-            unknown = other.stored.unknown
-            if is_change and unknown.fields and id(other.value) in strangers:
-                raise _nested_refusal(slot)
-            if strangers and (unknown.are_nested or source.unknown.are_nested):
-                if is_change and not other.records.keys().isdisjoint(strangers):
-                    raise _nested_refusal(slot)
-                if borrowed := gained.nested & other.stored.known.nested:
-                    self._loans.append(_Loan(slot, other.home, borrowed))
-            would_misplace = is_change and may_be_foreign and unknown != source.unknown
-            if would_misplace and (taken := gained.top & other.stored.known.top):
-                part = f"the field {name[:80]!r}" if (name := min(taken)[0]) else "the content"
-                raise _refusal(slot, f"has {part} of another key", _NAME_ORIGINAL)
+    def _trace(self, reads: Iterable[tuple[Any, bytes]]) -> None:
+        for value, data in reads:
+            for place, each in places_in(value):
+                self._origins[id(each)] = each, None if id(each) in self._origins else data, place
 
-    def _examined(self, stored: bytes | None) -> _Stored:
-        assert self._typed is not None
-        return _Stored(self._typed, (stored and present(stored).data) or _NOTHING)
+    def _records_in(self, stored: bytes | None) -> dict[Place, StoredRecord]:
+        if self._typed is None or not stored:
+            return {}
+        if stored not in self._records:
+            self._records[stored] = self._typed.records_in(present(stored).data or b"")
+        return self._records[stored]
 
 
-def _unknown_fields_of(values: Mapping[bytes, _Stored]) -> Counter[bytes]:
-    return Counter(field for value in values.values() for field in value.unknown.fields)
+def _pairs_in(records: Iterable[StoredRecord]) -> Counter[tuple[Field, bytes]]:
+    return Counter((field, record.unknown) for record in records for field in record.fields)
 
 
-def _nested_refusal(slot: bytes) -> InvalidValue:
-    return _refusal(slot, "has a nested object of another key", "Let the release that knows the fields make the change")
-
-
-def _refusal(slot: bytes, reason: str, advice: str) -> InvalidValue:
-    key = slot_parts(slot)[1].decode(errors="replace")
+def _refusal(key: Key, part: str, advice: str) -> InvalidValue:
     return InvalidValue(
-        f"nothing was written, because the value for {key[:80]!r} {reason}. That could lose or misplace fields that "
+        f"nothing was written, because the value for {key[:80]!r} has {part}. That could lose or misplace fields that "
         f"this program's type lacks. {advice}"
     )

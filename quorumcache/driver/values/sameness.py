@@ -65,16 +65,6 @@ def objects_in(value: Any) -> Iterator[Any]:
             yield from objects_in(part)
 
 
-def records_in(value: Any) -> dict[int, Any]:
-    """Return those of `objects_in(value)` that have named parts, by their ids."""
-    return {id(each): each for each in objects_in(value) if _is_record(each)}
-
-
-def _is_record(value: Any) -> bool:
-    kind: Any = type(value)
-    return field_names(kind) is not None or isinstance(value, Mapping) or is_model(value)
-
-
 def differences(
     value: Any, back: Any, path: tuple[int, ...] = (), *, is_strict: bool = False
 ) -> Iterator[tuple[int, ...]]:

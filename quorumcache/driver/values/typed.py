@@ -13,13 +13,13 @@ import msgspec
 
 from quorumcache.driver.values.hints import TypeHints
 from quorumcache.driver.values.interrupts import is_interrupt
+from quorumcache.driver.values.records import Place, StoredRecord, records_in
 from quorumcache.driver.values.sameness import differences, is_same
 from quorumcache.driver.values.unknown_fields import (
     Found,
     drop_former_names,
     extras_in,
     json_of,
-    sorted_json_of,
     tree_of,
     unknown_fields,
     would_erase,
@@ -53,10 +53,14 @@ class TypedSerializer:
             raise Misuse(f"values of the type {self._name} cannot be stored: {error}") from None
 
     def dumps(self, value: Any) -> bytes:
+        return self._dump(value)[0]
+
+    def _dump(self, value: Any) -> tuple[bytes, Any]:
+        """Return the bytes for `value`, and the value that a reader gets from them."""
         try:
             data = self._encode(value)
             if self._is_same(value, back := self._read(data)):
-                return self._with_marks(value, back, data) if self._hints.needs_pydantic else data
+                return self._with_marks(value, back, data) if self._hints.needs_pydantic else data, back
         except Exception as error:  # A validator may raise anything.
             if is_interrupt(error):
                 raise
@@ -77,37 +81,37 @@ class TypedSerializer:
                 "fields defaults, or use other keys"
             ) from None
 
-    def keeping(self, data: bytes, sources: Iterable[bytes]) -> bytes:
-        """Return `data` with the unknown fields of the values that it was computed from. Raises InvalidValue."""
+    def dumps_keeping(self, value: Any, sources: Iterable[bytes]) -> bytes:
+        """Do `dumps`, and add the unknown fields of the values that `value` was computed from."""
+        data, value = self._dump(value)
         if not (forms := [each for each in map(self._forms_of, sources) if each is not None]):
             return data
-        written = self._encode(value := self._read(data))  # In this form, equal numbers have the same text.
+        written = self._encode(value)  # In this form, equal numbers have the same text.
         for are_all_probed in (False, True):
             new, found = tree_of(written), Found()
             for each in forms:
                 self._drop_former_names(each, are_all_probed)
-                unknown_fields(each.stored, each.known, new, found)
+                unknown_fields(each.stored, each.known, new, found, is_only_source=len(forms) == 1)
             if not found:
                 return data
-            for (_, name), (holder, content) in found.items():
-                holder[name] = content
+            for holder, fields in found.values():
+                holder.update(fields)
             back = _read_or_none(self, kept := json_of(new))
             if back is not None and (self._encode(back) == written or self._is_same(value, back)):
                 return kept
         raise would_erase()
 
-    def known_in(self, source: bytes) -> bytes:
-        """Return `source` as the type would write it, or null if the type cannot read it."""
-        return b"null" if (value := _read_or_none(self, source)) is None else self._encode(value)
+    def writes_as(self, value: Any, data: bytes) -> bool:
+        """Return whether `data` is the type's own JSON for `value`, and so has no unknown fields."""
+        return self._encode(value) == data.replace(MARK, b"")
 
-    def unknown_in(self, source: bytes) -> Unknown:
-        """Describe the unknown fields in `source`."""
-        if (forms := self._forms_of(source)) is None:
-            return Unknown((), are_nested=False)
+    def records_in(self, data: bytes) -> dict[Place, StoredRecord]:
+        """Return the records in `data`. There are none if the type cannot read it."""
+        if (value := _read_or_none(self, data := data.replace(MARK, b""))) is None:
+            return {}
+        forms = _Forms(data, value, tree_of(data), tree_of(self._encode(value)))
         self._drop_former_names(forms, are_all_probed=False)
-        extras = extras_in(forms.stored, forms.known)
-        fields = sorted(sorted_json_of([name, stored[name]]) for stored, _, name in extras)
-        return Unknown(tuple(fields), are_nested=any(known is not forms.known[""] for _, known, _ in extras))
+        return dict(records_in(value, forms.stored[""], forms.known[""]))
 
     def _forms_of(self, source: bytes) -> _Forms | None:
         """Return None if the type cannot read `source`, or would write the same bytes."""
@@ -124,8 +128,7 @@ class TypedSerializer:
             )
 
         # An object with a former name usually lacks the present one.
-        extras = extras_in(forms.stored, forms.known)
-        drop_former_names([x for x in extras if are_all_probed or not x.known.keys() <= x.stored.keys()], is_ignored)
+        drop_former_names(extras_in(forms.stored, forms.known, only_incomplete=not are_all_probed), is_ignored)
 
     def _is_same(self, value: Any, back: Any) -> bool:
         return (self._hints.has_full_equality and back == value) or is_same(value, back)
@@ -153,13 +156,6 @@ class TypedSerializer:
                 raise
             return whole
         return marked(whole, short)
-
-
-class Unknown(NamedTuple):
-    """The unknown fields of a value as JSON, and whether an object inside the value has some of them."""
-
-    fields: tuple[bytes, ...]
-    are_nested: bool
 
 
 class _Forms(NamedTuple):

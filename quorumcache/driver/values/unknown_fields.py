@@ -18,18 +18,11 @@ PROBES_MAX: Final = 200
 #: No field that a type reads has this content.
 _PROBE: Final[dict[str, Any]] = {"\0": []}
 #: Fractions stay text, because a float would round them.
-_parse: Final = json.JSONDecoder(parse_float=msgspec.Raw, parse_constant=msgspec.Raw).decode
-#: The fields to keep: (id of an object in the new value, name) -> (that object, content).
-Found = dict[tuple[int, str], tuple[dict[str, Any], Any]]
-#: The name of a field, and its content as JSON.
-Field = tuple[str, bytes]
-
-
-class FieldSets(NamedTuple):
-    """The fields of a value itself, and those of the objects inside it at any depth."""
-
-    top: set[Field]
-    nested: set[Field]
+_parse: Final = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
+#: Pydantic also reads and writes NaN and Infinity, which are no JSON.
+_parse_slowly: Final = json.JSONDecoder(parse_float=msgspec.Raw, parse_constant=msgspec.Raw).decode
+#: By its id: an object of the new value, and the fields that it has to get.
+Found = dict[int, tuple[dict[str, Any], dict[str, Any]]]
 
 
 class Extra(NamedTuple):
@@ -42,7 +35,10 @@ class Extra(NamedTuple):
 
 def tree_of(data: bytes) -> dict[str, Any]:
     """Return JSON as plain objects, inside a dict so that the whole value can be replaced."""
-    return {"": _parse(data.decode())}
+    try:
+        return {"": _parse(data)}
+    except msgspec.DecodeError:
+        return {"": _parse_slowly(data.decode())}
 
 
 def json_of(tree: dict[str, Any]) -> bytes:
@@ -55,24 +51,6 @@ def sorted_json_of(part: Any) -> bytes:
     return msgspec.json.encode(part, order="sorted")
 
 
-def fields_in(data: bytes) -> FieldSets:
-    """Return the fields of a JSON value. A value that is no object is one field without a name."""
-    tree = tree_of(data)
-    top = tree[""] if type(tree[""]) is dict else tree
-    nested, left = set[Field](), list(top.values())
-    while left:
-        if type(part := left.pop()) is list:
-            left += part
-        elif type(part) is dict:
-            left += part.values()
-            nested |= _fields_of(part)
-    return FieldSets(_fields_of(top), nested)
-
-
-def _fields_of(record: dict[str, Any]) -> set[Field]:
-    return {(name, sorted_json_of(content)) for name, content in record.items()}
-
-
 def would_erase() -> InvalidValue:
     """Return the error for a change whose result has no certain place for an unknown field."""
     return InvalidValue(
@@ -81,17 +59,20 @@ def would_erase() -> InvalidValue:
     )
 
 
-def extras_in(stored: Any, known: Any) -> list[Extra]:
-    """Return the names that only `stored` has, at any depth."""
+def extras_in(stored: Any, known: Any, *, only_incomplete: bool) -> list[Extra]:
+    """Return the names that only `stored` has, at any depth. An incomplete object also lacks a name of `known`."""
     extras, left = [], [(stored, known)]
     while left:
         part, other = left.pop()
         if type(part) is dict and type(other) is dict:
+            if only_incomplete and other.items() <= part.items():
+                continue
             for name, content in part.items():
-                if name not in other:
+                if name in other:
+                    if content != other[name]:
+                        left.append((content, other[name]))
+                elif not (only_incomplete and other.keys() <= part.keys()):
                     extras.append(Extra(part, other, name))
-                elif content != other[name]:
-                    left.append((content, other[name]))
         elif type(part) is list and type(other) is list:
             left += _changed_items(part, other)
     return extras
@@ -137,35 +118,43 @@ def drop_former_names(extras: Sequence[Extra], is_ignored: Callable[[], bool]) -
     raise would_erase()
 
 
-def unknown_fields(stored: dict[str, Any], known: dict[str, Any], new: dict[str, Any], found: Found) -> None:
+def unknown_fields(
+    stored: dict[str, Any], known: dict[str, Any], new: dict[str, Any], found: Found, *, is_only_source: bool
+) -> None:
     """Add the parts of `stored` that `new` has to get to `found`.
 
     A part that the change removes takes its fields with it. Raises InvalidValue if the part may have moved instead, or
     if `found` has another content for its place.
     """
     arrivals: set[bytes] | None = None
+    kept = {}
     for name, part in stored.items():
         if name not in known:
-            if name not in new and found.setdefault((id(new), name), (new, part))[1] != part:
-                raise would_erase()
+            if name not in new:
+                kept[name] = part
             continue
         if part == (before := known[name]):
             continue
         if (after := new.get(name)) != before:
             if not _has_more(part, before):
                 continue
-            if arrivals is None:
+            if arrivals is None and new.keys() != {name}:
                 arrivals = _texts_of([each for other, each in new.items() if each != known.get(other)])
-            if _texts_of([before]) <= arrivals:
+            if arrivals and sorted_json_of(before) in arrivals:
                 raise would_erase()
         if type(part) is dict and type(before) is dict and type(after) is dict:
-            unknown_fields(part, before, after, found)
+            if is_only_source and after == before and after.items() <= part.items():
+                kept[name] = part | after  # The same result, in a fraction of the time.
+            else:
+                unknown_fields(part, before, after, found, is_only_source=is_only_source)
         elif type(after) is list and type(part) is list and after[: len(before)] == before:
-            whole = part + after[len(before) :]
-            if _has_more(part, before) and found.setdefault((id(new), name), (new, whole))[1] != whole:
-                raise would_erase()
+            if _has_more(part, before):
+                kept[name] = part + after[len(before) :]
         elif after != before and (after or not new.keys() <= known.keys()):
             raise would_erase()
+    earlier = found.setdefault(id(new), (new, kept))[1] if kept else kept
+    if earlier is not kept and any(earlier.setdefault(name, part) != part for name, part in kept.items()):
+        raise would_erase()
 
 
 def _has_more(stored: Any, known: Any) -> bool:

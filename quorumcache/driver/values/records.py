@@ -1,0 +1,57 @@
+"""Lists the records of a typed value: those of its objects that have named fields, at any depth.
+
+A record's place is the path of names, keys and indexes that leads to it in the program's value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from quorumcache.driver.values.sameness import SCALARS, parts_of
+from quorumcache.driver.values.unknown_fields import sorted_json_of
+
+Place = tuple[Any, ...]
+#: The name of a field, and its content as JSON.
+Field = tuple[str, bytes]
+
+
+class StoredRecord(NamedTuple):
+    """The fields of a stored object that the type knows, and its unknown fields as JSON. These may be empty."""
+
+    fields: frozenset[Field]
+    unknown: bytes
+
+
+def places_in(value: Any) -> Iterator[tuple[Place, Any]]:
+    """Yield the objects in `value` that have parts, with their places."""
+    left: list[tuple[Place, Any]] = [((), value)]
+    while left:
+        place, each = left.pop()
+        if parts := parts_of(each):
+            yield place, each
+            for name, part in parts.items():
+                if type(part) not in SCALARS:
+                    left.append(((*place, name), part))
+
+
+def records_in(value: Any, stored: Any, known: Any, place: Place = ()) -> Iterator[tuple[Place, StoredRecord]]:
+    """Yield the records in the JSON `stored`. The type reads it as `value`, and writes that as the JSON `known`."""
+    if getattr(value, "__pydantic_root_model__", False):
+        yield from records_in(value.root, stored, known, (*place, "root"))
+        return
+    if type(stored) is list and type(known) is list:
+        stored, known = dict(enumerate(stored)), dict(enumerate(known))
+    elif type(stored) is dict and type(known) is dict:
+        fields = frozenset((name, sorted_json_of(content)) for name, content in known.items())
+        unknown = {name: content for name, content in stored.items() if name not in known}
+        yield place, StoredRecord(fields, sorted_json_of(unknown) if unknown else b"")
+    else:
+        return
+    parts = parts_of(value) or {}
+    nested = [name for name, content in known.items() if type(content) in (dict, list)]
+    # An alias, or a key that is no text, has another name in JSON.
+    by_order = dict(zip(nested, (name for name, part in parts.items() if parts_of(part) is not None), strict=False))
+    for name in nested:
+        own_name = name if name in parts else by_order.get(name, name)
+        yield from records_in(parts.get(own_name), stored.get(name), known[name], (*place, own_name))
