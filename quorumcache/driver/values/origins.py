@@ -6,7 +6,7 @@ place. So a change is refused if a nested object that was read moves to other fi
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
@@ -18,9 +18,9 @@ from quorumcache.driver.values.typed import TypedSerializer
 from quorumcache.errors import InvalidValue
 
 _HOW_TO_DECLARE: Final = (
-    "If the value is a copy, first call t.set(key, original), with the same ttl. If it is a new record, first call "
-    "t.delete(key)"
+    "For each copy, first call t.set(key, original), with the same ttl. For a new record, first call t.delete(key)"
 )
+_HOW_TO_MOVE: Final = "Let the release that knows them make the change, or replace the value with a plain write"
 
 
 class Origins:
@@ -55,7 +55,7 @@ class Origins:
 
     def note_set(self, key: Key, slot: bytes, value: Any, source: bytes | None, data: bytes) -> None:
         """Note that `value` and `source` have become `data`. Raises InvalidValue if a nested object has moved."""
-        if self._typed is None or (source is None and slot in self._declared):
+        if self._typed is None or (not source and slot in self._declared):
             return
         if not self._origins and not self._typed.writes_as(value, data):
             self._trace(self._reads.values())
@@ -68,7 +68,7 @@ class Origins:
             if read_in != source or read_at != place:
                 before = self._records_in(read_in).get(read_at)
                 if before and (after := self._records_in(data).get(place)) and after.unknown != before.unknown:
-                    raise _refusal(key, "a nested object from another place", "Leave that to a release that knows them")
+                    raise _refusal(key, "has a nested object from another place", _HOW_TO_MOVE)
         if new_places and slot not in self._declared:
             self._copies.append((key, source, data, new_places))
         if id(value) in self._reads:
@@ -83,20 +83,22 @@ class Origins:
         if not self._copies or len(after) < 2:
             return
         old, new = ([x for data in side for x in self._records_in(data).values()] for side in (before, after))
+        is_any_lost = bool(Counter(x.unknown for x in old if x.unknown) - Counter(x.unknown for x in new))
         holders = {field: record for record in old for field in record.fields}
-        gone = _pairs_in(old) - _pairs_in(new)
-        lost = Counter(each.unknown for each in old) - Counter(each.unknown for each in new)
+        left: defaultdict[Field, set[bytes]] = defaultdict(set)  # The unknown fields of the records that lose a field.
+        for field, unknown in _pairs_in(old) - _pairs_in(new):
+            left[field].add(unknown)
         for key, source, data, places in self._copies:
             own = {field for record in self._records_in(source).values() for field in record.fields}
-            for fields, unknown in filter(None, map(self._records_in(data).get, places)):
-                for field in sorted(fields - own):
-                    if (other := holders.get(field)) is None or other.unknown == unknown:
-                        continue
-                    has_moved = (field, other.unknown) in gone
-                    is_clone = len(fields & other.fields) > len(fields & own)
-                    # Without unknown fields, the copy does harm only if those of its original get lost.
-                    if (has_moved or is_clone) if unknown else (has_moved and other.unknown in lost):
-                        raise _refusal(key, f"the field {field[0][:80]!r} of another key", _HOW_TO_DECLARE)
+            copies = [x for x in map(self._records_in(data).get, places) if x and (x.unknown or is_any_lost)]
+            if copies and not source:
+                raise _refusal(key, "may be a copy of one that the transaction removes", _HOW_TO_DECLARE)
+            for fields, unknown in copies:
+                for field in sorted(x for x in fields - own if x in holders):
+                    is_nearer = len(fields & holders[field].fields) > len(fields & own)
+                    is_clone = is_nearer and unknown not in (b"", holders[field].unknown)
+                    if is_clone or not left[field] <= {unknown}:
+                        raise _refusal(key, f"has the field {field[0][:80]!r} of another key", _HOW_TO_DECLARE)
 
     def _trace(self, reads: Iterable[tuple[Any, bytes]]) -> None:
         for value, data in reads:
@@ -115,8 +117,8 @@ def _pairs_in(records: Iterable[StoredRecord]) -> Counter[tuple[Field, bytes]]:
     return Counter((field, record.unknown) for record in records for field in record.fields)
 
 
-def _refusal(key: Key, part: str, advice: str) -> InvalidValue:
+def _refusal(key: Key, reason: str, advice: str) -> InvalidValue:
     return InvalidValue(
-        f"nothing was written, because the value for {key[:80]!r} has {part}. That could lose or misplace fields that "
+        f"nothing was written, because the value for {key[:80]!r} {reason}. That could lose or misplace fields that "
         f"this program's type lacks. {advice}"
     )

@@ -5,7 +5,7 @@ A record's place is the path of names, keys and indexes that leads to it in the 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from quorumcache.driver.values.sameness import SCALARS, parts_of
@@ -50,8 +50,15 @@ def records_in(value: Any, stored: Any, known: Any, place: Place = ()) -> Iterat
         return
     parts = parts_of(value) or {}
     nested = [name for name, content in known.items() if type(content) in (dict, list)]
-    # An alias, or a key that is no text, has another name in JSON.
-    by_order = dict(zip(nested, (name for name, part in parts.items() if parts_of(part) is not None), strict=False))
-    for name in nested:
-        own_name = name if name in parts else by_order.get(name, name)
+    for name, own_name in _own_names(value, parts, nested).items():
         yield from records_in(parts.get(own_name), stored.get(name), known[name], (*place, own_name))
+
+
+def _own_names(value: Any, parts: Mapping[Any, Any], names: list[Any]) -> dict[Any, Any]:
+    """Return the program's names for the `names` in JSON. They differ for aliases, and for keys that are no text."""
+    if declared := getattr(value, "__struct_encode_fields__", None):  # A struct may leave out any of its fields.
+        found = dict(zip(declared, parts, strict=True))
+    else:
+        nested = (name for name, part in parts.items() if parts_of(part) is not None)
+        found = {name: own for name, own in zip(names, nested, strict=False) if name not in parts}
+    return {name: found.get(name, name) for name in names}

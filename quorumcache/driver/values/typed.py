@@ -110,7 +110,7 @@ class TypedSerializer:
         if (value := _read_or_none(self, data := data.replace(MARK, b""))) is None:
             return {}
         forms = _Forms(data, value, tree_of(data), tree_of(self._encode(value)))
-        self._drop_former_names(forms, are_all_probed=False)
+        self._drop_former_names(forms, are_all_probed=True)
         return dict(records_in(value, forms.stored[""], forms.known[""]))
 
     def _forms_of(self, source: bytes) -> _Forms | None:

@@ -127,15 +127,15 @@ async def test_a_copy_that_moves_to_another_key_is_refused(client: Client, targe
     assert await newer.get("a") == ADA
 
 
-async def test_a_copy_that_moves_is_refused_if_it_has_one_field_of_its_original(client: Client) -> None:
+async def test_a_copy_that_moves_is_refused_even_if_all_its_fields_have_changed(client: Client) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
     await newer.set("a", ADA)
 
     async def rename(t: Any) -> None:
-        t.set("b", Account("ada2", (await t.get("a")).balance))
+        t.set("b", Account("ada2", (await t.get("a")).balance - 1))
         t.delete("a")
 
-    with pytest.raises(InvalidValue, match="'b' has the field 'balance' of another key"):
+    with pytest.raises(InvalidValue, match="a copy of one that the transaction removes"):
         await older.transact(rename)
     assert await newer.get_many(["a", "b"]) == {"a": ADA}
 
@@ -232,10 +232,10 @@ async def test_items_do_not_lose_their_unknown_fields_on_the_way_to_a_new_key(cl
     await newer.set("cart", [NEW])
 
     async def order(t: Any) -> None:
-        t.set("order", [Old(item.n) for item in await t.get("cart")])
+        t.set("order", [Old(item.n + 1) for item in await t.get("cart")])
         t.set("cart", [])
 
-    with pytest.raises(InvalidValue, match="'order' has the field 'n'"):
+    with pytest.raises(InvalidValue, match="'order' may be a copy"):
         await older.transact(order)
     assert await newer.get_many(["cart", "order"]) == {"cart": [NEW]}
 
@@ -333,14 +333,13 @@ class Job:
 @pytest.mark.parametrize(
     "changes",
     [
-        {"a": None, "c": Job("log", "new")},
         {"a": Job("a", "done"), "c": Job("c", "queued")},
         {"a": Job("a", "done"), "b": Job("b", "done")},
     ],
-    ids=["a deletion beside a new record", "a new record in a state that another leaves", "a state that another has"],
+    ids=["a new record in a state that another leaves", "a state that another has"],
 )
 async def test_frozen_records_that_stay_under_their_keys_are_not_refused(
-    client: Client, changes: dict[str, Job | None]
+    client: Client, changes: dict[str, Job]
 ) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Job))
     jobs = {"a": {"name": "a", "state": "queued", "rank": 1}, "b": {"name": "b", "state": "done", "rank": 2}}
@@ -348,9 +347,9 @@ async def test_frozen_records_that_stay_under_their_keys_are_not_refused(
     async with older.transaction() as t:
         await t.get_many(jobs)
         for key, job in changes.items():
-            t.delete(key) if job is None else t.set(key, job)
-            jobs[key] = {} if job is None else jobs.get(key, {}) | vars(job)
-    assert await newer.get_many(jobs) == {key: job for key, job in jobs.items() if job}
+            t.set(key, job)
+            jobs[key] = jobs.get(key, {}) | vars(job)
+    assert await newer.get_many(jobs) == jobs
 
 
 @pytest.mark.parametrize("is_target_got", [False, True])
@@ -387,7 +386,8 @@ class Aliased(pydantic.BaseModel):
     seats: dict[int, Old] = pydantic.Field(alias="Seats")
 
 
-class Tagged(msgspec.Struct, tag=True, rename="upper"):
+class Tagged(msgspec.Struct, tag=True, rename="upper", omit_defaults=True, kw_only=True):
+    notes: list[str] = []
     seats: dict[int, Old]
 
 
@@ -425,6 +425,46 @@ async def test_objects_that_are_edited_may_not_swap_places_within_their_value(
         await change(2, 1)
     await change(1, 2)
     assert await newer.get("k") == wrap({"1": NEW | {"n": 11}, "2": {"n": 12}})
+
+
+async def test_a_plain_write_removes_the_unknown_fields_of_nested_objects_that_were_read(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Car))
+    await newer.set("k", {"owner": NEW})
+    async with older.transaction() as t:
+        car = await t.get("k")
+        t.delete("k")
+        t.set("k", Car(car.owner))
+    assert await newer.get("k") == {"owner": {"n": 1}}
+
+
+class Sparse(msgspec.Struct, omit_defaults=True):
+    n: int = 0
+
+
+async def test_a_stored_default_that_the_type_leaves_out_is_no_unknown_field(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", dict[str, Sparse]))
+    await newer.set("k", {"lead": {"n": 1}, "deputy": {"n": 0}})
+
+    def promote(team: dict[str, Sparse]) -> dict[str, Sparse]:
+        team["deputy"].n += 5
+        return {"lead": team["deputy"]}
+
+    await older.update("k", promote)
+    assert await newer.get("k") == {"lead": {"n": 5}}
+
+
+@pytest.mark.parametrize("keys", ["abz", "zab"])
+async def test_a_bystander_with_the_same_content_hides_no_move(client: Client, keys: str) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    await newer.set_many({"a": ADA, "b": {"name": "bob", "balance": 0}, "z": {"name": "zoe", "balance": 10}})
+
+    async def take_over(t: Any) -> None:
+        accounts = {key: await t.get(key) for key in keys}
+        t.set("b", replace(accounts["a"], name="ada2"))
+        t.delete("a")
+
+    with pytest.raises(InvalidValue, match="'b' has the field 'balance' of another key"):
+        await older.transact(take_over)
 
 
 async def test_values_without_unknown_fields_are_not_traced(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
