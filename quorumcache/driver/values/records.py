@@ -24,11 +24,15 @@ class StoredRecord(NamedTuple):
 
 
 def places_in(value: Any) -> Iterator[tuple[Place, Any]]:
-    """Yield the objects in `value` that have parts, with their places."""
+    """Yield the objects in `value` that have parts, with their places. A reference to an enclosing one is left out."""
+    last_places: dict[int, Place] = {}
     left: list[tuple[Place, Any]] = [((), value)]
     while left:
         place, each = left.pop()
-        if parts := parts_of(each):
+        last = last_places.get(id(each))
+        is_cycle = last is not None and place[: len(last)] == last
+        if not is_cycle and (parts := parts_of(each)):
+            last_places[id(each)] = place
             yield place, each
             for name, part in parts.items():
                 if type(part) not in SCALARS:
@@ -56,9 +60,7 @@ def records_in(value: Any, stored: Any, known: Any, place: Place = ()) -> Iterat
 
 def _own_names(value: Any, parts: Mapping[Any, Any], names: list[Any]) -> dict[Any, Any]:
     """Return the program's names for the `names` in JSON. They differ for aliases, and for keys that are no text."""
-    if declared := getattr(value, "__struct_encode_fields__", None):  # A struct may leave out any of its fields.
-        found = dict(zip(declared, parts, strict=True))
-    else:
-        nested = (name for name, part in parts.items() if parts_of(part) is not None)
-        found = {name: own for name, own in zip(names, nested, strict=False) if name not in parts}
+    nested = (name for name, part in parts.items() if parts_of(part) is not None)
+    found = {name: own for name, own in zip(names, nested, strict=False) if name not in parts}
+    found.update(zip(getattr(value, "__struct_encode_fields__", ()), parts, strict=False))  # A struct may omit fields.
     return {name: found.get(name, name) for name in names}

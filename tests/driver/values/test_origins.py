@@ -391,6 +391,21 @@ class Tagged(msgspec.Struct, tag=True, rename="upper", omit_defaults=True, kw_on
     seats: dict[int, Old]
 
 
+class Branch(pydantic.BaseModel):
+    children: list["Branch"] = []
+    _parent: Any = None
+
+    def model_post_init(self, _context: Any) -> None:
+        for child in self.children:
+            child._parent = self
+
+
+async def test_a_transaction_reads_objects_that_refer_to_their_parents(client: Client) -> None:
+    await client.namespace("exact", serializer="json").set("k", {"children": [{"children": [{}]}, {}], "x": 1})
+    async with client.namespace("exact", serializer=Branch).transaction() as t:
+        assert len((await t.get("k")).children) == 2
+
+
 @pytest.mark.parametrize("in_transaction", [False, True])
 @pytest.mark.parametrize(
     ("kind", "wrap", "seats_of"),
