@@ -45,13 +45,13 @@ def has_full_equality(kind: Any) -> bool:
 def parts_of(value: Any) -> Mapping[Any, Any] | None:
     """Return the parts of a value by their names, keys or indexes. Return None for a value without parts."""
     kind: Any = type(value)
+    if (names := field_names(kind)) is not None:
+        return {name: getattr(value, name, _UNSET) for name in names}
     if isinstance(value, Mapping):
         return value
     if is_model(value):
         fields = {name: vars(value).get(name, _UNSET) for name in kind.model_fields}
         return fields | dict(value.__pydantic_extra__ or ()) | dict(value.__pydantic_private__ or ())
-    if (names := field_names(kind)) is not None:
-        return {name: getattr(value, name, _UNSET) for name in names}
     if isinstance(value, set | frozenset):
         return {item: item for item in value}
     return dict(enumerate(value)) if isinstance(value, list | tuple | deque) else None
