@@ -57,7 +57,9 @@ class Origins:
         """Note that `value` and `source` have become `data`. Raises InvalidValue if a nested object has moved."""
         if self._typed is None or (not source and slot in self._declared):
             return
-        if not self._origins and not self._typed.writes_as(value, data):
+        is_read = id(value) in self._reads
+        may_be_unexamined = source and not is_read  # `ttl` reads a key without `note_get`.
+        if may_be_unexamined and not self._origins and not self._typed.writes_as(value, data):
             self._trace(self._reads.values())
         new_places = []
         for place, each in places_in(value) if self._origins else ():
@@ -71,7 +73,7 @@ class Origins:
                     raise _refusal(key, "has a nested object from another place", _HOW_TO_MOVE)
         if new_places and slot not in self._declared:
             self._copies.append((key, source, data, new_places))
-        if id(value) in self._reads:
+        if is_read:
             self._declared.add(slot)
 
     def note_delete(self, slot: bytes) -> None:
@@ -83,22 +85,16 @@ class Origins:
         if not self._copies or len(after) < 2:
             return
         old, new = ([x for data in side for x in self._records_in(data).values()] for side in (before, after))
-        is_any_lost = bool(Counter(x.unknown for x in old if x.unknown) - Counter(x.unknown for x in new))
-        holders = {field: record for record in old for field in record.fields}
-        left: defaultdict[Field, set[bytes]] = defaultdict(set)  # The unknown fields of the records that lose a field.
-        for field, unknown in _pairs_in(old) - _pairs_in(new):
-            left[field].add(unknown)
+        changes = _Changes(old, new)
         for key, source, data, places in self._copies:
             own = {field for record in self._records_in(source).values() for field in record.fields}
-            copies = [x for x in map(self._records_in(data).get, places) if x and (x.unknown or is_any_lost)]
-            if copies and not source:
-                raise _refusal(key, "may be a copy of one that the transaction removes", _HOW_TO_DECLARE)
-            for fields, unknown in copies:
-                for field in sorted(x for x in fields - own if x in holders):
-                    is_nearer = len(fields & holders[field].fields) > len(fields & own)
-                    is_clone = is_nearer and unknown not in (b"", holders[field].unknown)
-                    if is_clone or not left[field] <= {unknown}:
-                        raise _refusal(key, f"has the field {field[0][:80]!r} of another key", _HOW_TO_DECLARE)
+            for copy in filter(None, map(self._records_in(data).get, places)):
+                if not (copy.unknown or changes.lose_unknown_fields):
+                    continue
+                if not source:
+                    raise _refusal(key, "may be a copy of one that the transaction removes", _HOW_TO_DECLARE)
+                if field := changes.foreign_field(copy, own):
+                    raise _refusal(key, f"has the field {field[0][:80]!r} of another key", _HOW_TO_DECLARE)
 
     def _trace(self, reads: Iterable[tuple[Any, bytes]]) -> None:
         for value, data in reads:
@@ -111,6 +107,30 @@ class Origins:
         if stored not in self._records:
             self._records[stored] = self._typed.records_in(present(stored).data or b"")
         return self._records[stored]
+
+
+class _Changes:
+    """Compares the records before and after a transaction."""
+
+    def __init__(self, old: list[StoredRecord], new: list[StoredRecord]) -> None:
+        lost = Counter(each.unknown for each in old if each.unknown) - Counter(each.unknown for each in new)
+        self.lose_unknown_fields = bool(lost)
+        self._holders = {field: record for record in old for field in record.fields}
+        #: A field -> the unknown fields of the records that it leaves.
+        self._left: defaultdict[Field, set[bytes]] = defaultdict(set)
+        for field, unknown in _pairs_in(old) - _pairs_in(new):
+            self._left[field].add(unknown)
+
+    def foreign_field(self, copy: StoredRecord, own: set[Field]) -> Field | None:
+        """Return a field that `copy` takes from a record with other unknown fields. Its source has the fields `own`."""
+        for field in sorted(each for each in copy.fields - own if each in self._holders):
+            holder = self._holders[field]
+            is_nearer = len(copy.fields & holder.fields) > len(copy.fields & own)
+            is_clone = is_nearer and copy.unknown not in (b"", holder.unknown)
+            has_moved = not self._left[field] <= {copy.unknown}
+            if is_clone or has_moved:
+                return field
+        return None
 
 
 def _pairs_in(records: Iterable[StoredRecord]) -> Counter[tuple[Field, bytes]]:

@@ -60,7 +60,7 @@ class TypedSerializer:
         try:
             data = self._encode(value)
             if self._is_same(value, back := self._read(data)):
-                return self._with_marks(value, back, data) if self._hints.needs_pydantic else data, back
+                return (self._with_marks(value, back, data) if self._hints.needs_pydantic else data), back
         except Exception as error:  # A validator may raise anything.
             if is_interrupt(error):
                 raise

@@ -152,9 +152,12 @@ def unknown_fields(
                 kept[name] = part + after[len(before) :]
         elif after != before and (after or not new.keys() <= known.keys()):
             raise would_erase()
-    earlier = found.setdefault(id(new), (new, kept))[1] if kept else kept
-    if earlier is not kept and any(earlier.setdefault(name, part) != part for name, part in kept.items()):
-        raise would_erase()
+    if id(new) in found:  # Another source has fields for this object too.
+        _, earlier = found[id(new)]
+        if any(earlier.setdefault(name, part) != part for name, part in kept.items()):
+            raise would_erase()
+    elif kept:
+        found[id(new)] = new, kept
 
 
 def _has_more(stored: Any, known: Any) -> bool:
