@@ -143,7 +143,7 @@ def unknown_fields(
             if arrivals and sorted_json_of(before) in arrivals:
                 raise would_erase()
         if type(part) is dict and type(before) is dict and type(after) is dict:
-            if is_only_source and after == before and after.items() <= part.items():
+            if is_only_source and before.items() <= part.items() and before.keys() <= after.keys():
                 kept[name] = part | after  # The same result, in a fraction of the time.
             else:
                 unknown_fields(part, before, after, found, is_only_source=is_only_source)
@@ -162,7 +162,7 @@ def unknown_fields(
 
 def _has_more(stored: Any, known: Any) -> bool:
     if type(stored) is dict and type(known) is dict:
-        return any(name not in known or _has_more(part, known[name]) for name, part in stored.items())
+        return not stored.keys() <= known.keys() or any(_has_more(part, known[name]) for name, part in stored.items())
     if type(stored) is list and type(known) is list:
         return len(stored) > len(known) or any(_has_more(*pair) for pair in _changed_items(stored, known))
     return False

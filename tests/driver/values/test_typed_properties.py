@@ -108,6 +108,10 @@ class Renamed(pydantic.BaseModel):
     n: int = pydantic.Field(validation_alias=pydantic.AliasChoices("former", "n"))
 
 
+class Sparse(msgspec.Struct, omit_defaults=True):
+    n: int = 0
+
+
 class Stamped(pydantic.BaseModel):
     id: UUID = pydantic.Field(default_factory=uuid4)
 
@@ -127,6 +131,7 @@ NEW = {"n": 1, "blocked": True}
         (dict[str, Old], {"a": NEW, "b": {"n": 2}}, {"b": Old(1)}, None),
         (dict[str, Old], {"a": NEW, "b": NEW}, {"a": Old(1), "b": Old(2)}, {"a": NEW, "b": NEW | {"n": 2}}),
         (dict[str, Renamed], {"a": {"former": 1, "blocked": True}}, {"a": Renamed(n=1)}, {"a": NEW}),
+        (dict[str, Sparse], {"a": NEW}, {"a": Sparse()}, {"a": {"blocked": True}}),
         (Renamed, {"former": 1, "blocked": True}, Renamed(n=2), NEW | {"n": 2}),
         (Renamed, {"former": 1, "n": 1, "blocked": True}, Renamed(n=2), NEW | {"n": 2}),
         (list[Renamed], [{"former": 1}, {"former": 2}], [Renamed(n=2)], [{"n": 2}]),
