@@ -253,7 +253,7 @@ class Transaction:
                     "nothing was written, because the transaction did not wait for one of its calls: put `await` "
                     "before each get, get_many, ttl and incr, in an async function"
                 )
-            before = [each.value for each in self._read.values()]
+            before = {slot: each.value for slot, each in self._read.items()}
             self._origins.check_copies(before, [self._stored(slot) for slot in self._read.keys() | self._writes])
             await self._commit()
         elif isinstance(error, Exception) and not isinstance(error, QuorumCacheError) and len(self._read) > 1:

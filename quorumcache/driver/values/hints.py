@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from quorumcache.driver.values.sameness import field_names, has_full_equality, objects_in
+from quorumcache.driver.values.sameness import field_names, has_full_equality, places_in
 
 _PARSERS: Final = ("BeforeValidator", "WrapValidator", "PlainValidator", "Json", "EncodedBytes", "EncodedStr")
 
@@ -39,7 +39,7 @@ class TypeHints:
         """Let the other library check its constraints, and raise its error."""
         if self._check_whole is not None:
             self._check_whole(value)
-        for each in objects_in(value) if self._checks else ():
+        for each in places_in(value).values() if self._checks else ():
             for name, check in self._checks.get(type(each), {}).items():
                 check(getattr(each, name))
 

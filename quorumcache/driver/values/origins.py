@@ -1,22 +1,25 @@
 """Keeps a transaction or an `update` from parting a record and its unknown fields.
 
 A whole value that was read keeps these fields under any key. Any other object gets the fields that are stored in its
-place. So a change is refused if a nested object that was read moves to other fields, or a copy of another key's does.
+place. So a change is refused if a nested object moves to other fields, or if a copy seems to come from another key.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from quorumcache.driver.values.arguments import Key
 from quorumcache.driver.values.envelope import present
-from quorumcache.driver.values.records import Field, Place, StoredRecord, places_in
+from quorumcache.driver.values.records import Field, StoredRecord
+from quorumcache.driver.values.sameness import Place, places_in
 from quorumcache.driver.values.serializers import Serializer
 from quorumcache.driver.values.typed import TypedSerializer
 from quorumcache.errors import InvalidValue
 
+#: For each field, a copy is compared with so many records that have it, changed ones first. That keeps the cost linear.
+HOLDERS_MAX: Final = 64
 _HOW_TO_DECLARE: Final = (
     "For each copy, first call t.set(key, original), with the same ttl. For a new record, first call t.delete(key)"
 )
@@ -36,8 +39,8 @@ class Origins:
         self._records: dict[bytes, dict[Place, StoredRecord]] = {}
         #: The slots that were deleted, or set to a value that was read, and not read since. Copies may go there.
         self._declared: set[bytes] = set()
-        #: For each other `set`: its key, the bytes before and after it, and the places of objects that were not read.
-        self._copies: list[tuple[Key, bytes | None, bytes, list[Place]]] = []
+        #: For each other `set`: its key and slot, the bytes before and after it, and the places of new objects.
+        self._copies: list[tuple[Key, bytes, bytes | None, bytes, list[Place]]] = []
 
     def note_get(self, slot: bytes, value: Any, stored: bytes) -> None:
         """Note that `value` was read from the bytes `stored`."""
@@ -62,7 +65,7 @@ class Origins:
         if may_be_unexamined and not self._origins and not self._typed.writes_as(value, data):
             self._trace(self._reads.values())
         new_places = []
-        for place, each in places_in(value) if self._origins else ():
+        for place, each in places_in(value).items() if self._origins else ():
             if id(each) not in self._origins:
                 new_places.append(place)
                 continue
@@ -72,7 +75,7 @@ class Origins:
                 if before and (after := self._records_in(data).get(place)) and after.unknown != before.unknown:
                     raise _refusal(key, "has a nested object from another place", _HOW_TO_MOVE)
         if new_places and slot not in self._declared:
-            self._copies.append((key, source, data, new_places))
+            self._copies.append((key, slot, source, data, new_places))
         if is_read:
             self._declared.add(slot)
 
@@ -80,25 +83,26 @@ class Origins:
         """Note the deletion of a slot."""
         self._declared.add(slot)
 
-    def check_copies(self, before: Collection[bytes | None], after: Collection[bytes | None]) -> None:
-        """Raise InvalidValue if a copy may be from another key. These are the bytes of all slots of the transaction."""
+    def check_copies(self, before: Mapping[bytes, bytes | None], after: Collection[bytes | None]) -> None:
+        """Raise InvalidValue if a copy is more like a record of another key than like the one that it replaces.
+
+        `before` and `after` have the bytes of all slots of the transaction.
+        """
         if not self._copies or len(after) < 2:
             return
-        old, new = ([x for data in side for x in self._records_in(data).values()] for side in (before, after))
-        changes = _Changes(old, new)
-        for key, source, data, places in self._copies:
-            own = {field for record in self._records_in(source).values() for field in record.fields}
-            for copy in filter(None, map(self._records_in(data).get, places)):
-                if not (copy.unknown or changes.lose_unknown_fields):
-                    continue
-                if not source:
-                    raise _refusal(key, "may be a copy of one that the transaction removes", _HOW_TO_DECLARE)
-                if field := changes.foreign_field(copy, own):
-                    raise _refusal(key, f"has the field {field[0][:80]!r} of another key", _HOW_TO_DECLARE)
+        others = _OldRecords(
+            [(slot, record) for slot, data in before.items() for record in self._records_in(data).values()],
+            [record for data in after for record in self._records_in(data).values()],
+        )
+        for key, slot, source, data, places in self._copies:
+            old, new = self._records_in(source), self._records_in(data)
+            for place in filter(new.__contains__, places):
+                if field := others.foreign_field(slot, new[place], old[place].fields if place in old else frozenset()):
+                    raise _refusal(key, f"looks like a copy from another key (field {field[:80]!r})", _HOW_TO_DECLARE)
 
     def _trace(self, reads: Iterable[tuple[Any, bytes]]) -> None:
         for value, data in reads:
-            for place, each in places_in(value):
+            for place, each in places_in(value).items():
                 self._origins[id(each)] = each, None if id(each) in self._origins else data, place
 
     def _records_in(self, stored: bytes | None) -> dict[Place, StoredRecord]:
@@ -109,32 +113,26 @@ class Origins:
         return self._records[stored]
 
 
-class _Changes:
-    """Compares the records before and after a transaction."""
+class _OldRecords:
+    """The records that a transaction has read, with their slots. `new` has those that it leaves behind."""
 
-    def __init__(self, old: list[StoredRecord], new: list[StoredRecord]) -> None:
-        lost = Counter(each.unknown for each in old if each.unknown) - Counter(each.unknown for each in new)
-        self.lose_unknown_fields = bool(lost)
-        self._holders = {field: record for record in old for field in record.fields}
-        #: A field -> the unknown fields of the records that it leaves.
-        self._left: defaultdict[Field, set[bytes]] = defaultdict(set)
-        for field, unknown in _pairs_in(old) - _pairs_in(new):
-            self._left[field].add(unknown)
+    def __init__(self, old: list[tuple[bytes, StoredRecord]], new: list[StoredRecord]) -> None:
+        self._lost = Counter(record.unknown for _, record in old) - Counter(record.unknown for record in new)
+        self._holders: defaultdict[Field, list[tuple[bytes, StoredRecord]]] = defaultdict(list)
+        unchanged = set(new)
+        for slot, record in sorted(old, key=lambda each: each[1] in unchanged):
+            for field in record.fields:
+                self._holders[field].append((slot, record))
 
-    def foreign_field(self, copy: StoredRecord, own: set[Field]) -> Field | None:
-        """Return a field that `copy` takes from a record with other unknown fields. Its source has the fields `own`."""
-        for field in sorted(each for each in copy.fields - own if each in self._holders):
-            holder = self._holders[field]
-            is_nearer = len(copy.fields & holder.fields) > len(copy.fields & own)
-            is_clone = is_nearer and copy.unknown not in (b"", holder.unknown)
-            has_moved = not self._left[field] <= {copy.unknown}
-            if is_clone or has_moved:
-                return field
+    def foreign_field(self, slot: bytes, copy: StoredRecord, replaced: frozenset[Field]) -> str | None:
+        """Return the name of a field that `copy` has from a likelier original, whose unknown fields would suffer."""
+        kept_count = len(copy.fields & replaced)
+        for field in sorted(copy.fields - replaced):
+            for other_slot, other in self._holders[field][:HOLDERS_MAX]:
+                would_suffer = copy.unknown != other.unknown and (copy.unknown or other.unknown in self._lost)
+                if other_slot != slot and would_suffer and len(copy.fields & other.fields) > kept_count:
+                    return field[0]
         return None
-
-
-def _pairs_in(records: Iterable[StoredRecord]) -> Counter[tuple[Field, bytes]]:
-    return Counter((field, record.unknown) for record in records for field in record.fields)
 
 
 def _refusal(key: Key, reason: str, advice: str) -> InvalidValue:

@@ -1,17 +1,13 @@
-"""Lists the records of a typed value: those of its objects that have named fields, at any depth.
-
-A record's place is the path of names, keys and indexes that leads to it in the program's value.
-"""
+"""Lists the records of a typed value: those of its objects that have named fields, at any depth."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from quorumcache.driver.values.sameness import SCALARS, parts_of
+from quorumcache.driver.values.sameness import Place, parts_of
 from quorumcache.driver.values.unknown_fields import sorted_json_of
 
-Place = tuple[Any, ...]
 #: The name of a field, and its content as JSON.
 Field = tuple[str, bytes]
 
@@ -21,22 +17,6 @@ class StoredRecord(NamedTuple):
 
     fields: frozenset[Field]
     unknown: bytes
-
-
-def places_in(value: Any) -> Iterator[tuple[Place, Any]]:
-    """Yield the objects in `value` that have parts, with their places. A reference to an enclosing one is left out."""
-    last_places: dict[int, Place] = {}
-    left: list[tuple[Place, Any]] = [((), value)]
-    while left:
-        place, each = left.pop()
-        last = last_places.get(id(each))
-        is_cycle = last is not None and place[: len(last)] == last
-        if not is_cycle and (parts := parts_of(each)):
-            last_places[id(each)] = place
-            yield place, each
-            for name, part in parts.items():
-                if type(part) not in SCALARS:
-                    left.append(((*place, name), part))
 
 
 def records_in(value: Any, stored: Any, known: Any, place: Place = ()) -> Iterator[tuple[Place, StoredRecord]]:

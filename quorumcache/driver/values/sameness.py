@@ -10,6 +10,8 @@ from functools import lru_cache
 from types import WrapperDescriptorType
 from typing import Any, Final
 
+#: The path of names, keys and indexes that leads to a part of a value.
+Place = tuple[Any, ...]
 SCALARS: Final = frozenset((str, int, float, bool, bytes, type(None)))
 _UNSET: Final = object()
 
@@ -57,12 +59,19 @@ def parts_of(value: Any) -> Mapping[Any, Any] | None:
     return dict(enumerate(value)) if isinstance(value, list | tuple | deque) else None
 
 
-def objects_in(value: Any) -> Iterator[Any]:
-    """Yield `value` and all its parts at any depth, except numbers and text."""
-    yield value
-    for part in (parts_of(value) or {}).values():
-        if type(part) not in SCALARS:
-            yield from objects_in(part)
+def places_in(value: Any) -> dict[Place, Any]:
+    """Return the objects in `value` that have parts, by their places. A reference to an enclosing one is left out."""
+    found: dict[Place, Any] = {}
+    _add_places(found, value, (), ())
+    return found
+
+
+def _add_places(found: dict[Place, Any], value: Any, place: Place, enclosing: tuple[int, ...]) -> None:
+    if parts := parts_of(value):
+        found[place] = value
+        for name, part in parts.items():
+            if type(part) not in SCALARS and part is not value and id(part) not in enclosing:
+                _add_places(found, part, (*place, name), (*enclosing, id(value)))
 
 
 def differences(

@@ -13,8 +13,8 @@ import msgspec
 
 from quorumcache.driver.values.hints import TypeHints
 from quorumcache.driver.values.interrupts import is_interrupt
-from quorumcache.driver.values.records import Place, StoredRecord, records_in
-from quorumcache.driver.values.sameness import differences, is_same
+from quorumcache.driver.values.records import StoredRecord, records_in
+from quorumcache.driver.values.sameness import Place, differences, is_same
 from quorumcache.driver.values.unknown_fields import (
     Found,
     drop_former_names,

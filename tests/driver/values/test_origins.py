@@ -48,7 +48,7 @@ class Car:
     owner: Old
 
 
-@pytest.mark.parametrize(("amount", "names_original"), [(3, False), (10, True)])
+@pytest.mark.parametrize(("amount", "names_original"), [(3, False), (10, False), (10, True)])
 async def test_a_transfer_between_frozen_records_keeps_the_unknown_fields_of_each(
     client: Client, amount: int, names_original: bool
 ) -> None:
@@ -70,23 +70,26 @@ class Booking:
     seat: str
 
 
-@pytest.mark.parametrize("names_original", [False, True])
+@pytest.mark.parametrize(("kept", "names_original"), [(["seat"], False), (["seat"], True), (["row", "seat"], True)])
 @pytest.mark.parametrize("unknown", [{"paid": False}, {}])
-async def test_a_swap_of_copies_is_refused_however_much_they_keep_of_their_keys(
-    client: Client, names_original: bool, unknown: dict[str, bool]
+async def test_a_swap_of_copies_is_refused_unless_their_originals_are_named(
+    client: Client, kept: list[str], names_original: bool, unknown: dict[str, bool]
 ) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Booking))
-    places = {"a": {"row": "front", "seat": "left"}, "b": {"row": "back", "seat": "right"}}
-    guests = {"a": {"guest": 7, "paid": True}, "b": {"guest": 8} | unknown}
-    await newer.set_many({key: places[key] | guests[key] for key in "ab"})
-    with nullcontext() if names_original else pytest.raises(InvalidValue, match="the field 'guest'"):
+    stored = {
+        "a": {"guest": 7, "row": "front", "seat": "left", "paid": True},
+        "b": {"guest": 8, "row": "back", "seat": "right"} | unknown,
+    }
+    places = {key: {name: stored[key][name] for name in kept} for key in "ab"}
+    await newer.set_many(stored)
+    with nullcontext() if names_original else pytest.raises(InvalidValue, match=r"another key \(field 'guest'\)"):
         async with older.transaction() as t:
             for key, booking in zip("ba", [await t.get("a"), await t.get("b")], strict=True):
                 if names_original:
                     t.set(key, booking)
                 t.set(key, replace(booking, **places[key]))
     seated = zip("ab", "ba" if names_original else "ab", strict=True)
-    assert await newer.get_many(["a", "b"]) == {key: places[key] | guests[guest] for key, guest in seated}
+    assert await newer.get_many(["a", "b"]) == {key: stored[guest] | places[key] for key, guest in seated}
 
 
 @pytest.mark.parametrize("has_unknown", [False, True])
@@ -127,17 +130,14 @@ async def test_a_copy_that_moves_to_another_key_is_refused(client: Client, targe
     assert await newer.get("a") == ADA
 
 
-async def test_a_copy_that_moves_is_refused_even_if_all_its_fields_have_changed(client: Client) -> None:
+async def test_a_new_record_is_no_copy_of_a_deleted_one_with_which_it_shares_nothing(client: Client) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
     await newer.set("a", ADA)
-
-    async def rename(t: Any) -> None:
-        t.set("b", Account("ada2", (await t.get("a")).balance - 1))
+    async with older.transaction() as t:
+        await t.get("a")
         t.delete("a")
-
-    with pytest.raises(InvalidValue, match="a copy of one that the transaction removes"):
-        await older.transact(rename)
-    assert await newer.get_many(["a", "b"]) == {"a": ADA}
+        t.set("b", Account("bob", 0))
+    assert await newer.get_many(["a", "b"]) == {"b": {"name": "bob", "balance": 0}}
 
 
 async def test_a_moved_object_keeps_its_unknown_fields_through_a_change_and_beside_a_new_record(client: Client) -> None:
@@ -202,7 +202,7 @@ async def test_a_nested_object_that_is_changed_in_every_field_and_moved_is_refus
 async def test_a_changed_copy_of_a_nested_object_stays_under_its_key(client: Client, source: str) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Ride))
     await newer.set_many(RIDES)
-    with nullcontext() if source == "a" else pytest.raises(InvalidValue, match="the field 'guest' of another key"):
+    with nullcontext() if source == "a" else pytest.raises(InvalidValue, match="field 'guest'"):
         async with older.transaction() as t:
             rides = await t.get_many(RIDES)
             t.set("a", Ride(replace(rides[source].driver, seat="middle")))
@@ -228,16 +228,16 @@ async def test_nested_objects_that_stay_in_place_may_trade_their_contents(client
 
 
 async def test_items_do_not_lose_their_unknown_fields_on_the_way_to_a_new_key(client: Client) -> None:
-    newer, older = (client.namespace("exact", serializer=each) for each in ("json", list[Old]))
-    await newer.set("cart", [NEW])
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", list[Account]))
+    await newer.set("cart", [ADA])
 
     async def order(t: Any) -> None:
-        t.set("order", [Old(item.n + 1) for item in await t.get("cart")])
+        t.set("order", [replace(item, balance=0) for item in await t.get("cart")])
         t.set("cart", [])
 
-    with pytest.raises(InvalidValue, match="'order' may be a copy"):
+    with pytest.raises(InvalidValue, match="'order' looks like a copy"):
         await older.transact(order)
-    assert await newer.get_many(["cart", "order"]) == {"cart": [NEW]}
+    assert await newer.get_many(["cart", "order"]) == {"cart": [ADA]}
 
 
 async def test_records_that_are_deleted_and_set_again_keep_their_unknown_fields(client: Client) -> None:
@@ -282,7 +282,7 @@ async def test_a_set_before_a_get_names_no_original_for_later_copies(client: Cli
         t.set("a", await t.get("a"))
         t.set("a", replace((await t.get_many(["a", "b"]))["b"]))
 
-    with pytest.raises(InvalidValue, match="of another key"):
+    with pytest.raises(InvalidValue, match="from another key"):
         await older.transact(save_and_swap)
 
 
@@ -335,8 +335,9 @@ class Job:
     [
         {"a": Job("a", "done"), "c": Job("c", "queued")},
         {"a": Job("a", "done"), "b": Job("b", "done")},
+        {"a": Job("a", "done"), "b": Job("b", "queued")},
     ],
-    ids=["a new record in a state that another leaves", "a state that another has"],
+    ids=["a new record in a state that another leaves", "a state that another has", "states that trade places"],
 )
 async def test_frozen_records_that_stay_under_their_keys_are_not_refused(
     client: Client, changes: dict[str, Job]
@@ -364,7 +365,7 @@ async def test_a_clone_does_not_get_the_unknown_fields_of_the_record_that_it_ove
         await (t.get if is_target_got else t.ttl)("current")
         t.set("current", replace(following, balance=1))
 
-    with pytest.raises(InvalidValue, match="'current' has the field 'name' of another key"):
+    with pytest.raises(InvalidValue, match=r"'current' looks like a copy .*field 'name'"):
         await older.transact(promote)
 
 
@@ -468,18 +469,21 @@ async def test_a_stored_default_that_the_type_leaves_out_is_no_unknown_field(cli
     assert await newer.get("k") == {"lead": {"n": 5}}
 
 
-@pytest.mark.parametrize("keys", ["abz", "zab"])
-async def test_a_bystander_with_the_same_content_hides_no_move(client: Client, keys: str) -> None:
+@pytest.mark.parametrize("order", [1, -1])
+async def test_bystanders_with_the_same_content_hide_no_move(
+    client: Client, monkeypatch: pytest.MonkeyPatch, order: int
+) -> None:
+    monkeypatch.setattr(origins, "HOLDERS_MAX", 2)
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
-    await newer.set_many({"a": ADA, "b": {"name": "bob", "balance": 0}, "z": {"name": "zoe", "balance": 10}})
+    await newer.set_many(stored := {"a": ADA} | {key: {"name": key, "balance": 10} for key in "xyz"})
 
-    async def take_over(t: Any) -> None:
-        accounts = {key: await t.get(key) for key in keys}
+    async def rename(t: Any) -> None:
+        accounts = {key: await t.get(key) for key in list(stored)[::order]}
         t.set("b", replace(accounts["a"], name="ada2"))
         t.delete("a")
 
-    with pytest.raises(InvalidValue, match="'b' has the field 'balance' of another key"):
-        await older.transact(take_over)
+    with pytest.raises(InvalidValue, match=r"'b' looks like a copy .*field 'balance'"):
+        await older.transact(rename)
 
 
 async def test_values_without_unknown_fields_are_not_traced(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
