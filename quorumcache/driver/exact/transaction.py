@@ -129,7 +129,7 @@ class Transaction:
         stored = {key: data for key, slot in slots.items() if (data := self._stored(slot)) is not None}
         values = values_of(stored.items(), self._operations.value_of)
         for key, value in values.items():
-            self._origins.note_get(slots[key], value, stored[key])
+            self._origins.note_get(key, slots[key], value, stored[key])
         return values
 
     @_must_be_awaited
@@ -253,7 +253,7 @@ class Transaction:
                     "nothing was written, because the transaction did not wait for one of its calls: put `await` "
                     "before each get, get_many, ttl and incr, in an async function"
                 )
-            before = {slot: each.value for slot, each in self._read.items()}
+            before = [each.value for each in self._read.values()]
             self._origins.check_copies(before, [self._stored(slot) for slot in self._read.keys() | self._writes])
             await self._commit()
         elif isinstance(error, Exception) and not isinstance(error, QuorumCacheError) and len(self._read) > 1:

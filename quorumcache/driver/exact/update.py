@@ -154,7 +154,7 @@ class Update:
         self._origins = Origins(self._operations.serializer)
         if old is None or (data := old.value()) is None:
             return None
-        self._origins.note_get(self._slot, value := self._operations.serializer.loads(data), data)
+        self._origins.note_get(self._key, self._slot, value := self._operations.serializer.loads(data), data)
         return value
 
     def _keep(self, old: Present | None, new: Any) -> None:

@@ -3,33 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 from quorumcache.driver.values.sameness import Place, parts_of
 from quorumcache.driver.values.unknown_fields import sorted_json_of
 
-#: The name of a field, and its content as JSON.
-Field = tuple[str, bytes]
 
+def records_in(value: Any, stored: Any, known: Any, place: Place = ()) -> Iterator[tuple[Place, bytes]]:
+    """Yield the place of each record in the JSON `stored`, and its unknown fields as JSON. These may be empty.
 
-class StoredRecord(NamedTuple):
-    """The fields of a stored object that the type knows, and its unknown fields as JSON. These may be empty."""
-
-    fields: frozenset[Field]
-    unknown: bytes
-
-
-def records_in(value: Any, stored: Any, known: Any, place: Place = ()) -> Iterator[tuple[Place, StoredRecord]]:
-    """Yield the records in the JSON `stored`. The type reads it as `value`, and writes that as the JSON `known`."""
+    The type reads `stored` as `value`, and writes that as the JSON `known`.
+    """
     if getattr(value, "__pydantic_root_model__", False):
         yield from records_in(value.root, stored, known, (*place, "root"))
         return
     if type(stored) is list and type(known) is list:
         stored, known = dict(enumerate(stored)), dict(enumerate(known))
     elif type(stored) is dict and type(known) is dict:
-        fields = frozenset((name, sorted_json_of(content)) for name, content in known.items())
         unknown = {name: content for name, content in stored.items() if name not in known}
-        yield place, StoredRecord(fields, sorted_json_of(unknown) if unknown else b"")
+        yield place, sorted_json_of(unknown) if unknown else b""
     else:
         return
     parts = parts_of(value) or {}

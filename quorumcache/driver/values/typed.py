@@ -13,7 +13,7 @@ import msgspec
 
 from quorumcache.driver.values.hints import TypeHints
 from quorumcache.driver.values.interrupts import is_interrupt
-from quorumcache.driver.values.records import StoredRecord, records_in
+from quorumcache.driver.values.records import records_in
 from quorumcache.driver.values.sameness import Place, differences, is_same
 from quorumcache.driver.values.unknown_fields import (
     Found,
@@ -105,8 +105,8 @@ class TypedSerializer:
         """Return whether `data` is the type's own JSON for `value`, and so has no unknown fields."""
         return self._encode(value) == data.replace(MARK, b"")
 
-    def records_in(self, data: bytes) -> dict[Place, StoredRecord]:
-        """Return the records in `data`. There are none if the type cannot read it."""
+    def unknown_by_place(self, data: bytes) -> dict[Place, bytes]:
+        """Return the unknown fields of each record in `data`. It has no records if the type cannot read it."""
         if (value := _read_or_none(self, data := data.replace(MARK, b""))) is None:
             return {}
         forms = _Forms(data, value, tree_of(data), tree_of(self._encode(value)))

@@ -55,7 +55,8 @@ def would_erase() -> InvalidValue:
     """Return the error for a change whose result has no certain place for an unknown field."""
     return InvalidValue(
         "nothing was written, because the change would erase fields that this program's type lacks: let the release "
-        "that knows them make it, or replace the value with a plain set or write"
+        "that knows them make it, or replace the value with a plain set or write. In a transaction, delete the key "
+        "and set a new object"
     )
 
 

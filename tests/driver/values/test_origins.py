@@ -12,7 +12,7 @@ import pydantic
 import pytest
 
 from quorumcache import Client, InvalidValue
-from quorumcache.driver.values import origins
+from quorumcache.driver.values import copies, origins
 from quorumcache.driver.values.typed import TypedSerializer
 
 
@@ -30,7 +30,7 @@ async def test_unknown_fields_move_with_their_object_or_the_transaction_is_refus
 ) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Old))
     await newer.set_many(seats := {"a": NEW, "b": {"n": 2, "blocked": False}})
-    with pytest.raises(InvalidValue, match="another key") if is_copied else nullcontext():
+    with pytest.raises(InvalidValue, match="a copy from the key") if is_copied else nullcontext():
         async with older.transaction() as t:
             for key, guest in zip("ba", [await t.get("a"), await t.get("b")], strict=True):
                 t.set(key, Old(guest.n) if is_copied else guest)
@@ -82,7 +82,7 @@ async def test_a_swap_of_copies_is_refused_unless_their_originals_are_named(
     }
     places = {key: {name: stored[key][name] for name in kept} for key in "ab"}
     await newer.set_many(stored)
-    with nullcontext() if names_original else pytest.raises(InvalidValue, match=r"another key \(field 'guest'\)"):
+    with nullcontext() if names_original else pytest.raises(InvalidValue, match="a copy from the key"):
         async with older.transaction() as t:
             for key, booking in zip("ba", [await t.get("a"), await t.get("b")], strict=True):
                 if names_original:
@@ -202,7 +202,7 @@ async def test_a_nested_object_that_is_changed_in_every_field_and_moved_is_refus
 async def test_a_changed_copy_of_a_nested_object_stays_under_its_key(client: Client, source: str) -> None:
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Ride))
     await newer.set_many(RIDES)
-    with nullcontext() if source == "a" else pytest.raises(InvalidValue, match="field 'guest'"):
+    with nullcontext() if source == "a" else pytest.raises(InvalidValue, match="a copy from the key 'b'"):
         async with older.transaction() as t:
             rides = await t.get_many(RIDES)
             t.set("a", Ride(replace(rides[source].driver, seat="middle")))
@@ -282,7 +282,7 @@ async def test_a_set_before_a_get_names_no_original_for_later_copies(client: Cli
         t.set("a", await t.get("a"))
         t.set("a", replace((await t.get_many(["a", "b"]))["b"]))
 
-    with pytest.raises(InvalidValue, match="from another key"):
+    with pytest.raises(InvalidValue, match="a copy from the key 'b'"):
         await older.transact(save_and_swap)
 
 
@@ -353,6 +353,55 @@ async def test_frozen_records_that_stay_under_their_keys_are_not_refused(
     assert await newer.get_many(jobs) == jobs
 
 
+@dataclass(frozen=True)
+class Task:
+    number: int
+    state: str = "queued"
+    worker: str | None = None
+    attempts: int = 0
+    queue: str = "mail"
+
+
+class TaskModel(pydantic.BaseModel, frozen=True):
+    number: int
+    state: str = "queued"
+    worker: str | None = None
+    attempts: int = 0
+    queue: str = "mail"
+
+
+RUNNING = {"state": "running", "worker": "w1", "attempts": 1}
+
+
+@pytest.mark.parametrize("kind", [Task, TaskModel])
+@pytest.mark.parametrize("next_task", [RUNNING | {"number": 2}, {"number": 3, "attempts": 1}], ids=["claimed", "new"])
+async def test_content_that_equals_that_of_a_deleted_record_makes_no_copy(
+    client: Client, kind: Any, next_task: dict[str, Any]
+) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", kind))
+    await newer.set_many(tasks := {"1": vars(Task(1)) | RUNNING | {"rank": 1}, "2": vars(Task(2)) | {"rank": 2}})
+    key = str(next_task["number"])
+    async with older.transaction() as t:
+        await t.get_many(tasks)
+        t.delete("1")
+        t.set(key, kind(**next_task))
+    assert await newer.get(key) == tasks.get(key, vars(Task(3))) | next_task
+
+
+async def test_a_swap_of_copies_that_keep_the_numbers_of_their_keys_is_refused(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Task))
+    await newer.set_many(tasks := {str(at): vars(Task(at, worker=f"w{at}")) | {"rank": at} for at in (1, 2)})
+
+    async def swap(t: Any) -> None:
+        first, second = await t.get("1"), await t.get("2")
+        t.set("1", replace(second, number=1))
+        t.set("2", replace(first, number=2))
+
+    with pytest.raises(InvalidValue, match="'1' looks like a copy from the key '2'"):
+        await older.transact(swap)
+    assert await newer.get_many(tasks) == tasks
+
+
 @pytest.mark.parametrize("is_target_got", [False, True])
 async def test_a_clone_does_not_get_the_unknown_fields_of_the_record_that_it_overwrites(
     client: Client, is_target_got: bool
@@ -365,7 +414,7 @@ async def test_a_clone_does_not_get_the_unknown_fields_of_the_record_that_it_ove
         await (t.get if is_target_got else t.ttl)("current")
         t.set("current", replace(following, balance=1))
 
-    with pytest.raises(InvalidValue, match=r"'current' looks like a copy .*field 'name'"):
+    with pytest.raises(InvalidValue, match="'current' looks like a copy from the key 'next'"):
         await older.transact(promote)
 
 
@@ -473,7 +522,7 @@ async def test_a_stored_default_that_the_type_leaves_out_is_no_unknown_field(cli
 async def test_bystanders_with_the_same_content_hide_no_move(
     client: Client, monkeypatch: pytest.MonkeyPatch, order: int
 ) -> None:
-    monkeypatch.setattr(origins, "HOLDERS_MAX", 2)
+    monkeypatch.setattr(copies, "HOLDERS_MAX", 2)
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
     await newer.set_many(stored := {"a": ADA} | {key: {"name": key, "balance": 10} for key in "xyz"})
 
@@ -482,7 +531,7 @@ async def test_bystanders_with_the_same_content_hide_no_move(
         t.set("b", replace(accounts["a"], name="ada2"))
         t.delete("a")
 
-    with pytest.raises(InvalidValue, match=r"'b' looks like a copy .*field 'balance'"):
+    with pytest.raises(InvalidValue, match="'b' looks like a copy from the key 'a'"):
         await older.transact(rename)
 
 
@@ -523,7 +572,7 @@ async def test_random_moves_and_copies_keep_each_records_unknown_fields_or_are_r
     for _ in range(60):
         stored = {key: record(key, pets={x: record(key + x) for x in "xy"}) for key in keys}
         await newer.set_many(stored)
-        moves_owners, moves_pets, copies = (rng.random() < 0.4 for _ in range(3))
+        moves_owners, moves_pets, is_copied = (rng.random() < 0.4 for _ in range(3))
         try:
             async with older.transaction() as t:
                 owners = list((await t.get_many(keys)).values())
@@ -531,11 +580,11 @@ async def test_random_moves_and_copies_keep_each_records_unknown_fields_or_are_r
                     each.age += rng.randrange(2)
                 if moves_pets:
                     (one, x), (other, y) = ((rng.choice(owners).pets, rng.choice("xy")) for _ in range(2))
-                    one[x], other[y] = other[y], replace(one[x]) if copies and one is not other else one[x]
+                    one[x], other[y] = other[y], replace(one[x]) if is_copied and one is not other else one[x]
                 for key, owner in zip(keys, rng.sample(owners, 3) if moves_owners else owners, strict=True):
-                    t.set(key, replace(owner) if copies else owner)
+                    t.set(key, replace(owner) if is_copied else owner)
         except InvalidValue:
-            assert moves_pets or copies, json.dumps(stored)
+            assert moves_pets or is_copied, json.dumps(stored)
             assert await newer.get_many(keys) == stored
         else:
             moved_count += moves_owners or moves_pets
