@@ -1,6 +1,6 @@
 """Finds the record that an object was copied from.
 
-A copy holds the very objects that its original has in the unchanged fields. Equal content alone is no sign of a copy:
+A copy holds the very texts and numbers of its original, even if it is deep. Equal ones alone are no sign of a copy:
 two jobs may well pass through the same states.
 """
 
@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from quorumcache.driver.values.arguments import Key
-from quorumcache.driver.values.sameness import Place, parts_of
+from quorumcache.driver.values.sameness import SCALARS, Place, parts_of
 
-#: Many records can hold one object, such as None. Only so many become candidates, which keeps the cost linear.
-HOLDERS_MAX: Final = 64
+#: With how many records one copy is compared. This keeps the cost linear.
+CANDIDATES_MAX: Final = 16
 _ABSENT: Final = object()
 
 
@@ -29,25 +30,36 @@ class ReadRecord(NamedTuple):
 
 
 class Originals:
-    """The records that a transaction has read. If too many hold one object, the earlier ones count."""
+    """The records that a transaction has read. As candidates, those with rare fields go first, then early ones."""
 
     def __init__(self, records: list[ReadRecord]) -> None:
         self._fields_at = {(record.slot, record.place): record.fields for record in records}
         self._holders: defaultdict[tuple[Any, int], list[ReadRecord]] = defaultdict(list)
         for record in records:
             for name, content in record.fields.items():
-                self._holders[name, id(content)].append(record)
+                self._holders[name, _identity(content)].append(record)
 
     def of(self, copy: Any, slot: bytes, place: Place) -> Iterator[ReadRecord]:
         """Yield the records of other slots that gave `copy` half its fields, and more than the record that it replaces.
 
-        A field counts for neither if both have its very object.
+        A field that could be from both counts for neither.
         """
         fields, replaced = parts_of(copy) or {}, self._fields_at.get((slot, place), {})
-        arrived = {name for name, content in fields.items() if content is not replaced.get(name, _ABSENT)}
+        arrived = fields.keys() - _taken(fields, replaced)
         kept = {name for name in fields if name not in arrived or fields[name] == replaced.get(name, _ABSENT)}
-        holders = (each for name in arrived for each in self._holders[name, id(fields[name])][:HOLDERS_MAX])
-        for other in {id(each): each for each in holders if each.slot != slot}.values():
-            shared = {name for name, content in other.fields.items() if content is fields.get(name, _ABSENT)}
-            if 2 * len(shared) >= len(fields) and len(shared & arrived) > len(kept - shared):
-                yield other
+        holders = sorted((self._holders[name, _identity(fields[name])] for name in fields if name in arrived), key=len)
+        for other in islice(chain.from_iterable(holders), CANDIDATES_MAX):
+            if other.slot != slot:
+                taken = _taken(fields, other.fields)
+                if 2 * len(taken) >= len(fields) and len(taken & arrived) > len(kept - taken):
+                    yield other
+
+
+def _taken(fields: Mapping[Any, Any], source: Mapping[Any, Any]) -> set[Any]:
+    """Return the names of the `fields` that may have been copied from `source`."""
+    pairs = ((name, content, source.get(name, _ABSENT)) for name, content in fields.items())
+    return {name for name, one, other in pairs if one is other or (type(one) not in SCALARS and one == other)}
+
+
+def _identity(content: Any) -> int:
+    return id(content) if type(content) in SCALARS else 0

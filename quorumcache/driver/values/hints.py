@@ -39,7 +39,7 @@ class TypeHints:
         """Let the other library check its constraints, and raise its error."""
         if self._check_whole is not None:
             self._check_whole(value)
-        for each in places_in(value).values() if self._checks else ():
+        for _, each, _ in places_in(value) if self._checks else ():
             for name, check in self._checks.get(type(each), {}).items():
                 check(getattr(each, name))
 

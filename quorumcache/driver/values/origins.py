@@ -7,19 +7,19 @@ place. So a change is refused if a nested object moves to other fields, or if a 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from quorumcache.driver.values.arguments import Key
 from quorumcache.driver.values.copies import Originals, ReadRecord
 from quorumcache.driver.values.envelope import present
-from quorumcache.driver.values.sameness import Place, parts_of, places_in
+from quorumcache.driver.values.sameness import Place, places_in
 from quorumcache.driver.values.serializers import Serializer
 from quorumcache.driver.values.typed import TypedSerializer
 from quorumcache.errors import InvalidValue
 
 _HOW_TO_DECLARE: Final = (
-    "First call t.set(key, original), with the same ttl and the value that you have changed or moved. "
+    "Directly before this t.set, call t.set(key, original) with the value that you have changed or moved. "
     "Only a new record, which shall have no such fields, needs t.delete(key) instead"
 )
 _HOW_TO_MOVE: Final = "Let the release that knows them make the change, or replace the value with a plain write"
@@ -39,14 +39,14 @@ class Origins:
         self._typed = serializer if isinstance(serializer, TypedSerializer) else None
         #: By the id of their values.
         self._reads: dict[int, _Read] = {}
-        #: By id: each object in these values, with its read and its place. A shared default has no read.
-        #: This stays empty until some value may have unknown fields.
-        self._origins: dict[int, tuple[Any, _Read | None, Place]] = {}
+        #: By id: each object in these values, with its read, its place and its parts as they were read.
+        #: A shared default has no read. This stays empty until some value may have unknown fields.
+        self._origins: dict[int, tuple[Any, _Read | None, Place, Mapping[Any, Any]]] = {}
         self._unknown: dict[bytes, dict[Place, bytes]] = {}
         #: The slots that were deleted, or set to a value that was read, and not read since. Copies may go there.
         self._declared: set[bytes] = set()
-        #: For each other `set`: its key, slot and bytes, and those of its objects that were not read.
-        self._copies: list[tuple[Key, bytes, bytes, dict[Place, Any]]] = []
+        #: By slot, for each other `set`: its key, its bytes, and those of its objects that were not read.
+        self._copies: dict[bytes, list[tuple[Key, bytes, dict[Place, Any]]]] = {}
 
     def note_get(self, key: Key, slot: bytes, value: Any, stored: bytes) -> None:
         """Note that `value` was read from the bytes `stored`."""
@@ -71,23 +71,24 @@ class Origins:
         if may_be_unexamined and not self._origins and not self._typed.writes_as(value, data):
             self._trace(self._reads.values())
         copies = {}
-        for place, each in places_in(value).items() if self._origins else ():
+        for place, each, _ in places_in(value) if self._origins else ():
             if id(each) not in self._origins:
                 copies[place] = each
                 continue
-            _, read, read_at = self._origins[id(each)]
+            _, read, read_at, _ = self._origins[id(each)]
             if read is not None and (read.data != source or read_at != place):
                 before = self._unknown_in(read.data).get(read_at)
                 if before is not None and self._unknown_in(data).get(place, before) != before:
                     raise _refusal(key, "has a nested object from another place", _HOW_TO_MOVE)
         if copies and slot not in self._declared:
-            self._copies.append((key, slot, data, copies))
+            self._copies.setdefault(slot, []).append((key, data, copies))
         if is_read:
             self._declared.add(slot)
 
     def note_delete(self, slot: bytes) -> None:
         """Note the deletion of a slot."""
         self._declared.add(slot)
+        self._copies.pop(slot, None)
 
     def check_copies(self, before: Collection[bytes | None], after: Collection[bytes | None]) -> None:
         """Raise InvalidValue if a copy from another key would get other unknown fields, or its original's would vanish.
@@ -99,7 +100,7 @@ class Origins:
         old, new = (Counter(x for data in side for x in self._unknown_in(data).values()) for side in (before, after))
         lost = old - new
         originals = Originals(sorted(self._read_records(), key=lambda record: record.unknown not in lost))
-        for key, slot, data, copies in self._copies:
+        for slot, (key, data, copies) in ((slot, each) for slot, sets in self._copies.items() for each in sets):
             for place, unknown in self._unknown_in(data).items():
                 for original in originals.of(copies[place], slot, place) if place in copies else ():
                     if original.unknown != unknown and (unknown or original.unknown in lost):
@@ -107,13 +108,14 @@ class Origins:
 
     def _trace(self, reads: Iterable[_Read]) -> None:
         for read in reads:
-            for place, each in places_in(read.value).items():
-                self._origins[id(each)] = each, None if id(each) in self._origins else read, place
+            for place, each, parts in places_in(read.value):
+                own_read = None if id(each) in self._origins else read
+                self._origins[id(each)] = each, own_read, place, dict(parts) if parts is each else parts
 
     def _read_records(self) -> Iterator[ReadRecord]:
-        for each, read, place in self._origins.values():
+        for _, read, place, parts in self._origins.values():
             if read is not None and (unknown := self._unknown_in(read.data).get(place)) is not None:
-                yield ReadRecord(read.key, read.slot, place, parts_of(each) or {}, unknown)
+                yield ReadRecord(read.key, read.slot, place, parts, unknown)
 
     def _unknown_in(self, stored: bytes | None) -> dict[Place, bytes]:
         if self._typed is None or not stored:

@@ -35,4 +35,10 @@ def _own_names(value: Any, parts: Mapping[Any, Any], names: list[Any]) -> dict[A
     nested = (name for name, part in parts.items() if parts_of(part) is not None)
     found = {name: own for name, own in zip(names, nested, strict=False) if name not in parts}
     found.update(zip(getattr(value, "__struct_encode_fields__", ()), parts, strict=False))  # A struct may omit fields.
+    for own, field in _pydantic_fields(type(value)).items():
+        found[field.serialization_alias or own] = own  # A model may exclude fields.
     return {name: found.get(name, name) for name in names}
+
+
+def _pydantic_fields(kind: Any) -> Mapping[str, Any]:
+    return getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", {})

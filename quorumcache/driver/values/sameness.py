@@ -12,6 +12,8 @@ from typing import Any, Final
 
 #: The path of names, keys and indexes that leads to a part of a value.
 Place = tuple[Any, ...]
+#: A place, the object there, and its parts.
+Placed = tuple[Place, Any, Mapping[Any, Any]]
 SCALARS: Final = frozenset((str, int, float, bool, bytes, type(None)))
 _UNSET: Final = object()
 
@@ -59,16 +61,16 @@ def parts_of(value: Any) -> Mapping[Any, Any] | None:
     return dict(enumerate(value)) if isinstance(value, list | tuple | deque) else None
 
 
-def places_in(value: Any) -> dict[Place, Any]:
-    """Return the objects in `value` that have parts, by their places. A reference to an enclosing one is left out."""
-    found: dict[Place, Any] = {}
+def places_in(value: Any) -> list[Placed]:
+    """Return the objects in `value` that have parts. A reference to an enclosing one is left out."""
+    found: list[Placed] = []
     _add_places(found, value, (), ())
     return found
 
 
-def _add_places(found: dict[Place, Any], value: Any, place: Place, enclosing: tuple[int, ...]) -> None:
+def _add_places(found: list[Placed], value: Any, place: Place, enclosing: tuple[int, ...]) -> None:
     if parts := parts_of(value):
-        found[place] = value
+        found.append((place, value, parts))
         for name, part in parts.items():
             if type(part) not in SCALARS and part is not value and id(part) not in enclosing:
                 _add_places(found, part, (*place, name), (*enclosing, id(value)))

@@ -4,6 +4,7 @@ import json
 import random
 from collections.abc import Callable
 from contextlib import nullcontext
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -402,6 +403,55 @@ async def test_a_swap_of_copies_that_keep_the_numbers_of_their_keys_is_refused(c
     assert await newer.get_many(tasks) == tasks
 
 
+@dataclass
+class Profile:
+    name: str
+    pet: Old
+    tags: list[str]
+
+
+PROFILE = {"name": "ada", "pet": {"n": 1}, "tags": ["x"], "vip": True}
+
+
+@pytest.mark.parametrize("is_deep", [False, True])
+async def test_a_move_is_refused_if_the_copy_is_deep_or_its_original_is_edited(client: Client, is_deep: bool) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Profile))
+    await newer.set("a", PROFILE)
+
+    async def rename(t: Any) -> None:
+        original = await t.get("a")
+        t.set("b", replace(deepcopy(original) if is_deep else original, name="ada2"))
+        original.pet, original.tags = Old(0), []
+        t.delete("a")
+
+    with pytest.raises(InvalidValue, match="'b' looks like a copy from the key 'a'"):
+        await older.transact(rename)
+
+
+async def test_a_copy_that_is_deleted_again_is_not_refused(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
+    await newer.set("a", ADA)
+    async with older.transaction() as t:
+        t.set("b", replace(await t.get("a"), name="ada2"))
+        t.delete("b")
+        t.delete("a")
+    assert await newer.get_many(["a", "b"]) == {}
+
+
+async def test_a_copy_is_compared_with_a_fixed_number_of_records(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", dict[str, Sparse]))
+    rng = random.Random(1)
+    await newer.set_many(stored := {f"k{at}": {x: {"n": rng.randrange(9), "x": at} for x in "ab"} for at in range(60)})
+    looks, taken = [], copies._taken
+    monkeypatch.setattr(copies, "_taken", lambda *both: looks.append(both) or taken(*both))
+    async with older.transaction() as t:
+        for key, value in (await t.get_many(stored)).items():
+            t.set(key, {name: Sparse(each.n + 10) for name, each in value.items()})
+    assert 0 < len(looks) <= (3 + copies.CANDIDATES_MAX) * len(stored)
+
+
 @pytest.mark.parametrize("is_target_got", [False, True])
 async def test_a_clone_does_not_get_the_unknown_fields_of_the_record_that_it_overwrites(
     client: Client, is_target_got: bool
@@ -433,6 +483,7 @@ async def test_a_default_that_several_values_share_belongs_to_none_of_them(clien
 
 
 class Aliased(pydantic.BaseModel):
+    notes: list[str] = pydantic.Field(default_factory=list, exclude=True)
     seats: dict[int, Old] = pydantic.Field(alias="Seats")
 
 
@@ -522,7 +573,7 @@ async def test_a_stored_default_that_the_type_leaves_out_is_no_unknown_field(cli
 async def test_bystanders_with_the_same_content_hide_no_move(
     client: Client, monkeypatch: pytest.MonkeyPatch, order: int
 ) -> None:
-    monkeypatch.setattr(copies, "HOLDERS_MAX", 2)
+    monkeypatch.setattr(copies, "CANDIDATES_MAX", 2)
     newer, older = (client.namespace("exact", serializer=each) for each in ("json", Account))
     await newer.set_many(stored := {"a": ADA} | {key: {"name": key, "balance": 10} for key in "xyz"})
 
