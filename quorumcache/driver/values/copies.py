@@ -40,7 +40,7 @@ class Originals:
                 self._holders[name, _identity(content)].append(record)
 
     def of(self, copy: Any, slot: bytes, place: Place) -> Iterator[ReadRecord]:
-        """Yield the records of other slots that gave `copy` half its fields, and more than the record that it replaces.
+        """Yield the records of other slots that gave `copy` more fields than the record that it replaces.
 
         A field that could be from both counts for neither.
         """
@@ -51,7 +51,7 @@ class Originals:
         for other in islice(chain.from_iterable(holders), CANDIDATES_MAX):
             if other.slot != slot:
                 taken = _taken(fields, other.fields)
-                if 2 * len(taken) >= len(fields) and len(taken & arrived) > len(kept - taken):
+                if len(taken & arrived) > len(kept - taken):
                     yield other
 
 

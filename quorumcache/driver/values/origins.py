@@ -100,11 +100,18 @@ class Origins:
         old, new = (Counter(x for data in side for x in self._unknown_in(data).values()) for side in (before, after))
         lost = old - new
         originals = Originals(sorted(self._read_records(), key=lambda record: record.unknown not in lost))
-        for slot, (key, data, copies) in ((slot, each) for slot, sets in self._copies.items() for each in sets):
-            for place, unknown in self._unknown_in(data).items():
-                for original in originals.of(copies[place], slot, place) if place in copies else ():
-                    if original.unknown != unknown and (unknown or original.unknown in lost):
-                        raise _refusal(key, f"looks like a copy from the key {original.key[:80]!r}", _HOW_TO_DECLARE)
+        for key, slot, place, copy, unknown in self._copied_records():
+            for original in originals.of(copy, slot, place):
+                if original.unknown != unknown and (unknown or original.unknown in lost):
+                    raise _refusal(key, f"looks like a copy from the key {original.key[:80]!r}", _HOW_TO_DECLARE)
+
+    def _copied_records(self) -> Iterator[tuple[Key, bytes, Place, Any, bytes]]:
+        """Yield each record that was set and not read: its key, slot, place and object, and its new unknown fields."""
+        for slot, sets in self._copies.items():
+            for key, data, copies in sets:
+                for place, unknown in self._unknown_in(data).items():
+                    if place in copies:
+                        yield key, slot, place, copies[place], unknown
 
     def _trace(self, reads: Iterable[_Read]) -> None:
         for read in reads:

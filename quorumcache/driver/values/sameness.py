@@ -12,8 +12,6 @@ from typing import Any, Final
 
 #: The path of names, keys and indexes that leads to a part of a value.
 Place = tuple[Any, ...]
-#: A place, the object there, and its parts.
-Placed = tuple[Place, Any, Mapping[Any, Any]]
 SCALARS: Final = frozenset((str, int, float, bool, bytes, type(None)))
 _UNSET: Final = object()
 
@@ -61,19 +59,16 @@ def parts_of(value: Any) -> Mapping[Any, Any] | None:
     return dict(enumerate(value)) if isinstance(value, list | tuple | deque) else None
 
 
-def places_in(value: Any) -> list[Placed]:
-    """Return the objects in `value` that have parts. A reference to an enclosing one is left out."""
-    found: list[Placed] = []
-    _add_places(found, value, (), ())
-    return found
-
-
-def _add_places(found: list[Placed], value: Any, place: Place, enclosing: tuple[int, ...]) -> None:
+def places_in(
+    value: Any, place: Place = (), enclosing: tuple[int, ...] = ()
+) -> Iterator[tuple[Place, Any, Mapping[Any, Any]]]:
+    """Yield each object in `value` that has parts, between its place and its parts. Follow no reference to a parent."""
     if parts := parts_of(value):
-        found.append((place, value, parts))
+        yield place, value, parts
+        enclosing = (*enclosing, id(value))
         for name, part in parts.items():
-            if type(part) not in SCALARS and part is not value and id(part) not in enclosing:
-                _add_places(found, part, (*place, name), (*enclosing, id(value)))
+            if type(part) not in SCALARS and id(part) not in enclosing:
+                yield from places_in(part, (*place, name), enclosing)
 
 
 def differences(

@@ -21,6 +21,8 @@ _PROBE: Final[dict[str, Any]] = {"\0": []}
 _parse: Final = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 #: Pydantic also reads and writes NaN and Infinity, which are no JSON.
 _parse_slowly: Final = json.JSONDecoder(parse_float=msgspec.Raw, parse_constant=msgspec.Raw).decode
+#: Returns a part of a tree as JSON, in which equal parts have the same text.
+sorted_json_of: Final = msgspec.json.Encoder(order="sorted").encode
 #: By its id: an object of the new value, and the fields that it has to get.
 Found = dict[int, tuple[dict[str, Any], dict[str, Any]]]
 
@@ -44,11 +46,6 @@ def tree_of(data: bytes) -> dict[str, Any]:
 def json_of(tree: dict[str, Any]) -> bytes:
     """Undo `tree_of`."""
     return msgspec.json.encode(tree[""])
-
-
-def sorted_json_of(part: Any) -> bytes:
-    """Return a part of a tree as JSON, in which equal parts have the same text."""
-    return msgspec.json.encode(part, order="sorted")
 
 
 def would_erase() -> InvalidValue:

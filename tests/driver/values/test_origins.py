@@ -375,7 +375,7 @@ RUNNING = {"state": "running", "worker": "w1", "attempts": 1}
 
 
 @pytest.mark.parametrize("kind", [Task, TaskModel])
-@pytest.mark.parametrize("next_task", [RUNNING | {"number": 2}, {"number": 3, "attempts": 1}], ids=["claimed", "new"])
+@pytest.mark.parametrize("next_task", [RUNNING | {"number": 2}, {"number": 3}], ids=["claimed", "new"])
 async def test_content_that_equals_that_of_a_deleted_record_makes_no_copy(
     client: Client, kind: Any, next_task: dict[str, Any]
 ) -> None:
