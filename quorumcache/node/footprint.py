@@ -42,6 +42,10 @@ def _limits_mib(root: Path) -> Iterator[int]:
         if controllers and "memory" not in controllers.split(","):
             continue
         name, own = "memory.limit_in_bytes" if controllers else "memory.max", PurePosixPath(path.lstrip("/"))
+        with contextlib.suppress(OSError, ValueError):  # Version 1 tells the limit of ancestors that it hides.
+            for row in (root / "sys/fs/cgroup" / controllers / "memory.stat").read_text().splitlines():
+                if row.startswith("hierarchical_memory_limit "):
+                    yield int(row.split()[1]) >> 20
         for group in (own, *own.parents):
             # A container sees only a part of the path. A group without a limit has no such file, or says "max".
             with contextlib.suppress(OSError, ValueError):

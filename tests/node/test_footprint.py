@@ -27,3 +27,12 @@ def test_the_lowest_limit_counts(tmp_path: Path, own: str, files: dict[str, obje
     warning = cgroup_warning(256, tmp_path)
     assert ("allows 300 MiB" in warning) == bool(warning) == warns
     assert not warns or not cgroup_warning(int(warning.split()[-1]), tmp_path), "the advised size fits"
+
+
+def test_the_warning_knows_the_limit_of_an_ancestor_that_a_container_hides(tmp_path):
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/cgroup").write_text("9:memory:/pod/container\n")
+    (group := tmp_path / "sys/fs/cgroup/memory").mkdir(parents=True)
+    (group / "memory.limit_in_bytes").write_text(f"{1 << 62}\n")
+    (group / "memory.stat").write_text(f"rss 4096\nhierarchical_memory_limit {256 << 20}\n")
+    assert "allows 256 MiB" in cgroup_warning(1024, tmp_path)
