@@ -89,9 +89,12 @@ class TypedSerializer:
         written = self._encode(value)  # In this form, equal numbers have the same text.
         for are_all_probed in (False, True):
             new, found = tree_of(written), Found()
-            for each in forms:
-                self._drop_former_names(each, are_all_probed)
-                unknown_fields(each.stored, each.known, new, found, is_only_source=len(forms) == 1)
+            try:
+                for each in forms:
+                    self._drop_former_names(each, are_all_probed)
+                    unknown_fields(each.stored, each.known, new, found, is_only_source=len(forms) == 1)
+            except InvalidValue:
+                continue  # The type may know the field, and only omit its default. The second pass finds that out.
             if not found:
                 return data
             for holder, fields in found.values():

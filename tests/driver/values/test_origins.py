@@ -569,6 +569,15 @@ async def test_a_stored_default_that_the_type_leaves_out_is_no_unknown_field(cli
     assert await newer.get("k") == {"lead": {"n": 5}}
 
 
+async def test_a_stored_default_that_the_type_leaves_out_does_not_hinder_a_change_of_its_list(client: Client) -> None:
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", list[Sparse]))
+    await newer.set("k", [{"n": 0}, {"n": 1}])
+    assert await older.update("k", lambda items: items[1:]) == [Sparse(1)]
+    await newer.set("k", [{"n": 0}, {"n": 1, "unknown": 2}])
+    with pytest.raises(InvalidValue, match="would erase"):
+        await older.update("k", lambda items: items[1:])
+
+
 @pytest.mark.parametrize("order", [1, -1])
 async def test_bystanders_with_the_same_content_hide_no_move(
     client: Client, monkeypatch: pytest.MonkeyPatch, order: int
