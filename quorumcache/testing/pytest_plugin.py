@@ -11,6 +11,7 @@ import asyncio
 import threading
 import warnings
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from importlib.util import find_spec
 from typing import Any, Final
 
@@ -148,7 +149,8 @@ if find_spec("pytest_asyncio"):
             )
             yield cluster
             # Closing a client needs the nodes, which run in this loop.
-            await asyncio.to_thread(_end, redirect, threads, request.config)
+            with ThreadPoolExecutor(1, "quorumcache teardown") as own:
+                await asyncio.get_running_loop().run_in_executor(own, _end, redirect, threads, request.config)
 
     @pytest_asyncio.fixture
     async def quorumcache_client(quorumcache_cluster: LocalCluster) -> AsyncIterator[Client]:

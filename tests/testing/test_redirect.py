@@ -258,6 +258,17 @@ def test_neither_an_earlier_plugin_nor_a_thread_that_outlasts_its_test_reaches_t
 
 
 @pytest.mark.thorough
+def test_the_plugins_own_thread_does_not_hide_the_shell_if_the_event_loop_outlasts_its_test(shell):
+    Path("test_app.py").write_text(
+        "from quorumcache import SyncClient\n"
+        "async def test_unit(quorumcache_client): await quorumcache_client.set('price', b'0')\n"
+        "def test_staging(): assert SyncClient().get('price') == b'42'\n"
+    )
+    loops = [f"-oasyncio_default_{each}_loop_scope=session" for each in ("fixture", "test")]
+    run_pytest("-p", "pytest_asyncio.plugin", "-p", PLUGIN, "-oasyncio_mode=auto", *loops)
+
+
+@pytest.mark.thorough
 def test_one_setting_hides_the_shell_for_the_whole_run(shell):
     Path("app.py").write_text(APP)
     Path("pytest.ini").write_text(f"[pytest]\naddopts = -p {PLUGIN}\nquorumcache_hide_shell = true\n")
