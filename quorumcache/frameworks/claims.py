@@ -1,9 +1,10 @@
 """Lets one process at a time change a plain key, at the cost of one compare-and-set.
 
 A *claim* is an exact key. It has its holder's random number, and the stamp of the entry that the holder will replace.
-A caller that has found a later value may take the claim over, so the holder's write releases it. A caller that finds
-no value may take over the claim of a delete, but only if it saw that claim before its read. With other claims, it
-cannot tell whether the holder's write is still to come. So the holder also deletes its claims, in batches.
+A caller that has found a later entry may take the claim over, so the holder's write releases it. That entry may be
+expired or a tombstone, but nodes soon forget those. A caller that finds no entry may take over the claim of a delete,
+but only if it saw that claim before its read. With other claims, it cannot tell whether the holder's write is still to
+come. So the holder also deletes its claims, in batches.
 """
 
 from __future__ import annotations
@@ -192,8 +193,9 @@ class Claim:
 
 
 def _is_outdated(held: bytes, seen: Outcome) -> bool:
-    """Return whether a read has found a later value than the one that a stored claim is for."""
-    return held.startswith(_CLAIM_MARK) and type(seen) is Found and header_stamp(seen.header) > held[_CLAIM_STAMP_AT:]
+    """Return whether a read has found a later entry than the one that a stored claim is for."""
+    header = header_of(seen)
+    return held.startswith(_CLAIM_MARK) and bool(header) and header_stamp(header) > held[_CLAIM_STAMP_AT:]
 
 
 def _is_of_other_delete(held: bytes, own: tuple[bytes, ...]) -> bool:

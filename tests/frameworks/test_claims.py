@@ -106,6 +106,22 @@ async def test_the_write_of_a_holder_releases_its_claim(client: Client, monkeypa
         assert await is_locked(client)
 
 
+@pytest.mark.parametrize("has_expired", [False, True])
+async def test_a_leftover_claim_does_not_block_a_key_that_is_gone(
+    client: Client, monkeypatch: pytest.MonkeyPatch, has_expired: bool
+) -> None:
+    """A job that ends by os._exit deletes no claim."""
+    monkeypatch.setattr("quorumcache.frameworks.claims.SPENT_CLAIMS_S", 1000)
+    job, later = (Entries(SimpleNamespace(_twin=client.namespace(timeout=5)), None) for _ in range(2))
+    assert await job.add(b"debounce", b"1", 0.5 if has_expired else 600)
+    if not has_expired:
+        await client.delete("debounce")
+    while await client.exists("debounce"):
+        pass
+    assert await is_locked(client)
+    assert await later.add(b"debounce", b"2", 600)
+
+
 async def test_the_lock_of_an_earlier_version_stops_a_change_but_no_delete(client: Client) -> None:
     entries = Entries(SimpleNamespace(_twin=client.namespace(timeout=1)), None)
     async with client.namespace("exact").lock(name_for(b"changing ", client._operations.slot("n")), 60):
