@@ -77,7 +77,7 @@ class InvalidProof(Misuse):
 
 
 class LockLost(Misuse):
-    """A lock ended before its holder was done: its time ran out, or somebody deleted its key.
+    """A lock ended before its holder was done: its time ran out, its key was deleted, or its writer was revoked.
 
     Others may have held the lock meanwhile. Check the work that was done under it. Ask for more time, or renew the
     lock.

@@ -36,6 +36,7 @@ MOVED: Final = {
     "client.exact": "driver.exact",
     "client.home": "client.loop_binding",
     "client.listing": "driver.listing",
+    "client.loaders.time_limits": "driver.values.interrupts",
     "client.namespace": "driver.namespace",
     "client.outbox.lives": "client.outbox.incarnations",
     "client.pipeline": "driver.pipeline",

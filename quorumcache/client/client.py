@@ -46,7 +46,8 @@ from quorumcache.driver.namespace import scoped
 from quorumcache.driver.namespace.lease import touch
 from quorumcache.driver.namespace.operations import Operations, Settings
 from quorumcache.driver.namespace.paging import is_root
-from quorumcache.driver.namespace.scope import SCOPE, Scope, as_barrier, block, forget_reads, raise_failures, settle
+from quorumcache.driver.namespace.scope import SCOPE, Scope, as_barrier, forget_reads, raise_failures, settle
+from quorumcache.driver.namespace.scope_block import AsyncBlock
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
@@ -770,12 +771,13 @@ class Client(Generic[V]):
                 menu = await client.get("menu")
 
         A read shows all writes that were complete at the block's start or its last barrier, and the block's own. It is
-        at most a second old. Each call that does more than read or overwrite a plain or exact key is a barrier.
+        at most 50 ms old, or three round trips if the nodes are distant. Each call that does more than read or
+        overwrite a plain or exact key is a barrier.
 
         With `defer_writes`, `set`, `set_many`, `delete` and `delete_many` do not wait. The next barrier or the block's
         end waits for them, and raises their errors. The block also covers the clients from `namespace`.
         """
-        return block(partial(Scope, (self._operations.connection,), defer_writes, is_in_callers_loop=True))
+        return AsyncBlock(partial(Scope, (self._operations.connection,), defer_writes, is_in_callers_loop=True))
 
     async def barrier(self) -> None:
         """Wait for the scope's deferred writes, raise their errors, and let later reads ask the nodes again.

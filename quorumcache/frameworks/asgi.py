@@ -6,11 +6,13 @@ app.add_middleware(ScopeMiddleware, cache=cache)
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, MutableMapping
+from functools import partial
 from typing import Any
 
 from quorumcache.client import Client, SyncClient
-from quorumcache.driver.namespace.scope import Scope, block, finish
-from quorumcache.errors import Misuse
+from quorumcache.driver.namespace.scope import Scope
+from quorumcache.driver.namespace.scope_block import AsyncBlock
+from quorumcache.errors import Misuse, QuorumCacheError
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -42,12 +44,22 @@ class ScopeMiddleware:
             await self._app(request, receive, send)
             return
         connections = (self._client._operations.connection,)
-        scope = Scope(connections, self._defers, request.get("path"), is_in_callers_loop=self._is_async)
+        page, failures = request.get("path"), list[QuorumCacheError]()
+        block = AsyncBlock(partial(Scope, connections, self._defers, page, is_in_callers_loop=self._is_async))
 
         async def send_after_writes(message: Message) -> None:
             if message["type"] == "http.response.start":
-                await finish(scope)
+                try:
+                    await block.finish()
+                except QuorumCacheError as failure:
+                    failures.append(failure)
+                    raise
             await send(message)
 
-        async with block(lambda: scope):
-            await self._app(request, receive, send_after_writes)
+        async with block:
+            try:
+                await self._app(request, receive, send_after_writes)
+            except Exception:
+                if failures:  # Starlette would hide it behind "response already started".
+                    raise failures[0] from None
+                raise

@@ -9,15 +9,8 @@ from collections.abc import Callable, Hashable, Mapping
 from functools import partial
 from typing import Any
 
-from quorumcache.driver.namespace.scope import (
-    SCOPE,
-    Scope,
-    barrier_blocking,
-    barrier_in_any_loop,
-    block,
-    blocking_block,
-    is_deferred,
-)
+from quorumcache.driver.namespace.scope import SCOPE, Scope, barrier_blocking, barrier_in_any_loop, is_deferred
+from quorumcache.driver.namespace.scope_block import AsyncBlock, BlockingBlock
 from quorumcache.driver.namespace.scoped import EXCUSE
 from quorumcache.driver.values.serializers import Serializer, serializer_of
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
@@ -66,25 +59,13 @@ class _Guard:
         return is_ignored
 
 
-class BackendScope:
-    """The result of `Backend.scope`, for `with` or `async with`."""
+class BackendScope(BlockingBlock, AsyncBlock):
+    """The result of `Backend.scope`, for `with` or `async with`. It is no decorator."""
+
+    __call__ = None  # type: ignore[assignment]
 
     def __init__(self, defer_writes: bool, page: Hashable = None) -> None:
-        self._new_scope = partial(Scope, CONNECTIONS, defer_writes, page)
-
-    def __enter__(self) -> None:
-        self._blocking = blocking_block(self._new_scope)
-        self._blocking.__enter__()
-
-    def __exit__(self, *ending: Any) -> bool | None:
-        return self._blocking.__exit__(*ending)
-
-    async def __aenter__(self) -> None:
-        self._block = block(self._new_scope)
-        await self._block.__aenter__()
-
-    async def __aexit__(self, *ending: Any) -> bool | None:
-        return await self._block.__aexit__(*ending)
+        super().__init__(partial(Scope, CONNECTIONS, defer_writes, page))
 
 
 class Backend:

@@ -20,6 +20,7 @@ from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperatio
 
 from quorumcache.client import Client
 from quorumcache.client.loaders.run import loader_in_this_loop
+from quorumcache.driver.namespace.scoped import forget_read
 from quorumcache.driver.values.arguments import key_bytes, seconds_of
 from quorumcache.errors import Misuse
 from quorumcache.frameworks.backend import Backend, BackendScope
@@ -31,6 +32,8 @@ DJANGO_PREFIX: Final = "django:"
 #: Django's options for backends that evict by themselves. Here the nodes do that.
 _IGNORED: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
 _MISSING: Final = object()
+#: The keys of Django's session engines `cache` and `cached_db` begin with this.
+_SESSION_PREFIX: Final = "django.contrib.sessions.cache"
 #: The keys whose functions of `get_or_set` have led to the running code.
 _computing: Final[ContextVar[tuple[bytes, ...]]] = ContextVar("quorumcache get_or_set", default=())
 
@@ -324,7 +327,12 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         return key_of(DJANGO_PREFIX + (f"{self.key_prefix}:" if self.key_func is default_key_func else ""))
 
     def _key(self, key: Any, version: int | None) -> bytes:
-        return key_of(DJANGO_PREFIX + self.make_and_validate_key(key, version=version))
+        """Return the key in the cluster, for a call that is about to use it."""
+        name = key_of(DJANGO_PREFIX + self.make_and_validate_key(key, version=version))
+        # Before Django saves a session, it reads it again to notice a logout. A scope must not answer that read.
+        if isinstance(key, str) and key.startswith(_SESSION_PREFIX):
+            forget_read(self._entries.twin._operations, name)
+        return name
 
     def _keys(self, keys: Iterable[Any], version: int | None) -> dict[Any, Any]:
         """Return each of Django's `keys` by its key in the cluster."""

@@ -123,17 +123,29 @@ class QuorumCache(Backend, BaseCache):
 
 
 def scope_requests(app: Flask, *, defer_writes: bool = False) -> None:
-    """Run each request of `app` in a scope. It waits for deferred writes before the response leaves."""
-    respond = app.wsgi_app
+    """Run each request of `app` in a scope, except WebSockets. It waits for deferred writes before the response begins.
+
+    In a request, `cache.cache.barrier()` is the barrier for the `Cache` of Flask-Caching.
+    """
+    respond, process = app.wsgi_app, app.process_response
 
     def in_scope(environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
-        with BackendScope(defer_writes, environ.get("PATH_INFO")):
+        if environ.get("HTTP_UPGRADE", "").lower() == "websocket":
             return respond(environ, start_response)
+        block = BackendScope(defer_writes, environ.get("PATH_INFO"))
 
-    def after_writes(response: Response) -> Response:
-        barrier_blocking()  # Here, an error still reaches the application's handlers.
+        def start_after_writes(*response: Any, **more: Any) -> Any:
+            block.finish_blocking()
+            return start_response(*response, **more)
+
+        with block:
+            return respond(environ, start_after_writes)
+
+    def process_and_wait(*given: Any, **more: Any) -> Response:
+        response = process(*given, **more)
+        barrier_blocking()  # Flask has saved the session, and an error still reaches the handler for status 500.
         return response
 
     app.wsgi_app = in_scope  # type: ignore[method-assign]
     if defer_writes:
-        app.after_request_funcs.setdefault(None, []).insert(0, after_writes)  # Flask calls the first one last.
+        app.process_response = process_and_wait  # type: ignore[method-assign]

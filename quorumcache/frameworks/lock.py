@@ -10,7 +10,7 @@ from types import SimpleNamespace, TracebackType
 from typing import Any, Final, Self
 
 from quorumcache.client.sync.handles import SyncLock
-from quorumcache.driver.exact.locks import LockBusy
+from quorumcache.driver.exact.locks import REVOKED, LockBusy
 from quorumcache.driver.namespace.scope import outside_scopes
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.driver.values.envelope import present
@@ -46,8 +46,8 @@ class CacheLockLost(LockLost, _of_redis("LockNotOwnedError")):  # type: ignore[m
 def _as_in_redis() -> Iterator[None]:
     try:
         yield
-    except LockLost:
-        raise CacheLockLost(_ENDED) from None
+    except LockLost as error:
+        raise CacheLockLost(REVOKED if str(error) == REVOKED else _ENDED) from None
 
 
 class CacheLock:
@@ -94,11 +94,12 @@ class CacheLock:
         self._local.lock = lock
         return True
 
+    @_as_in_redis()
     def release(self) -> None:
         """Give the lock up. Raises LockLost if its time was over."""
         lock, self._local.lock = self._taken(), None
         if not lock.release():
-            raise CacheLockLost(_ENDED)
+            raise lock._twin._lost(_ENDED)
 
     @_as_in_redis()
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:

@@ -33,6 +33,12 @@ from tests.support.drivers import open_driver
 PAGE = {f"part{number}": b"%d" % number for number in range(8)}
 
 
+@pytest.fixture(autouse=True)
+def _reads_never_age(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let no result depend on the machine's speed. test_scope_timing.py tests the age of reads on virtual time."""
+    monkeypatch.setattr(scope_memory, "AGE_US_MAX", 600_000_000)
+
+
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[list[Any]]:
     """The optional requests of each read that a scope has sent."""
@@ -168,17 +174,6 @@ async def test_a_loop_that_polls_ends_and_lets_other_tasks_run(client: Client) -
     await setting
 
 
-async def test_no_read_is_older_than_a_second_or_expired(client: Client) -> None:
-    async with client.scope(defer_writes=True):
-        await client.set("short", b"1", ttl=0.3)
-        assert (await client.get("k"), await client.get("short")) == (None, b"1")
-        await elsewhere(client.set("k", b"1"))
-        await asyncio.sleep(0.5)
-        assert await client.get("short") is None
-        await asyncio.sleep(0.5)
-        assert await client.get("k") == b"1"
-
-
 async def _lock(client: Client) -> None:
     await client.lock("job", 30).acquire()
 
@@ -276,8 +271,11 @@ async def test_the_error_of_a_deferred_write_is_raised_once_and_frees_the_lock(
 
     with pytest.raises(Unavailable, match="no room"):
         await request(None)
-    with pytest.raises(KeyError, match="scope around it ended with Unavailable"):
+    with pytest.raises(Unavailable, match="no room") as caught:
         await request(KeyError())
+    assert type(caught.value.__context__) is KeyError
+    with pytest.raises(InvalidValue, match="scope around it ended with Unavailable"):
+        await request(InvalidValue())
 
 
 async def test_deferred_writes_of_a_key_keep_their_order_if_one_is_retried(
@@ -425,8 +423,7 @@ async def test_hidden_keys_large_values_and_verify_work_as_without_a_scope(asked
             assert await show_page(client) == PAGE
 
 
-async def test_a_new_epoch_is_a_barrier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scope_memory, "AGE_US_MAX", 600_000_000)
+async def test_a_new_epoch_is_a_barrier(tmp_path: Path) -> None:
     async with live(tmp_path) as cluster:
         alice, bob = (Client(cluster.signed, key=cluster.founded.writers[name]) for name in ("alice", "bob"))
         async with alice, bob, alice.scope():
@@ -444,7 +441,6 @@ async def test_a_new_epoch_is_a_barrier(tmp_path: Path, monkeypatch: pytest.Monk
 def test_a_blocking_client_answers_from_memory_in_the_callers_thread(
     distant_cluster: LocalCluster, asked: list[Any], monkeypatch: pytest.MonkeyPatch, has_driver: bool
 ) -> None:
-    monkeypatch.setattr(scope_memory, "AGE_US_MAX", 600_000_000)
     with SyncClient(distant_cluster.signed, key=distant_cluster.writers["default"]) as client:
         menu = client.cached(key=f"menu{has_driver}")(lambda: b"tea")
         with client.scope(defer_writes=True):

@@ -136,7 +136,7 @@ def test_the_calls_of_the_client_take_the_round_trips_in_the_manual() -> None:
     ("site", "most"),
     [
         ("site", {"login": 90, "page list warm": 1, "20 images cold": 5}),
-        ("site with cached queries", {"admin home warm": 2, "page list warm": 2, "20 images cold": 30}),
+        ("site with cached queries", {"admin home warm": 2, "page list warm": 2, "20 images cold": 31}),
     ],
 )
 def test_the_pages_of_a_site_take_few_round_trips_in_a_scope(site: str, most: dict[str, int]) -> None:

@@ -12,6 +12,8 @@ import flask
 import flask_caching
 import httpx
 import pytest
+from django.contrib.sessions.backends import cache as cached_sessions
+from django.contrib.sessions.backends.base import UpdateError
 
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed
 from quorumcache.driver.namespace import scope_memory
@@ -117,9 +119,7 @@ async def test_the_middlewares_of_django_wait_before_the_response(cluster: Local
 
 
 async def test_flask_waits_before_the_response(cluster: LocalCluster) -> None:
-    app = flask.Flask("site")
-    settings = {"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CACHE_OPTIONS": _options(cluster)}
-    cache = flask_caching.Cache(app, config=settings)
+    app, cache = _flask_site(cluster)
     scope_requests(app, defer_writes=True)
     app.add_url_rule("/<key>", "page", lambda key: cache.set(key, "value") and cache.get(key))
 
@@ -148,3 +148,114 @@ async def test_an_asgi_scope_ends_before_the_response_begins(cluster: LocalClust
     assert seen == [b"1"]
     with pytest.raises(Misuse, match="give the middleware a Client"):
         asgi.ScopeMiddleware(app, None)
+
+
+@pytest.mark.parametrize("engine", ["cache", "cached_db"])
+async def test_a_repeated_read_of_a_session_notices_a_logout(cluster: LocalCluster, engine: str) -> None:
+    """Django reads a session again before it saves it. These are the keys of its engines."""
+    cache, session = _alias(cluster), f"django.contrib.sessions.{engine}x7"
+    reads = [cache.get, cache.has_key, lambda key: cache.get_many([key]), lambda key: asyncio.run(cache.aget(key))]
+
+    def work() -> None:
+        for read in reads:
+            cache.set_many({session: "ada", "menu": "tea"})
+            with cache.scope(defer_writes=True):
+                assert read(session)
+                assert read("menu")
+                elsewhere(cache.delete_many, [session, "menu"])
+                assert (bool(read("menu")), bool(read(session))) == (True, False)
+
+    await asyncio.to_thread(work)
+
+
+async def test_django_saves_no_session_that_was_deleted_during_the_request(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cache = _alias(cluster)
+    monkeypatch.setattr(cached_sessions.SessionStore, "__init__", lambda self: None)
+    monkeypatch.setattr(cached_sessions.SessionStore, "get_expiry_age", lambda self: 600)
+    session = cached_sessions.SessionStore()
+    session._cache, session._session_key = cache, "0123456789"
+
+    def request() -> None:
+        cache.set(session.cache_key, {"user": "ada"})
+        with cache.scope():
+            assert session["user"] == "ada"
+            elsewhere(cache.delete_many, [session.cache_key])
+            session.save()
+
+    with pytest.raises(UpdateError):
+        await asyncio.to_thread(request)
+
+
+async def test_a_deferred_write_to_one_cluster_does_not_replace_that_to_another(cluster: LocalCluster) -> None:
+    async with LocalCluster(f=0, tls=False, op_time=30.0) as second:
+        old, new = _alias(cluster), _alias(second)
+        async with old.scope(defer_writes=True):
+            for price in range(3):
+                await old.aset("price", price)
+                await new.aset("price", price + 10)
+        assert (await old.aget("price"), await new.aget("price")) == (2, 12)
+        await asyncio.to_thread(close_all)
+
+
+def _flask_site(cluster: LocalCluster) -> tuple[flask.Flask, flask_caching.Cache]:
+    app = flask.Flask("site")
+    settings = {"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CACHE_OPTIONS": _options(cluster)}
+    return app, flask_caching.Cache(app, config=settings)
+
+
+async def test_the_failed_write_of_a_flask_session_reaches_the_handler_for_errors(cluster: LocalCluster) -> None:
+    app, cache = _flask_site(cluster)
+    app.secret_key, app.session_interface = "secret", flask.sessions.SecureCookieSessionInterface()
+    app.session_interface.save_session = lambda *_: cache.set("refused", 1)
+    app.add_url_rule("/", "login", lambda: flask.redirect("/home"))
+    app.register_error_handler(500, lambda error: (type(error.original_exception).__name__, 503))
+    scope_requests(app, defer_writes=True)
+    response = await asyncio.to_thread(app.test_client().get, "/")
+    assert (response.status_code, response.text) == (503, "Unavailable")
+
+
+async def test_flask_begins_no_response_before_the_writes_of_an_inner_middleware(cluster: LocalCluster) -> None:
+    (app, cache), statuses = _flask_site(cluster), []
+    app.wsgi_app = lambda environ, start: cache.set("refused", 1) and start("200 OK", [])
+    scope_requests(app, defer_writes=True)
+    with pytest.raises(Unavailable, match="no room"):
+        await asyncio.to_thread(app, {}, lambda status, headers: statuses.append(status))
+    assert statuses == []
+
+
+@pytest.mark.parametrize("is_websocket", [False, True])
+async def test_flask_sees_other_writes_in_a_websocket_and_after_a_barrier(
+    cluster: LocalCluster, is_websocket: bool
+) -> None:
+    app, cache = _flask_site(cluster)
+    scope_requests(app)
+
+    @app.route("/", websocket=is_websocket)
+    def view() -> list[str]:
+        cache.get("role")
+        elsewhere(cache.set, "role", "guest")
+        before = cache.get("role")
+        cache.cache.barrier()
+        return [before, cache.get("role")]
+
+    headers = {"Connection": "Upgrade", "Upgrade": "WebSocket"} if is_websocket else {}
+    response = await asyncio.to_thread(app.test_client().get, "/", headers=headers)
+    assert response.json == ["guest" if is_websocket else None, "guest"]
+
+
+async def test_starlette_does_not_hide_a_failed_write_if_it_has_a_handler_for_it(cluster: LocalCluster) -> None:
+    app, cache, done = fastapi.FastAPI(), await cluster.client(), []
+    app.add_middleware(asgi.ScopeMiddleware, cache=cache, defer_writes=True)
+    app.add_exception_handler(Unavailable, lambda request, error: fastapi.Response(status_code=503))
+
+    @app.get("/")
+    async def order(tasks: fastapi.BackgroundTasks) -> None:
+        await cache.set("refused", b"1")
+        tasks.add_task(done.append, "the mail")
+
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://site.invalid") as browser:
+        with pytest.raises(Unavailable, match="no room"):
+            await browser.get("/")
+    assert done == []

@@ -20,7 +20,6 @@ from quorumcache.client.loaders.loader_lock import check_lock, lock_or_value, re
 from quorumcache.client.loaders.results import ValidResult
 from quorumcache.client.loaders.run import BlockingLoader, LoaderRun
 from quorumcache.client.loaders.run import Loader as Loader
-from quorumcache.client.loaders.time_limits import is_time_limit
 from quorumcache.core.client.outcome import Found
 from quorumcache.driver.namespace import scoped
 from quorumcache.driver.namespace.encoding import is_stand_in
@@ -31,7 +30,7 @@ from quorumcache.driver.runtime.single_flight import Abandoned, SharedCall
 from quorumcache.driver.runtime.unstored import Reason
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
-from quorumcache.driver.values.interrupts import is_interrupt
+from quorumcache.driver.values.interrupts import is_interrupt, is_time_limit
 from quorumcache.errors import (
     DeadlineExceeded,
     Misuse,
@@ -41,8 +40,10 @@ from quorumcache.errors import (
 )
 
 CACHE_TIMEOUT_S: Final = 2.0
-#: The most late runs of one key in one client. At this limit, callers wait until one of them ends.
+#: With so many late runs of one key in one client, callers wait until one of them ends, or for a pause. These runs may
+#: hang for ever. The pause doubles with each further one, so a day of that takes 20 threads.
 LATE_RUNS_MAX: Final = 4
+LATE_PAUSE_S: Final = 2.0
 
 
 class LoaderPolicy(NamedTuple):
@@ -191,7 +192,7 @@ async def get_or_set(
             raise
         why = "the loader takes longer"
         if caller is not None and caller.awaits_late_runs:
-            why = f"{LATE_RUNS_MAX} earlier runs of its loader have not ended, so no further one has begun"
+            why = "earlier runs of its loader have not ended, so a further one begins only after a pause"
         raise DeadlineExceeded(f"no value of {key!r} within {policy.timeout:g} s: {why}") from None
 
 
@@ -218,7 +219,7 @@ class _Caller:
     def has_to_wait(self, due: Cached, read: CachedRead) -> bool:
         """Return whether the caller needs a fresher value than `due`. If not, see to it that a run renews the value."""
         is_running, limit = self._running(read) is not None, self._operations.connection.loader_limit
-        may_begin = not is_running and self._has_late_room
+        may_begin = not is_running and not self._late_pause_s
         if not self._policy.background:
             return due.is_expired or may_begin
         if may_begin and limit.has_background_room:
@@ -242,11 +243,11 @@ class _Caller:
                         await asyncio.sleep(0)
                 except _Unstorable:
                     is_shared = False
-            elif self._has_late_room:
+            elif not (pause_s := self._late_pause_s):
                 break
             else:
                 self.call, self.awaits_late_runs = loads.late(self._slot)[-1], True
-                await loads.await_late(self._slot)
+                await loads.await_late(self._slot, pause_s)
                 self.awaits_late_runs = False
                 read = await read_cached(operations, self._slot, self._policy)
                 if read.cached is not None and not read.cached.is_expired:
@@ -259,8 +260,13 @@ class _Caller:
             return unstorable.value
 
     @property
-    def _has_late_room(self) -> bool:
-        return len(self._operations.engine.loads.late(self._slot)) < LATE_RUNS_MAX
+    def _late_pause_s(self) -> float:
+        """The time until a further run may begin beside the late ones."""
+        late = self._operations.engine.loads.late(self._slot)
+        if len(late) < LATE_RUNS_MAX:
+            return 0.0
+        end_s = late[-1].late_since_s + LATE_PAUSE_S * 2.0 ** (len(late) - LATE_RUNS_MAX)
+        return max(0.0, end_s - time.monotonic())
 
     def _running(self, read: CachedRead) -> SharedCall[bytes | None] | None:
         loads = self._operations.engine.loads

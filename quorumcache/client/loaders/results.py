@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from quorumcache.client.loaders.time_limits import is_time_limit
+from quorumcache.driver.values.interrupts import is_time_limit
 from quorumcache.driver.values.sameness import is_model
 from quorumcache.driver.values.serializers import Serializer
 from quorumcache.driver.values.typed import ResultSerializer, TypedSerializer

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from concurrent.futures import Executor, Future
@@ -19,6 +18,7 @@ from functools import partial
 from typing import Any, NamedTuple, ParamSpec, TypeVar
 
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.outlast import outlast
 from quorumcache.driver.runtime.single_flight import KEEP_S_MAX, Abandoned, SharedCall
 from quorumcache.errors import DeadlineExceeded, Misuse
 
@@ -134,7 +134,7 @@ class LoaderRun:
             self._loads.make_late(self._key, self.call)
 
     async def _outlast_loader(self) -> None:
-        await _outlast(self._parts, lambda: self.call.is_late or self._parts[0].done() or self.call.task.cancel())
+        await outlast(self._parts, lambda: self.call.is_late or self._parts[0].done() or self.call.task.cancel())
         if self.call.is_late:  # The caller's next call should find the result.
             await asyncio.wait([self.call.task], timeout=KEEP_S_MAX)
 
@@ -143,7 +143,7 @@ class LoaderRun:
         self._give_up()
 
     def _free_place(self, _ended: object) -> None:
-        if running := _unfinished(self._parts):  # A thread cannot be cancelled, so it counts until it ends.
+        if running := [part for part in self._parts if not part.done()]:  # A thread cannot be cancelled.
             running[0].add_done_callback(self._free_place)
         else:
             self._limit.background.discard(self)
@@ -165,26 +165,7 @@ async def loader_in_this_loop(loader: Callable[[], Awaitable[Any]]) -> AsyncIter
         yield lambda: asyncio.wrap_future(asyncio.run_coroutine_threadsafe(load(), loop))
     finally:
         has_left = True
-        await _outlast(tasks, lambda: tasks[0].cancel())  # The other loop cancels it when it abandons the run.
-
-
-async def _outlast(parts: list[asyncio.Future[Any]], cancel_again: Callable[[], object]) -> None:
-    """Wait until the parts of a cancelled loader have ended. A further cancellation is raised only afterwards."""
-    cancelled, anyio = None, sys.modules.get("anyio")
-    while running := _unfinished(parts):
-        try:
-            # anyio cancels again in each loop iteration. That would break the loader's cleanup, and waste CPU time.
-            with nullcontext() if anyio is None else anyio.CancelScope(shield=True):
-                await asyncio.wait(running)
-        except asyncio.CancelledError as error:
-            cancelled = error
-            cancel_again()
-    if cancelled is not None:
-        raise cancelled
-
-
-def _unfinished(parts: list[asyncio.Future[Any]]) -> list[asyncio.Future[Any]]:
-    return [part for part in parts if not part.done()]
+        await outlast(tasks, lambda: tasks[0].cancel())  # The other loop cancels it when it abandons the run.
 
 
 class _DaemonThreads(Executor):

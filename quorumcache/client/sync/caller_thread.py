@@ -14,8 +14,8 @@ from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any
 
-from quorumcache.client.loaders.time_limits import is_time_limit
 from quorumcache.driver.runtime.single_flight import Abandoned
+from quorumcache.driver.values.interrupts import is_time_limit
 
 Ask = Callable[[Callable[..., Awaitable[Any]]], Coroutine[Any, Any, Any]]
 _Job = tuple["asyncio.Future[Any]", Context, tuple[Any, ...]]

@@ -45,7 +45,8 @@ from quorumcache.client.sync.wrappers import blocking, documented_as, scoped, sh
 from quorumcache.client.watch import INTERVAL_S
 from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.driver.exact.update import Update
-from quorumcache.driver.namespace.scope import Scope, blocking_block
+from quorumcache.driver.namespace.scope import Scope
+from quorumcache.driver.namespace.scope_block import BlockingBlock
 from quorumcache.driver.namespace.tracing import Trace
 from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX
 from quorumcache.driver.values.arguments import Duration, Key
@@ -253,7 +254,7 @@ class SyncClient(Generic[V]):
         return self._dispatcher.run_in_scope(lambda client: client.get(key, default, strict=strict))
 
     def scope(self, *, defer_writes: bool = False) -> AbstractContextManager[None]:
-        return blocking_block(partial(Scope, (self._twin._operations.connection,), defer_writes))
+        return BlockingBlock(partial(Scope, (self._twin._operations.connection,), defer_writes))
 
     barrier = blocking(Client.barrier)
 

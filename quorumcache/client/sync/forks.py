@@ -11,8 +11,9 @@ from functools import cache
 from typing import Final
 
 from quorumcache.client.outbox.couriers import FOR_FORKS, Couriers, InLoop
-from quorumcache.client.sync.greenlets import are_threads_green, call_after_patch
+from quorumcache.client.sync.greenlets import call_after_patch
 from quorumcache.client.sync.uwsgi import call_in_workers, is_uwsgi_master
+from quorumcache.driver.runtime.process import are_threads_green
 from quorumcache.errors import Misuse
 
 #: A forked process begins to deliver after this time. It may first close descriptors, or run another program.

@@ -19,12 +19,6 @@ from typing import Any
 from quorumcache.driver.runtime.process import leave_to_parent, this_process
 
 
-def are_threads_green() -> bool:
-    """Return whether gevent has replaced threads by greenlets."""
-    monkey = sys.modules.get("gevent.monkey")
-    return monkey is not None and bool(monkey.is_module_patched("threading"))
-
-
 def call_after_patch(function: Callable[[], None]) -> None:
     """Call `function` when gevent has patched this process, as in a worker of gunicorn. gevent must be imported."""
     events = importlib.import_module("gevent.events")

@@ -12,10 +12,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
 from quorumcache.client.sandbox import current_sandbox
-from quorumcache.client.sync.greenlets import are_threads_green, new_green_loop, own_running_loop
+from quorumcache.client.sync.greenlets import new_green_loop, own_running_loop
 from quorumcache.client.sync.uwsgi import SleepingSelector, is_uwsgi_master
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.process import leave_to_parent, this_process
+from quorumcache.driver.runtime.process import are_threads_green, leave_to_parent, this_process
 from quorumcache.errors import Misuse
 
 P = ParamSpec("P")

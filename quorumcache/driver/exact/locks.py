@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 import math
 import os
 import time
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
+from itertools import count
 from types import TracebackType
 from typing import Any, Final, Self
 from weakref import WeakSet
 
 from quorumcache.core.client.exact.draft import Creating
 from quorumcache.core.client.expiry import Expiry, Lifetime
-from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Unchanged
+from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Outcome, Unchanged
 from quorumcache.core.messages.turns import FOR_VACANCY
 from quorumcache.core.model import SALT_BYTES, header_expires_at, header_stamp, stamp_time
 from quorumcache.driver.exact.turn import Turn
@@ -24,7 +26,17 @@ from quorumcache.driver.namespace.changers import (
     PutIfOwn,
 )
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.namespace.scope import as_barrier, forget_reads, raise_failures, settle
+from quorumcache.driver.namespace.scope import (
+    as_barrier,
+    context_without_scope,
+    forget_reads,
+    raise_failures,
+    settle,
+    writes_before,
+)
+from quorumcache.driver.namespace.scope_memory import Deferred, ended
+from quorumcache.driver.runtime.backoff import backoff_s
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.bulk import REFUSED
 from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.outcomes import error_of
@@ -35,7 +47,6 @@ from quorumcache.driver.runtime.requests import (
 from quorumcache.driver.values.arguments import Duration, Key, seconds_of
 from quorumcache.driver.values.envelope import escape
 from quorumcache.errors import (
-    DeadlineExceeded,
     InvalidValue,
     LockLost,
     Misuse,
@@ -52,6 +63,16 @@ _HOLDER_BYTES: Final = 16
 _UNKNOWN_MAX: Final = 3
 #: How often `wait_lost` looks at the acquisition, which any thread may end. It asks no node.
 _LOOK_S: Final = 0.05
+#: The first and the longest pause before a failed release is repeated.
+_RELEASE_PAUSE_S_MIN: Final = 0.05
+_RELEASE_PAUSE_S_MAX: Final = 1.0
+
+REVOKED: Final = (
+    "the lock has ended because this client's writer was revoked, so others may have worked at the same time: check "
+    "the work that was done under it, and give the client a new key"
+)
+
+_log: Final = logging.getLogger("quorumcache.client")
 
 
 class LockBusy(Unavailable):
@@ -172,7 +193,7 @@ class Lock:
 
         - Raises Unavailable if `wait` ends first.
         - Raises OutcomeUnknown after three unconfirmed attempts, or if `wait` ends after one. The client then tries to
-          release the lock. If that fails too, the lock stays until its `ttl` ends, or another `acquire` takes it over.
+          release the lock until its `ttl` ends. Another `acquire` of this object takes it over.
         - Raises Misuse if this object or this task already holds the lock.
         """
         return self._acquire(Hold(_task()))
@@ -186,7 +207,10 @@ class Lock:
         return self._extend(self._hold_of(_task(), is_told=True), ttl)
 
     def release(self) -> Coroutine[Any, Any, bool]:
-        """Give the lock up. Returns False if it was lost before. If the call is cancelled, the release goes on."""
+        """Give the lock up. Returns False if it was lost before.
+
+        If the call is cancelled or too few nodes answer, the client repeats the release until the lock expires.
+        """
         hold = self._hold_of(_task(), is_told=True)
         return _Release(self._release(hold), partial(self._give_up, hold))
 
@@ -350,15 +374,37 @@ class Lock:
         self._queue_release(hold)
 
     def _queue_release(self, hold: Hold) -> None:
+        """Release the lock in the background, after the deferred writes. Without any, later calls queue behind it."""
         engine = self._operations.engine
+        if not (self._may_be_stored(hold) and engine.is_ready):
+            return
+        writes = writes_before(self._operations)
+        work = self._release_until_expired(hold, engine, writes, None if writes else self._start_release(hold, engine))
+        release = asyncio.create_task(work, name="releasing a lock", context=context_without_scope())
+        engine.releases.add(release)
+        release.add_done_callback(engine.releases.discard)
+
+    def _may_be_stored(self, hold: Hold) -> bool:
         is_taken_over = self._hold is not hold and self._hold.data == hold.data
-        may_be_stored = hold.was_tried or hold.is_resumed
-        if may_be_stored and not is_taken_over and engine.is_ready:
-            engine.window.enter(1)
-            slot = self._operations.exact_slot(self._key)
-            release = engine.start(ChangeSlot(slot, DeleteIfOwn(hold.data), overtakes=False))
-            engine.releases.add(release)
-            release.add_done_callback(engine.releases.discard)
+        return (hold.was_tried or hold.is_resumed) and not is_taken_over
+
+    def _start_release(self, hold: Hold, engine: BaseEngine) -> asyncio.Future[Outcome]:
+        engine.window.enter(1)
+        slot = self._operations.exact_slot(self._key)
+        return engine.start(ChangeSlot(slot, DeleteIfOwn(hold.data), overtakes=False))
+
+    async def _release_until_expired(
+        self, hold: Hold, engine: BaseEngine, writes: list[Deferred], first: asyncio.Future[Outcome] | None
+    ) -> None:
+        end_us = max(hold.expires_at_us, engine.knowledge.cluster_us() + self._ttl * 1e6)
+        await ended(writes)
+        for attempt in count(1):
+            if first is None and (engine.is_stopped or not self._may_be_stored(hold)):
+                return
+            outcome, first = await (first or self._start_release(hold, engine)), None
+            if not _is_outage(outcome) or engine.knowledge.cluster_us() >= end_us:
+                return
+            await asyncio.sleep(backoff_s(attempt, _RELEASE_PAUSE_S_MIN, _RELEASE_PAUSE_S_MAX))
 
     def _stop(self, hold: Hold) -> None:
         hold.end()
@@ -412,37 +458,50 @@ class Lock:
                     outcome = await operations.compare_and_set(operations.exact_slot(self._key), change)
             finally:
                 hold.pending_ends_us.remove(end_us)
-            if isinstance(outcome, Failed):
+            if isinstance(outcome, Failed) and not self._is_revoked:
                 raise error_of(outcome)
             if isinstance(outcome, Decided) and (hold.token or hold.is_unknown):
                 hold.confirm(outcome.header)
                 return hold.token
         hold.token = 0
-        raise LockLost("the lock is not held any more: its time was over, or it was released")
+        raise self._lost("the lock is not held any more: its time was over, or it was released")
+
+    def _lost(self, usual_cause: str) -> LockLost:
+        """Return the error for a lost lock. It has `usual_cause`, unless the client's writer is revoked."""
+        return LockLost(REVOKED if self._is_revoked else usual_cause)
+
+    @property
+    def _is_revoked(self) -> bool:
+        return self._operations.configuration.is_revoked(self._operations.writer or b"")
 
     async def _release(self, hold: Hold) -> bool:
-        operations = self._operations
+        operations, was_held = self._operations, False
         try:
             await settle(operations)  # The next holder has to see the scope's writes.
+            was_held = self._left_s(hold) > 0
             self._stop(hold)
             with unrefused():
                 outcome = await operations.compare_and_set(operations.exact_slot(self._key), DeleteIfOwn(hold.data))
-        except (asyncio.CancelledError, DeadlineExceeded):
+            if isinstance(outcome, Failed) and not self._is_revoked:
+                raise error_of(outcome)
+            hold.is_unknown, was_held = False, isinstance(outcome, Decided)
+        except asyncio.CancelledError:
             self._give_up(hold)
             raise
+        except (Unavailable, OutcomeUnknown) as error:
+            # The work under the lock is done. A caller that got this error would do it again.
+            _log.warning("a lock stays until it expires, or a release in the background succeeds: %s", error)
+            self._give_up(hold)
         forget_reads()
-        if isinstance(outcome, Decided | Unchanged):
-            hold.is_unknown = False
-            if isinstance(outcome, Decided):  # A lost lock is the graver news. The errors wait for the next barrier.
-                raise_failures()
-            return isinstance(outcome, Decided)
-        raise error_of(outcome)
+        if was_held:  # A lost lock is the graver news. The errors wait for the next barrier.
+            raise_failures()
+        return was_held
 
     async def _end_block(self, hold: Hold, value: BaseException | None) -> None:
         """Release the lock at the end of a `with` block. `value` is the exception that ended the block."""
         try:
             if not await self._release(hold):
-                raise LockLost(
+                raise self._lost(
                     f"the lock was lost before the block ended, so others may have worked at the same time: check what "
                     f"the block did, and give the lock more than {self._ttl:g} s, or renew=True"
                 )
@@ -450,6 +509,10 @@ class Lock:
             if value is None:
                 raise
             value.add_note(f"The lock around it ended with {type(error).__name__}: {error}")
+
+
+def _is_outage(outcome: Outcome) -> bool:
+    return isinstance(outcome, Failed) and isinstance(error_of(outcome), Unavailable | OutcomeUnknown)
 
 
 def _task() -> asyncio.Task[Any] | None:

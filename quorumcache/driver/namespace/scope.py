@@ -1,27 +1,26 @@
-"""A scope, its barriers and its end (docs/python/scopes.md). scoped.py has the reads and writes in it."""
+"""A scope and its barriers (docs/python/scopes.md). scoped.py has the calls in it, and scope_block.py its block."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import sys
-from collections.abc import AsyncIterator, Callable, Container, Coroutine, Hashable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from collections.abc import Callable, Container, Coroutine, Hashable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from functools import wraps
 from typing import Any, Final, TypeVar, cast
 
-from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.operations import MANY_MAX, Operations
 from quorumcache.driver.namespace.scope_memory import Deferred, ScopeMemory, ended
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.process import this_process
+from quorumcache.driver.runtime.process import are_threads_green, this_process
 from quorumcache.driver.values.arguments import Key
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError
 
 Call = TypeVar("Call", bound=Callable[..., Coroutine[Any, Any, Any]])
 
-#: The error of deferred writes names at most so many keys.
-FAILED_KEYS_MAX: Final = 1024
+#: If the deferred writes of so many keys have failed, the next one raises their error.
+FAILED_KEYS_MAX: Final = MANY_MAX
 _DEFERRED_NOTE: Final = "This error belongs to earlier, deferred writes of the scope. Its `failed` has their keys."
 
 #: The innermost scope, which may have ended. Calls outside scopes only look at this variable.
@@ -31,7 +30,7 @@ _log: Final = logging.getLogger("quorumcache.client")
 
 
 class Scope:
-    """One `with` block for the clients that have one of `connections`. `block` or `blocking_block` runs it.
+    """One `with` block for the clients that have one of `connections`. A block of scope_block.py runs it.
 
     - `page` names the kind of request, such as its path. Scopes of one kind tend to make equally many reads.
     - `is_in_callers_loop`: its deferred writes are tasks of the caller's event loop.
@@ -45,8 +44,10 @@ class Scope:
         *,
         is_in_callers_loop: bool = False,
     ) -> None:
-        self.connections, self.defers, self.page = connections, defers, page
-        self.is_in_callers_loop = is_in_callers_loop
+        self.connections, self.page = connections, page
+        # Under gevent, a deferred write would not be sent until its caller yields.
+        self.defers = defers and not are_threads_green()
+        self._callers_loop = asyncio.get_running_loop() if is_in_callers_loop else None
         self.memory = ScopeMemory()
         self.outer: Scope | None = None
         self._process = this_process()
@@ -61,8 +62,15 @@ class Scope:
         return not self._has_ended and self._process == this_process()
 
     def can_delay(self, operations: Operations) -> bool:
-        """Return whether a client may wait for the deferred writes. Another one could block their event loop."""
-        return not self.is_in_callers_loop or operations.main.connection in self.connections
+        """Return whether a client may wait for the deferred writes. A blocking one could stop their event loop."""
+        if not self.is_in_callers_loop or operations.main.connection in self.connections:
+            return True
+        return operations.main is operations and asyncio._get_running_loop() is self._callers_loop
+
+    @property
+    def is_in_callers_loop(self) -> bool:
+        """Whether the deferred writes are tasks of the event loop in which the block runs."""
+        return self._callers_loop is not None
 
     @contextmanager
     def entered(self) -> Iterator[None]:
@@ -94,23 +102,25 @@ class Scope:
     def note_failures(self, failed: Mapping[Key, QuorumCacheError]) -> None:
         """Keep the errors of a deferred write for the next barrier. Any thread may call this."""
         for key, error in failed.items():
-            if len(self._failed) < FAILED_KEYS_MAX:
+            if not isinstance(self._failed.get(key), OutcomeUnknown):
                 self._failed[key] = error
         if self._is_left and (failure := self._take_failure()) is not None:
             _log.warning("a scope was interrupted, and %s", failure)
+
+    @property
+    def has_many_failures(self) -> bool:
+        """Whether the errors have to be raised before a further write is deferred."""
+        return len(self._failed) >= FAILED_KEYS_MAX
 
     def raise_at_barrier(self) -> None:
         """Do `raise_failure`, unless the block's end is about to."""
         if not self._is_closed:
             self.raise_failure()
 
-    def raise_failure(self, error: Exception | None = None) -> None:
-        """Raise the error of the deferred writes, once. If `error` has ended the block, add a note to that instead."""
-        if (failure := self._take_failure()) is None:
-            return
-        if error is None:
+    def raise_failure(self) -> None:
+        """Raise the error of the deferred writes, once."""
+        if (failure := self._take_failure()) is not None:
             raise failure
-        error.add_note(f"The scope around it ended with {type(failure).__name__}: {failure}")
 
     def _take_failure(self) -> QuorumCacheError | None:
         if not self._failed:
@@ -123,69 +133,6 @@ class Scope:
         failure.failed = dict(failed)
         failure.add_note(_DEFERRED_NOTE)
         return failure
-
-
-@asynccontextmanager
-async def block(new_scope: Callable[[], Scope]) -> AsyncIterator[None]:
-    """Run a block in a scope, and wait for its writes, even if it is cancelled. They could undo later calls.
-
-    As a decorator, this needs another scope for each call.
-    """
-    with (scope := new_scope()).entered():
-        try:
-            yield
-        except Exception as error:
-            await finish(scope, error)
-            raise
-        except asyncio.CancelledError:
-            await _outlast(scope.close())
-            raise
-        await finish(scope)
-
-
-async def finish(scope: Scope, error: Exception | None = None) -> None:
-    """End `scope`, wait for its writes, and do `raise_failure`. This may come before the end of its block."""
-    await _outlast(scope.close())
-    scope.raise_failure(error)
-
-
-async def _outlast(writes: list[Deferred]) -> None:
-    """Wait until `writes` have ended. A cancellation is raised only afterwards."""
-    cancelled, anyio = None, sys.modules.get("anyio")
-    while any(each.is_running for each in writes):
-        try:
-            # anyio would cancel again in each loop iteration.
-            with nullcontext() if anyio is None or cancelled is None else anyio.CancelScope(shield=True):
-                await ended(writes)
-        except asyncio.CancelledError as error:
-            cancelled = error
-    if cancelled is not None:
-        raise cancelled
-
-
-@contextmanager
-def blocking_block(new_scope: Callable[[], Scope]) -> Iterator[None]:
-    """Do `block` for a caller that blocks."""
-    with (scope := new_scope()).entered():
-        try:
-            yield
-        except Exception as error:
-            _finish_blocking(scope, error)
-            raise
-        except BaseException:
-            _wait_blocking(scope.close())  # A second interrupt ends this wait.
-            raise
-        _finish_blocking(scope)
-
-
-def _finish_blocking(scope: Scope, error: Exception | None = None) -> None:
-    _wait_blocking(scope.close())
-    scope.raise_failure(error)
-
-
-def _wait_blocking(writes: list[Deferred]) -> None:
-    for each in writes:
-        each.ended.result()
 
 
 def open_scopes() -> list[Scope]:
@@ -243,9 +190,13 @@ def as_barrier(call: Call) -> Call:
 
 async def settle(operations: Operations) -> None:
     """Wait for the deferred writes before a call of a client, and leave their errors to `raise_failures`."""
-    for scope in open_scopes():
-        if scope.can_delay(operations) and (writes := scope.memory.running()):
-            await operations.wait_in_loop(ended(writes))
+    if writes := writes_before(operations):
+        await operations.wait_in_loop(ended(writes))
+
+
+def writes_before(operations: Operations) -> list[Deferred]:
+    """Return the running code's deferred writes for which a barrier of a client has to wait."""
+    return [each for scope in open_scopes() if scope.can_delay(operations) for each in scope.memory.running()]
 
 
 def raise_failures() -> None:
@@ -264,7 +215,8 @@ def barrier_blocking() -> None:
     """Be a barrier for a caller that blocks, and has no client."""
     for scope in open_scopes():
         if not scope.is_in_callers_loop:
-            _wait_blocking(scope.memory.running())
+            for each in scope.memory.running():
+                each.ended.result()
     forget_reads()
     raise_failures()
 

@@ -21,8 +21,11 @@ from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.clock import now_us
 
-#: A read is used for this long after it began.
-AGE_US_MAX: Final = 1_000_000
+#: A read is used for this long after it began. Any longer, and races of code that reads before it writes get likely.
+AGE_US_MAX: Final = 50_000
+#: If the nodes are distant, it is used for so many round trips instead, up to the second limit.
+AGE_ROUND_TRIPS: Final = 3
+DISTANT_AGE_US_MAX: Final = 1_000_000
 #: After so many calls from memory in a row, a read asks the nodes. A task that polls would block its event loop.
 RECALLS_MAX: Final = 1000
 #: A scope forgets its reads when it has so many slots, or values of this size.
@@ -37,7 +40,7 @@ class CallOrigin(NamedTuple):
     """When a read or write began, and through which engine and epoch."""
 
     tick: int
-    until_us: int
+    began_us: int
     engine: BaseEngine
     configuration: Configuration
 
@@ -103,24 +106,26 @@ class ScopeMemory:
         if self._bytes > BYTES_MAX or len(self._reads) + len(self._written) + len(self._deferred) > SLOTS_MAX:
             self.forget()
         self._recalls_count, engine = 0, operations.main.engine
-        return CallOrigin(next(self._ticks), now_us() + AGE_US_MAX, engine, engine.configuration)
+        return CallOrigin(next(self._ticks), now_us(), engine, engine.configuration)
 
-    def is_current(self, origin: CallOrigin, engine: BaseEngine) -> bool:
-        """Return whether a read through `engine` may use the results of `origin`."""
-        is_recent = origin.tick > self.barrier_tick and now_us() < origin.until_us
+    def is_current(self, origin: CallOrigin, engine: BaseEngine, after_us: int = 0) -> bool:
+        """Return whether a read through `engine` may use the results of `origin`, even `after_us` from now."""
+        age_us = now_us() + after_us - origin.began_us
+        is_young = age_us < AGE_US_MAX or age_us < min(AGE_ROUND_TRIPS * engine.recent.trip_us, DISTANT_AGE_US_MAX)
+        is_recent = is_young and origin.tick > self.barrier_tick
         # Another client may have other rights, and another epoch may have revoked a writer.
         return is_recent and origin.engine is engine and origin.configuration is engine.configuration
 
     # --- reads ---
 
-    def recall(self, operations: Operations, slots: Iterable[bytes]) -> dict[bytes, Outcome]:
-        """Return the outcomes for those of `slots` that need no read."""
+    def recall(self, operations: Operations, slots: Iterable[bytes], after_us: int = 0) -> dict[bytes, Outcome]:
+        """Return the outcomes for those of `slots` that need no read, even `after_us` from now."""
         self._recalls_count += 1
         if self._recalls_count > RECALLS_MAX:
             return {}
         engine, known = operations.main.engine, {}
         for slot in slots:
-            if (last := self._last_of(slot)) is None or not self.is_current(last[0], engine):
+            if (last := self._last_of(slot)) is None or not self.is_current(last[0], engine, after_us):
                 continue
             if not _has_expired(operations, last[1]):
                 known[slot] = last[1]
@@ -175,7 +180,8 @@ class ScopeMemory:
     def is_replaced(self, slot: bytes, deferred: Deferred) -> bool:
         """Return whether a later write makes that of `slot` needless. Each waiter for `deferred` awaits it too."""
         last = self._deferred.get(slot, deferred)
-        return last is not deferred and last.waits_count == deferred.waits_count
+        is_of_same_client = last.origin.engine is deferred.origin.engine  # Another one may have another cluster.
+        return last is not deferred and is_of_same_client and last.waits_count == deferred.waits_count
 
     def end(self, deferred: Deferred, *, has_failed: bool) -> None:
         """Note the end of a deferred write. Any thread may call this."""

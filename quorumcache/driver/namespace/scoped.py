@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
+from copy import copy as without_traceback
 from functools import partial
 from typing import Final
 
@@ -28,7 +29,7 @@ from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.recent import RECENT_VALUE_BYTES_MAX
 from quorumcache.driver.runtime.requests import ConfirmCopies, ReadEntry, Request
 from quorumcache.driver.values.arguments import Key
-from quorumcache.errors import OutcomeUnknown, QuorumCacheError
+from quorumcache.errors import Misuse, OutcomeUnknown, QuorumCacheError
 
 Failures = dict[Key, QuorumCacheError]
 
@@ -50,6 +51,8 @@ async def read(operations: Operations, slots: Sequence[bytes], *, trusts_misses:
         await await_own_writes(operations, slots)
         return [await operations.read(slots[0])] if len(slots) == 1 else await operations.read_many(slots)
     known = scope.memory.recall(operations, slots)
+    if 0 < len(known) < len(slots):  # The others are read anyway, so add those that would become too old meanwhile.
+        known = scope.memory.recall(operations, known, operations.main.engine.recent.trip_us * 3 // 2)
     if not trusts_misses:
         known = {slot: outcome for slot, outcome in known.items() if type(outcome) is Found}
     if known:
@@ -71,6 +74,12 @@ async def read_values(operations: Operations, slots: Sequence[bytes]) -> list[Ou
 def read_for_loader(operations: Operations, slot: bytes) -> Awaitable[Outcome]:
     """Do `read` for one slot, but take no miss from memory. A loader's lease begins with a real read (§4, write 7)."""
     return operations.read(slot) if SCOPE.get() is None else _first(read(operations, [slot], trusts_misses=False))
+
+
+def forget_read(operations: Operations, key: Key) -> None:
+    """Let the running code's next read of `key` ask the nodes."""
+    if (scope := scope_of(operations)) is not None and operations.knows_cluster:
+        scope.memory.note_written([operations.slot(key)])
 
 
 async def await_own_writes(operations: Operations, slots: Sequence[bytes]) -> None:
@@ -121,7 +130,8 @@ async def _fetch(scope: Scope, operations: Operations, slots: list[bytes]) -> di
     optional += [ConfirmCopies(copies, part) for part in parts]
     began_us = now_us()
     outcomes = await operations.read_many_beside(slots, optional)
-    is_late = now_us() - began_us >= RESEND_US_MIN
+    origin.engine.recent.note_read_time(took_us := now_us() - began_us)
+    is_late = took_us >= RESEND_US_MIN
 
     found = dict(zip([*slots, *ahead], outcomes, strict=False))
     wanted = {slot: found[slot] for slot in slots}  # A read ahead may have passed a deferred write.
@@ -157,12 +167,14 @@ def _guess(scope: Scope, origin: CallOrigin, slots: list[bytes]) -> tuple[Series
     else:
         kind = scope.page, series is None
         beginnings: list[Hashable] = [hash((kind, slots[0])), hash(kind)]
-        series = memory.series[engine] = Series(origin, set(slots), beginnings)
+        # The first slots may differ in each request, as sessions do. A series that follows an outdated one keeps them.
+        first = set(slots) if series is None or series.origin.tick < memory.barrier_tick else series.first
+        series = memory.series[engine] = Series(origin, first, beginnings)
         wants_copies = engine.recent.expects_more(beginnings)
     guessed, series.changed = series.changed, []
     if wants_copies and not series.is_confirmed:
         series.is_confirmed = True
-        guessed = engine.recent.to_confirm(origin.until_us)
+        guessed = engine.recent.to_confirm(origin.began_us)
     if not guessed or engine.is_lost or len(slots) > MANY_MAX // 2:
         return series, []
     wanted = set(slots)
@@ -226,12 +238,15 @@ async def write(
     if SCOPE.get() is None:
         return await operations.write_values(writes, kind, expiry)
     scope, slots = scope_of(operations), [slot for slot, _ in writes]
+    _refuse_to_pass(operations, slots)
     operations.main.engine.recent.note_written(slots)
     informed = None
     try:
         if scope is not None and scope.defers and _can_defer(operations, writes):
-            if scope.memory.is_full and (running := scope.memory.running()):
+            if (scope.memory.is_full or scope.has_many_failures) and (running := scope.memory.running()):
                 await operations.wait_in_loop(ended(running))
+            if scope.has_many_failures:
+                scope.raise_failure()
             _defer(scope, operations, keys, writes, kind, expiry)
             informed = scope.memory
             return [_BEGUN] * len(writes)
@@ -243,6 +258,17 @@ async def write(
         for each in open_scopes():  # Other clients' scopes may have read these slots too.
             if each.memory is not informed:
                 each.memory.note_written(slots)
+
+
+def _refuse_to_pass(operations: Operations, slots: Sequence[bytes]) -> None:
+    """Raise Misuse if a deferred write could undo the write of a client that cannot wait for it."""
+    for scope in open_scopes():
+        for each in () if scope.can_delay(operations) else scope.memory.awaited(slots):
+            if each.origin.configuration.cluster_id == operations.configuration.cluster_id:
+                raise Misuse(
+                    "nothing was written, because an asyncio client has deferred a write of this key, and a blocking "
+                    "client cannot wait for it: use one client for the key, or await the first one's barrier()"
+                )
 
 
 def _can_defer(operations: Operations, writes: Sequence[tuple[bytes, bytes]]) -> bool:
@@ -263,6 +289,9 @@ def _defer(
     own = {slot: _outcome_after(main, slot, kind, stored, expiry) for slot, stored in writes}
     deferred = Deferred(memory.origin(main), own)
     earlier = memory.add(deferred, sum(len(stored) for _, stored in writes))
+    for other in open_scopes():
+        if other.memory is not memory and other.can_delay(operations):
+            earlier += other.memory.awaited(own)
 
     async def run() -> Failures:
         # The engine keeps the order of a slot's writes only if none of them is retried, or waits for a connection.
@@ -271,7 +300,7 @@ def _defer(
         try:
             outcomes = await main.write_values([writes[at] for at in wanted], kind, expiry)
         except QuorumCacheError as error:
-            return dict.fromkeys(keys, error)
+            return dict.fromkeys(keys, without_traceback(error))  # A traceback would keep the values.
         ends = zip(wanted, outcomes, strict=True)
         return {keys[at]: error_of(each) for at, each in ends if type(each) is not Written}
 

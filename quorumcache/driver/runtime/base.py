@@ -76,7 +76,7 @@ class BaseEngine(ABC):
         #: A token for each call that waits for the core. A bulk call has one for all its operations.
         self.callers: dict[Token, None] = {}
         #: The releases of locks whose callers have left.
-        self.releases: set[asyncio.Future[Outcome]] = set()
+        self.releases: set[asyncio.Task[None]] = set()
         #: Each operation takes a place here before it begins.
         self.window = Window(self.callers)
         self.statistics = Statistics(now_us)
@@ -156,8 +156,10 @@ class BaseEngine(ABC):
         await self.chores.stop()
         for _ in range(round(RELEASES_S_MAX / _RELEASES_POLL_S)):
             if not self._is_releasing:
-                return
+                break
             await asyncio.sleep(_RELEASES_POLL_S)
+        for release in self.releases:
+            release.cancel()
 
     # --- operations ---
 

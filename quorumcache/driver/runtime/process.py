@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 from typing import Final
 
 _PID_BITS: Final = 32
@@ -19,6 +20,12 @@ def this_process() -> int:
     """Return a number that differs between a process and each of its descendants."""
     # The system can give the id of an ancestor that has ended to another process, so the forks count too.
     return _forks | os.getpid()
+
+
+def are_threads_green() -> bool:
+    """Return whether gevent has replaced the threads of this process by greenlets."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
 def leave_to_parent(copy: object) -> None:

@@ -1,6 +1,6 @@
 """The slots that recent scopes have read, from which the next scope guesses its own reads.
 
-All of this changes only the speed. Threads share it without a lock, because a lost update costs one round trip.
+The guesses change only the speed. Threads share them without a lock, because a lost update costs one round trip.
 """
 
 from __future__ import annotations
@@ -38,6 +38,14 @@ class RecentReads:
         #: The recent slots that a scope has written since their last read. Their copies are not worth a question.
         self.written: set[bytes] = set()
         self._credits: OrderedDict[Hashable, int] = OrderedDict()
+        #: The round trip to the nodes: the quicker of the last two reads, so that one slow read does not count.
+        self.trip_us = 0
+        self._last_read_us: int | None = None
+
+    def note_read_time(self, took_us: int) -> None:
+        """Note how long a scope has waited for a read."""
+        self.trip_us = took_us if self._last_read_us is None else min(took_us, self._last_read_us)
+        self._last_read_us = took_us
 
     def add(self, slot: bytes) -> None:
         """Note that a scope has read `slot`."""

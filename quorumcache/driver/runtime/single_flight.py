@@ -7,6 +7,7 @@ that cannot be stopped becomes a late call instead: it goes on without callers, 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextvars import ContextVar
 from functools import partial
@@ -48,6 +49,7 @@ class SharedCall(Generic[V]):
         "hidden",
         "is_late",
         "is_overtaken",
+        "late_since_s",
         "needs_callers",
         "permit",
         "seen_us",
@@ -63,6 +65,7 @@ class SharedCall(Generic[V]):
         self.needs_callers = True
         #: Whether the call was given up, but goes on.
         self.is_late = False
+        self.late_since_s = 0.0
         #: The call's permit in a `LoaderLimit`.
         self.permit = new_permit()
         #: The calls that this call waits for.
@@ -206,18 +209,18 @@ class SingleFlight(Generic[V]):
             return
         self._forget(key, call)
         self._late.setdefault(key, []).append(call)
-        call.is_late = True
+        call.is_late, call.late_since_s = True, time.monotonic()
         call.fail(Abandoned("the load takes too long, and its callers have left: try again"))
 
     def late(self, key: Hashable) -> Sequence[SharedCall[V]]:
         """Return the late calls for `key` that are running."""
         return self._late.get(key, ())
 
-    async def await_late(self, key: Hashable) -> None:
-        """Return when one of the late calls for `key` has ended. Raises Misuse inside such a call."""
+    async def await_late(self, key: Hashable, wait_s: float) -> None:
+        """Return when a late call for `key` has ended, or after `wait_s`. Raises Misuse inside such a call."""
         if any(call.needs(_within.get()) for call in self._late[key]):
             raise _asks_for_itself()
-        await asyncio.wait([call.task for call in self._late[key]], return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([call.task for call in self._late[key]], timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
 
     def overtake(self, key: Hashable) -> None:
         """Record that `key` was written. Its running call must not store its result, and no caller joins it."""

@@ -8,6 +8,10 @@ from __future__ import annotations
 
 import signal
 import traceback
+from typing import Final
+
+#: The time limits of Celery and RQ. Some of their workers raise them without a signal.
+_NAMES: Final = frozenset(("SoftTimeLimitExceeded", "JobTimeoutException"))
 
 
 def is_interrupt(error: BaseException) -> bool:
@@ -15,3 +19,17 @@ def is_interrupt(error: BaseException) -> bool:
     handlers = (signal.getsignal(number) for number in signal.valid_signals())
     codes = {getattr(getattr(handler, "func", handler), "__code__", None) for handler in handlers}
     return any(frame.f_code in codes for frame, _ in traceback.walk_tb(error.__traceback__))
+
+
+def is_time_limit(error: BaseException) -> bool:
+    """Return whether `error` is a job's time limit, or comes from a signal's handler. A library may have wrapped it."""
+    seen: set[int] = set()
+    left: list[BaseException | None] = [error]
+    while left:
+        if (each := left.pop()) is None or id(each) in seen:
+            continue
+        seen.add(id(each))
+        if type(each).__name__ in _NAMES or is_interrupt(each):
+            return True
+        left += [each.__cause__, each.__context__, *(each.exceptions if isinstance(each, BaseExceptionGroup) else ())]
+    return False

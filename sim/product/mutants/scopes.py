@@ -84,7 +84,7 @@ def _release_does_not_wait(patches: Patches) -> None:
 @add("scopes 3: a new epoch is no barrier")
 def _scope_ignores_epoch(patches: Patches) -> None:
     def make(check: Any) -> Any:
-        return lambda self, origin, engine: check(self, origin._replace(configuration=engine.configuration), engine)
+        return lambda self, origin, engine, *_: check(self, origin._replace(configuration=engine.configuration), engine)
 
     patches.wrap(ScopeMemory, "is_current", make)
 

@@ -148,7 +148,28 @@ async def test_a_blocking_loader_that_is_slower_than_its_timeout_fills_its_key_w
             await asyncio.sleep(0.1)
         results = await asyncio.gather(*calls, return_exceptions=True)
         assert ({type(each) for each in results[:25]}, set(results[32:])) == ({DeadlineExceeded}, {"tea"})
-        assert (runs.count(key), "4 earlier runs" in str(results[20])) == (LATE_RUNS_MAX, True)
+        assert (runs.count(key), "earlier runs" in str(results[20])) == (LATE_RUNS_MAX + 1, True)
+
+
+@simulated
+async def test_hung_loaders_do_not_keep_a_key_failing_after_their_backend_is_back(cache, blocking):
+    runs, is_back = [], asyncio.Event()
+
+    @cache.cached(ttl=600, key="k", timeout=0.2, background=True)
+    def query():
+        runs.append(1)
+        time.sleep(0 if is_back.is_set() else 100)
+        return "tea"
+
+    async def call_for(seconds):
+        for _ in range(seconds):
+            (result,) = await asyncio.gather(query(), return_exceptions=True)
+            await asyncio.sleep(0.8)
+        return result
+
+    assert (type(await call_for(20)), len(runs)) == (DeadlineExceeded, LATE_RUNS_MAX + 2)
+    is_back.set()
+    assert await call_for(5) == "tea"
 
 
 @simulated
