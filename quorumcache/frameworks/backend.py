@@ -118,7 +118,9 @@ class Backend:
     def _guard(self, *, is_read: bool = False, may_defer: bool = False) -> _Guard:
         return _Guard(self, is_read, may_defer)
 
-    async def _add_to(self, key: bytes, delta: Any, ttl: float, start: Callable[[], Any]) -> Any:
+    async def _add_to(
+        self, key: bytes, delta: Any, ttl: float, start: Callable[[], Any], entries: Entries | None = None
+    ) -> Any:
         """Add `delta` to the key's value, or else to `start()`, and return the sum. Only a new key gets `ttl`."""
         total = None
 
@@ -127,5 +129,5 @@ class Backend:
             total = (start() if data is None else self.serializer.loads(data)) + delta
             return self.serializer.dumps(total)
 
-        await self._entries.change(key, change, ttl)
+        await (entries or self._entries).change(key, change, ttl)
         return total

@@ -24,7 +24,7 @@ from quorumcache.driver.namespace.scoped import forget_read
 from quorumcache.driver.values.arguments import key_bytes, seconds_of
 from quorumcache.errors import Misuse
 from quorumcache.frameworks.backend import Backend, BackendScope
-from quorumcache.frameworks.entries import Load, key_of, value_of
+from quorumcache.frameworks.entries import Entries, Load, key_of, value_of
 from quorumcache.frameworks.lock import CacheLock
 
 #: All keys begin with this, so that `clear` leaves the other keys of the namespace alone.
@@ -190,7 +190,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, data = self._key(key, version), self.serializer.dumps(value)
         with self._guard():
-            return self._live.run(self._entries.add(name, data, self._ttl(timeout)))
+            return self._live.run_change(lambda entries: entries.add(name, data, self._ttl(timeout)))
         return False
 
     async def aadd(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
@@ -201,7 +201,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         with self._guard():
-            return self._live.run(self._entries.touch(self._key(key, version), self._ttl(timeout)))
+            return self._live.run_change(lambda entries: entries.touch(self._key(key, version), self._ttl(timeout)))
         return False
 
     async def atouch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
@@ -211,17 +211,17 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         with self._guard():
-            return self._live.run(self._incr(key, delta, version))
+            return self._live.run_change(partial(self._incr, key, delta, version))
         return None
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         with self._guard():
-            return await self._live.wait_for(self._incr(key, delta, version))
+            return await self._live.wait_for(self._incr(key, delta, version, self._entries))
         return None
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         with self._guard():
-            return self._live.run(self._entries.delete_with_lock(self._key(key, version)))
+            return self._live.run_change(lambda entries: entries.delete_with_lock(self._key(key, version)))
         return False
 
     async def adelete(self, key: Any, version: int | None = None) -> bool:
@@ -357,11 +357,11 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         except SynchronousOnlyOperation:  # Pickling a QuerySet runs its query.
             return await sync_to_async(self.serializer.dumps)(value)
 
-    def _incr(self, key: Any, delta: Any, version: int | None) -> Coroutine[Any, Any, Any]:
+    def _incr(self, key: Any, delta: Any, version: int | None, entries: Entries) -> Coroutine[Any, Any, Any]:
         def missing() -> NoReturn:
             raise ValueError(f"Key '{key}' not found")
 
-        return self._add_to(self._key(key, version), delta, math.inf, missing)
+        return self._add_to(self._key(key, version), delta, math.inf, missing, entries)
 
 
 class ScopeMiddleware:

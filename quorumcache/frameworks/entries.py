@@ -6,6 +6,7 @@ Backends serialize in their caller's thread, because pickling may use that threa
 from __future__ import annotations
 
 import asyncio
+import copy
 import logging
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from contextlib import suppress
@@ -43,6 +44,7 @@ from quorumcache.driver.runtime.call_queue import deleting, unrefused
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.lazy_attributes import late
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.requests import ChangeSlot, ReadEntry, Request
 from quorumcache.driver.values import envelope
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.driver.values.interrupts import is_interrupt
@@ -188,6 +190,17 @@ class Entries:
         """Block until `coroutine` has run in the client's loop, and return its result."""
         return self.client._run(coroutine)
 
+    def run_change(self, call: Callable[[Entries], Coroutine[Any, Any, T]]) -> T:
+        """Do `run` for `call(entries)`, which changes one key. In an exact namespace, it may stay in this thread."""
+        if not (self._operations.knows_cluster and self._operations.is_exact):
+            return self.run(call(self))  # Claims need the event loop.
+        return self.client._dispatcher.run(lambda client: call(self._with_client(client)))
+
+    def _with_client(self, client: Client) -> Entries:
+        other = copy.copy(self)
+        other.twin, other._operations = client, client._operations
+        return other
+
     async def wait_for(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Do `run` from any event loop, without blocking it."""
         return await asyncio.wrap_future(self.client._thread.submit(coroutine))
@@ -244,10 +257,9 @@ class Entries:
         """Delete the key, and return whether it had a value. Only one of several concurrent calls returns True."""
         operations, slot, existed = self._operations, self._operations.slot(key), False
         await operations.open()
-        operations.engine.loads.overtake(slot)
         if operations.is_exact:
-            with deleting():
-                return await self._delete_exact(slot)
+            return await self._delete_exact(slot)
+        operations.engine.loads.overtake(slot)
         if not self._has_claims:
             with deleting():
                 existed = await self.twin.exists(key)
@@ -264,6 +276,9 @@ class Entries:
     @as_barrier
     async def delete_with_lock(self, key: bytes) -> bool:
         """Do `delete`, and then free the key's lock. Return whether it had a value or a lock."""
+        await (operations := self._operations).open()
+        if operations.is_exact:
+            return await self._delete_exact(operations.slot(key), *self.lock_keys.slots_to_free([key]))
         had_value, had_lock = await self.lock_keys.free_after([key], partial(self.delete, key))
         return had_value or had_lock
 
@@ -289,6 +304,8 @@ class Entries:
     @as_barrier
     async def add(self, key: bytes, data: bytes, ttl: float) -> bool:
         """Store the value unless the key has one, atomically. Return whether the key had none."""
+        if ttl > 0 and self._operations.is_exact:
+            return await self.twin.add(key, data, ttl=ttl) is not None
         may_change = ttl > 0 and self._may_change
         if not may_change and await self.twin.exists(key):
             return False
@@ -452,18 +469,23 @@ class Entries:
 
     # --- exact namespaces ---
 
-    async def _delete_exact(self, slot: bytes) -> bool:
-        existed = False
+    async def _delete_exact(self, slot: bytes, *lock_slots: bytes) -> bool:
+        """Delete a value, and then a lock that a read beside it has found. Return whether there was either."""
+        operations, existed = self._operations, False
 
         def delete(header: bytes, salted: bytes, cluster_us: int) -> Replacement:
             nonlocal existed
             existed = self._is_value(*self._entry_in(slot, Found(header, salted)))
             return Replacement(DELETE)
 
-        if isinstance(outcome := await self._operations.compare_and_set(slot, Joining(delete)), Failed):
-            raise error_of(outcome)
-        await self._operations.release([slot])
-        return existed
+        operations.main.engine.loads.overtake(slot)
+        requests: list[Request] = [ChangeSlot(slot, Joining(delete), overtakes=False), *map(ReadEntry, lock_slots)]
+        with deleting():
+            outcome, *locks = await operations.run_many(requests, is_write=True)
+            if isinstance(outcome, Failed):
+                raise error_of(outcome)
+            await operations.release([slot])
+        return await self.lock_keys.free_found(operations, lock_slots, locks) or existed
 
     async def _compare_and_set(self, slot: bytes, changed: _EntryChanger) -> bool:
         last: list[Replacement | Exception | None] = [None]
@@ -471,7 +493,9 @@ class Entries:
         def changer(header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
             try:
                 made = last[0] = changed(header, salted[SALT_BYTES:])
-            except Exception as error:  # noqa: BLE001 - the caller gets it, and the core must go on
+            except Exception as error:  # The caller gets it, and the core must go on.
+                if is_interrupt(error):
+                    raise
                 made, last[0] = None, error
             return made
 

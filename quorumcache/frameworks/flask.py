@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from datetime import timedelta
+from functools import partial
 from typing import Any, Self
 
 from flask import Flask, Response
@@ -75,12 +76,13 @@ class QuorumCache(Backend, BaseCache):
 
     def add(self, key: str, value: Any, timeout: Timeout = None) -> bool:
         with self._guard():
-            return self._live.run(self._entries.add(self._key(key), self._dumps(value), self._ttl(timeout)))
+            name, data, ttl = self._key(key), self._dumps(value), self._ttl(timeout)
+            return self._live.run_change(lambda entries: entries.add(name, data, ttl))
         return False
 
     def inc(self, key: str, delta: int = 1) -> int | None:
         with self._guard():
-            total: int = self._live.run(self._add_to(self._key(key), delta, self._ttl(None), int))
+            total: int = self._live.run_change(partial(self._add_to, self._key(key), delta, self._ttl(None), int))
             return total
         return None
 
@@ -89,7 +91,7 @@ class QuorumCache(Backend, BaseCache):
 
     def delete(self, key: str) -> bool:
         with self._guard():
-            return self._live.run(self._entries.delete(self._key(key)))
+            return self._live.run_change(lambda entries: entries.delete(self._key(key)))
         return False
 
     def delete_many(self, *keys: str) -> list[Any]:

@@ -7,11 +7,11 @@ Its value ends with a *label*, by which `clear` knows the locks of one cache.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final, TypeVar
 
 from quorumcache.client import Client
-from quorumcache.core.client.outcome import Found
+from quorumcache.core.client.outcome import Found, Outcome
 from quorumcache.core.config.rights import DELETE_ROLE, READ
 from quorumcache.core.model import DELETE, header_expires_at
 from quorumcache.driver.listing import Pages, read_heads
@@ -68,6 +68,17 @@ class LockKeys:
             if not looking.cancel() and not looking.cancelled():
                 looking.exception()  # If `work` has failed too, its error is enough.
 
+    def slots_to_free(self, keys: Iterable[bytes]) -> list[bytes]:
+        """Return the slots of the locks of `keys`, or none if the client may not free them."""
+        exact = self._with_rights(READ, DELETE_ROLE)
+        return [] if exact is None else [exact.slot(self.name_of(key)) for key in keys]
+
+    async def free_found(self, driver: Operations, slots: Sequence[bytes], reads: Sequence[Outcome]) -> bool:
+        """Delete the locks that `reads` have found in `slots`, on the given driver. Return whether there was one."""
+        if self._exact is None or not (held := _with_label(self._exact, slots, reads, b"")):
+            return False
+        return await _delete(self._exact.on_driver_of(driver), held)
+
     async def free_all(self, prefix: bytes) -> None:
         """Delete the locks of the cache whose keys begin with `prefix`."""
         if (exact := self._with_rights(READ, DELETE_ROLE)) is not None:
@@ -84,8 +95,12 @@ class LockKeys:
 
 async def _held(exact: Operations, slots: list[bytes], label: bytes) -> list[bytes]:
     """Return those of `slots` that have a lock with `label`."""
+    return _with_label(exact, slots, await read_heads(exact, slots), label)
+
+
+def _with_label(exact: Operations, slots: Sequence[bytes], reads: Sequence[Outcome], label: bytes) -> list[bytes]:
     held = []
-    for slot, outcome in zip(slots, await read_heads(exact, slots), strict=True):
+    for slot, outcome in zip(slots, reads, strict=True):
         if type(outcome) is not Found:
             exact.check_miss(outcome)
         elif outcome.salted.endswith(label):

@@ -24,7 +24,6 @@ DJANGO: Calls = {
     "`get`, `get_many`": lambda cache, old, new: cache.get_many([old, new]),
     "`has_key`, `ttl`": lambda cache, old, new: cache.has_key(new),
     "`set`, `set_many`": lambda cache, old, new: cache.set(old, 2),
-    "`add` of a key that has a value": lambda cache, old, new: cache.add(old, 2),
     "`add`": lambda cache, old, new: cache.add(new, 1),
     "`incr`, `decr`": lambda cache, old, new: cache.incr(old),
     "`touch`, `expire`": lambda cache, old, new: cache.touch(old, 60),
@@ -33,6 +32,7 @@ DJANGO: Calls = {
     "`delete` of a missing key": lambda cache, old, new: cache.delete(new),
     "`delete_many`": lambda cache, old, new: cache.delete_many([old, new]),
     "`get_or_set` that runs its function": lambda cache, old, new: cache.get_or_set(new, lambda: 1),
+    "`add` of a key that has a value": lambda cache, old, new: cache.add(old, 2),  # The next one would take longer.
 }
 
 

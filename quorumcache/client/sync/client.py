@@ -427,4 +427,4 @@ class SyncClient(Generic[V]):
         return blocking_transact(self.transaction(), function, wait)
 
     def lock(self, key: Key, ttl: Duration, *, wait: Duration | None = None, renew: bool = False) -> SyncLock:
-        return SyncLock(self._twin.lock(key, ttl, wait=wait, renew=renew), self._run)
+        return SyncLock(self._twin.lock(key, ttl, wait=wait, renew=renew), self._dispatcher)

@@ -68,8 +68,11 @@ class Dispatcher:
 
         return NodeKeeper()
 
-    def run(self, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
-        """Return the result of `call(client)`. It may await nothing but the operations of `client`."""
+    def run(self, call: Callable[[Client], Coroutine[Any, Any, T]], without_driver: Callable[[], T] | None = None) -> T:
+        """Return the result of `call(client)`. It may await nothing but the operations of `client`.
+
+        If the call cannot have the blocking driver, `without_driver` gives the result, or else the event loop.
+        """
         keeper, main = self.keeper, self._connection.engine
         callers = keeper.callers
         try:
@@ -88,7 +91,7 @@ class Dispatcher:
                         if not driver.is_orderly:
                             driver.is_retired = True
                         driver.is_in_use = False
-            return self.thread.run(call(self._client))
+            return self.thread.run(call(self._client)) if without_driver is None else without_driver()
         finally:
             callers.pop()
 

@@ -37,6 +37,9 @@ HAND_OVER_US: Final = 500_000
 PAUSE_US_MIN: Final = 10_000
 #: A node that falls further behind in reading its requests loses the session.
 UNSENT_BYTES_MAX: Final = 4 << 20
+#: The requests of one step share a frame, which costs more than they do. It ends after so many, or after a larger one.
+SHARED_COUNT_MAX: Final = 16
+SHARED_BYTES_MAX: Final = 16 << 10
 #: After a call that has moved to the next epoch, how long its caller waits until the client's main engine has followed.
 FOLLOW_S_MAX: Final = 1.0
 
@@ -197,21 +200,18 @@ class BlockingDriver:
     def _send(self) -> None:
         core, unanswered = self.engine._core, self._unanswered
         outbox, core.outbox = core.outbox, []
-        waiting: dict[int, list[bytes]] = {}
+        frames: dict[int, list[bytes]] = {}
         for nodes, request in outbox:
             encoded = codec.encode(request)
             for node in nodes:
                 if (node, request.id) in unanswered:
                     continue  # The connection loses nothing.
                 unanswered[node, request.id] = request
-                if type(request) is m.Confirm and node not in waiting:
-                    waiting[node] = [encoded]  # A scope's read follows, and a second frame would cost as much again.
-                elif type(request) is m.Read:
-                    self._send_frame(node, *waiting.pop(node, ()), encoded)
-                else:
-                    self._send_frame(node, encoded)
-        for node, requests in waiting.items():
-            self._send_frame(node, *requests)
+                (frame := frames.setdefault(node, [])).append(encoded)
+                if len(encoded) > SHARED_BYTES_MAX or len(frame) == SHARED_COUNT_MAX:
+                    self._send_frame(node, *frames.pop(node))
+        for node, frame in frames.items():
+            self._send_frame(node, *frame)
 
     def _send_frame(self, node: int, *encoded: bytes) -> None:
         if (session := self._sessions.get(node)) is None:

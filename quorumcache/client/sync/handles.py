@@ -18,8 +18,11 @@ from quorumcache.client.near_cache import NearCache
 from quorumcache.client.sync.dispatcher import Dispatcher
 from quorumcache.client.sync.wrappers import SHORT_KEYS_MAX, CoroutineRunner, blocking, documented_as
 from quorumcache.client.watch import Change, Gap, Watch
+from quorumcache.core.client.outcome import Outcome
 from quorumcache.driver.exact.locks import Hold, Lock
 from quorumcache.driver.exact.transaction import Retries, Transaction
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys
 from quorumcache.errors import Misuse, QuorumCacheError, TransactionConflict
 
@@ -130,10 +133,10 @@ T = TypeVar("T")
 
 @documented_as(Lock)
 class SyncLock:
-    def __init__(self, lock: Lock, run: CoroutineRunner) -> None:
+    def __init__(self, lock: Lock, dispatcher: Dispatcher) -> None:
         """Internal: use `SyncClient.lock`."""
         self._twin = lock
-        self._run = run
+        self._dispatcher, self._run = dispatcher, dispatcher.in_loop
 
     def __repr__(self) -> str:
         return f"<Sync{repr(self._twin)[1:]}"
@@ -147,13 +150,13 @@ class SyncLock:
         return self._twin._left_s(self._hold())
 
     def acquire(self) -> int:
-        return self._or_give_up(self._twin._acquire, Hold(threading.current_thread()))
+        return self._or_give_up(self._acquire, Hold(threading.current_thread()))
 
     def extend(self, ttl: Duration | None = None) -> int:
         return self._run(self._twin._extend(self._hold(is_told=True), ttl))
 
     def release(self) -> bool:
-        return self._or_give_up(self._twin._release, self._hold(is_told=True))
+        return self._end(self._twin._release, self._hold(is_told=True))
 
     def wait_lost(self, timeout: Duration | None = None) -> bool:
         return self._run(self._twin._wait_lost(self._hold(), timeout))
@@ -167,25 +170,38 @@ class SyncLock:
     ) -> None:
         hold = self._hold(is_told=True)
         if hold.is_taken:
-            self._or_give_up(lambda hold: self._twin._end_block(hold, value), hold)
+            self._end(lambda hold, driver: self._twin._end_block(hold, value, driver), hold)
 
     def _hold(self, *, is_told: bool = False) -> Hold:
         return self._twin._hold_of(threading.current_thread(), is_told=is_told)
 
-    def _or_give_up(self, call: Callable[[Hold], Coroutine[Any, Any, T]], hold: Hold) -> T:
+    def _acquire(self, hold: Hold) -> int:
+        """Wait in the event loop, and not in the dispatcher. Otherwise no other thread's call would count as alone."""
+        lock = self._twin
+        first = self._dispatcher.run(lambda client: _try_lock(client._operations, lock, hold), lambda: None)
+        if first is None:
+            return self._run(lock._acquire(hold))
+        return hold.token if hold.is_taken else self._run(lock._go_on(hold, first))
+
+    def _end(self, call: Callable[[Hold, Operations], Coroutine[Any, Any, T]], hold: Hold) -> T:
+        return self._or_give_up(lambda hold: self._dispatcher.run(lambda client: call(hold, client._operations)), hold)
+
+    def _or_give_up(self, call: Callable[[Hold], T], hold: Hold) -> T:
         """Run `call(hold)`. After an interrupt, release the lock: the call may have ended already, or never begun."""
         try:
-            return self._run(call(hold))
+            return call(hold)
         except QuorumCacheError:
             raise
         except BaseException:
             hold.end()
             with contextlib.suppress(Misuse):  # The client is closed, so nothing renews the lock.
-                self._run(self._give_up(hold))
+                self._run(self._twin._give_up_in_loop(hold))
             raise
 
-    async def _give_up(self, hold: Hold) -> None:
-        self._twin._give_up(hold)
+
+@as_barrier
+async def _try_lock(driver: Operations, lock: Lock, hold: Hold) -> Outcome | None:
+    return await lock._try_in_thread(driver, hold)
 
 
 @documented_as(NearCache)

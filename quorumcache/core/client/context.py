@@ -67,8 +67,9 @@ class ClientContext(WriteQueue):
         self.protocols: dict[int, Container[int]] = {}
         #: The nodes that may have restarted, and have not said since that they vote in all their shards.
         self.maybe_silent: set[int] = set()
-        #: Whether all slots were absent in the last batch of `Creating` changes. The next one then votes early.
-        self.expects_absent = True
+        #: Whether all slots were absent in the last batch of `Creating` changes. The next one then votes early. Changes
+        #: with a condition (False) and without one (True) are apart, so that a `set` says nothing about an `add`.
+        self.expects_absent = {False: True, True: True}
         self.last_reads = LastReads()
         self.hit_reports = HitReports(configuration)
         self.tickets = Tickets(configuration.op_time_us)

@@ -7,8 +7,9 @@ import inspect
 import logging
 import math
 import os
+import threading
 import time
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import partial
 from itertools import count
 from types import TracebackType
@@ -30,6 +31,7 @@ from quorumcache.driver.namespace.scope import (
     as_barrier,
     context_without_scope,
     forget_reads,
+    outside_scopes,
     raise_failures,
     settle,
     writes_before,
@@ -101,6 +103,8 @@ class Hold:
         self.is_unknown = False
         #: Whether `data` is that of an earlier acquisition, which may have taken the lock.
         self.is_resumed = False
+        #: Whether an interrupt or a timeout has ended an attempt in the caller's thread. Nodes may have half of it.
+        self.is_cut_off = False
         #: True from `acquire` to `release`, even if the lock has expired.
         self.is_taken = False
         self.renewal: asyncio.Task[None] | None = None
@@ -171,6 +175,8 @@ class Lock:
         self._wait = None if wait is None else seconds_of(wait, "wait", or_zero=True)
         self._renew = renew
         self._hold = Hold(None)
+        #: Guards the change of `_hold`, because the threads of a blocking client begin their own acquisitions.
+        self._beginning = threading.RLock()
         #: Follows the random number in the value of the key.
         self._label = b""
         if operations.knows_cluster:
@@ -284,10 +290,35 @@ class Lock:
 
     @as_barrier
     async def _acquire(self, hold: Hold) -> int:
-        self._begin(hold)
-        hold.acquiring_in = asyncio.get_running_loop()
+        self._begin(hold, asyncio.get_running_loop())
+        return await self._go_on(hold, None)
+
+    async def _try_in_thread(self, driver: Operations, hold: Hold) -> Outcome | None:
+        """Make the first attempt of `_acquire` on a blocking driver, unless it would have to wait. Then return None.
+
+        Unless that takes the lock, `_go_on` has to follow.
+        """
+        main, slot = self._operations, self._operations.exact_slot(self._key)
+        is_wanted_here = (slot, FOR_VACANCY) in main.connection.places or main.engine.knowledge.is_crowded(slot)
+        if is_wanted_here or not main.engine.is_open or self._hold.is_unknown:
+            return None
+        self._check_ttl()
+        self._begin(hold, main.engine.loop)
+        hold.is_cut_off = True
         try:
-            return await self._take(hold)
+            outcome = await self._attempt(main.on_driver_of(driver), hold, slot)
+        except QuorumCacheError:
+            hold.acquiring_in, hold.is_cut_off = None, False
+            raise
+        hold.is_cut_off = isinstance(outcome, Failed) and outcome.kind == UNKNOWN
+        if isinstance(outcome, Decided) and not self._renew and self._accept(hold, slot, outcome):
+            hold.acquiring_in = None
+        return outcome
+
+    async def _go_on(self, hold: Hold, first: Outcome | None) -> int:
+        try:
+            with outside_scopes():
+                return await self._take(hold, first)
         except asyncio.CancelledError:
             self._give_up(hold)
             raise
@@ -298,8 +329,13 @@ class Lock:
         finally:
             hold.acquiring_in = None
 
-    def _begin(self, hold: Hold) -> None:
+    def _begin(self, hold: Hold, loop: asyncio.AbstractEventLoop) -> None:
         """Make `hold` the present acquisition. Raises Misuse while the previous one lasts."""
+        with self._beginning:
+            self._follow_previous(hold)
+            self._hold, hold.acquiring_in = hold, loop
+
+    def _follow_previous(self, hold: Hold) -> None:
         before = self._hold
         hold.data += self._label
         if before.process == hold.process:
@@ -315,9 +351,8 @@ class Lock:
             if before.is_unknown:
                 hold.data, hold.is_resumed = before.data, True
             before.token = 0  # Its time is over, so its renewal has to end.
-        self._hold = hold
 
-    async def _take(self, hold: Hold) -> int:
+    async def _take(self, hold: Hold, first: Outcome | None) -> int:
         operations = self._operations
         slot = operations.exact_slot(self._key)
         await operations.open()
@@ -329,28 +364,21 @@ class Lock:
             who = "task" if isinstance(hold.taker, asyncio.Task) else "thread"
             raise Misuse(f"this {who} holds the lock already, and would wait for itself: release it first")
         with Turn(operations, math.inf if self._wait is None else self._wait, FOR_VACANCY) as turn:
-            if not hold.is_resumed:
+            if not hold.is_resumed and (first is None or isinstance(first, Unchanged)):
                 await (turn.wait(slot) if turn.is_expected(slot) else turn.enter(slot))
-            return await self._take_in_turn(hold, slot, turn)
+            return await self._take_in_turn(hold, slot, turn, None if turn.has_waited else first)
 
-    async def _take_in_turn(self, hold: Hold, slot: bytes, turn: Turn) -> int:
-        operations = self._operations
+    async def _take_in_turn(self, hold: Hold, slot: bytes, turn: Turn, first: Outcome | None) -> int:
         unknown: Failed | None = None  # Set while an unconfirmed attempt may have taken the lock.
         tries, has_waited = 0, turn.has_waited
         while True:
-            life_us, hold.was_tried = operations.lifetime_us(self._ttl), True
-            change = PutIfOwn(hold.data, Lifetime(life_us), or_free=True)
-            outcome = await operations.compare_and_set(slot, Creating(change))
+            outcome, first = first or await self._attempt(self._operations, hold, slot), None
             if isinstance(outcome, Decided):
                 turn.leave(outcome)
-                hold.confirm(outcome.header)
-                if self._left_s(hold):
-                    hold.is_taken, hold.is_unknown = True, False
-                    operations.connection.locks[slot] = self
+                if self._accept(hold, slot, outcome):
                     if self._renew:
                         self._plan_renewals(hold)
                     return hold.token
-                # The attempt took so long that the lock may have expired already.
             elif isinstance(outcome, Unchanged):
                 unknown, tries = None, 0
             elif outcome is not REFUSED or not has_waited:
@@ -366,6 +394,23 @@ class Lock:
             # After any other outcome, this very call may hold the lock. Then no turn would come.
             await (turn.wait(slot) if isinstance(outcome, Unchanged) else turn.pause())
             has_waited = True
+
+    def _attempt(self, operations: Operations, hold: Hold, slot: bytes) -> Awaitable[Outcome]:
+        change = self._taking(hold)
+        hold.was_tried = True
+        return operations.compare_and_set(slot, Creating(change))
+
+    def _taking(self, hold: Hold) -> PutIfOwn:
+        return PutIfOwn(hold.data, Lifetime(self._operations.lifetime_us(self._ttl)), or_free=True)
+
+    def _accept(self, hold: Hold, slot: bytes, outcome: Decided) -> bool:
+        """Hold the lock that an attempt has stored. Return False if its time may be over already."""
+        hold.confirm(outcome.header)
+        if not self._left_s(hold):
+            return False
+        hold.is_taken, hold.is_unknown, hold.is_cut_off = True, False, False
+        self._operations.connection.locks[slot] = self
+        return True
 
     def _give_up(self, hold: Hold) -> None:
         """Queue a release behind an interrupted call, which may have taken the lock or may still do so. Never waits."""
@@ -389,8 +434,11 @@ class Lock:
         return (hold.was_tried or hold.is_resumed) and not is_taken_over
 
     def _start_release(self, hold: Hold, engine: BaseEngine) -> asyncio.Future[Outcome]:
-        engine.window.enter(1)
         slot = self._operations.exact_slot(self._key)
+        if hold.is_cut_off:  # Otherwise the next writer could finish that attempt, after a release that saw no lock.
+            engine.window.enter(1)
+            engine.start(ChangeSlot(slot, self._taking(hold), overtakes=False))
+        engine.window.enter(1)
         return engine.start(ChangeSlot(slot, DeleteIfOwn(hold.data), overtakes=False))
 
     async def _release_until_expired(
@@ -410,7 +458,7 @@ class Lock:
         hold.end()
         renewal, hold.renewal = hold.renewal, None
         if renewal is not None and not renewal.get_loop().is_closed():
-            renewal.cancel()
+            renewal.get_loop().call_soon_threadsafe(renewal.cancel)
 
     def _plan_renewals(self, hold: Hold) -> None:
         if hold.renewal is not None:
@@ -474,8 +522,12 @@ class Lock:
     def _is_revoked(self) -> bool:
         return self._operations.configuration.is_revoked(self._operations.writer or b"")
 
-    async def _release(self, hold: Hold) -> bool:
-        operations, was_held = self._operations, False
+    async def _give_up_in_loop(self, hold: Hold) -> None:
+        hold.acquiring_in = None
+        self._give_up(hold)
+
+    async def _release(self, hold: Hold, driver: Operations | None = None) -> bool:
+        operations, was_held = self._operations.on_driver_of(driver or self._operations), False
         try:
             await settle(operations)  # The next holder has to see the scope's writes.
             was_held = self._left_s(hold) > 0
@@ -491,16 +543,16 @@ class Lock:
         except (Unavailable, OutcomeUnknown) as error:
             # The work under the lock is done. A caller that got this error would do it again.
             _log.warning("a lock stays until it expires, or a release in the background succeeds: %s", error)
-            self._give_up(hold)
+            await operations.wait_in_loop(self._give_up_in_loop(hold))
         forget_reads()
         if was_held:  # A lost lock is the graver news. The errors wait for the next barrier.
             raise_failures()
         return was_held
 
-    async def _end_block(self, hold: Hold, value: BaseException | None) -> None:
+    async def _end_block(self, hold: Hold, value: BaseException | None, driver: Operations | None = None) -> None:
         """Release the lock at the end of a `with` block. `value` is the exception that ended the block."""
         try:
-            if not await self._release(hold):
+            if not await self._release(hold, driver):
                 raise self._lost(
                     f"the lock was lost before the block ended, so others may have worked at the same time: check what "
                     f"the block did, and give the lock more than {self._ttl:g} s, or renew=True"

@@ -115,6 +115,10 @@ class Operations(Encoding):
         other._run_with(direct)
         return other
 
+    def on_driver_of(self, other: Operations) -> Operations:
+        """Return operations with the same settings, on the driver that runs `other`."""
+        return self if other._main is None else self.through(other.connection, other._direct)
+
     def with_settings(self, **changes: Any) -> Operations:
         """Return operations over the same connection, with other `Settings`. None leaves a setting as it is."""
         given = {name: value for name, value in changes.items() if value is not None}

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorumcache.driver.exact.locks import Hold, Lock
+from quorumcache.driver.exact.locks import Lock
 from sim.mutants.base import Patches
 from sim.product.user.blocking import SimulatedRedirect, simulate_blocking_clients
 from sim.product.user.faults import ClientCall, PlannedFault, aimed_at
@@ -111,17 +111,17 @@ class Trial:
     ) -> Ending:
         """Run the program, with the patches of `listen` until it has ended. Raises BadSetting."""
         simulation, listening = Simulation(seed, self.config), Patches()
-        injector, take = Injector(simulation, faults, show), Lock._take
+        injector, accept = Injector(simulation, faults, show), Lock._accept
 
-        async def take_and_note(lock: Lock, hold: Hold) -> int:
-            token = await take(lock, hold)
-            injector.note_lock(lock)
-            return token
+        def accept_and_note(lock: Lock, *given: Any) -> bool:
+            if is_taken := accept(lock, *given):
+                injector.note_lock(lock)
+            return is_taken
 
         redirect = SimulatedRedirect(simulation)
         redirect.pause_outboxes()  # This waits for real threads.
         with ExitStack() as afterwards, following(simulation.loop), simulation.running() as patches:
-            patches.set(Lock, "_take", take_and_note)
+            patches.set(Lock, "_accept", accept_and_note)
             simulate_blocking_clients(patches, simulation)
             afterwards.callback(redirect.begin().end)
             redirect.separate_processes(patches)

@@ -156,12 +156,15 @@ async def test_an_interrupted_blocking_call_leaves_the_lock_free(
             if call == "release":
                 lock.acquire()
 
+            thread = blocking._thread
+
             def interrupted(coroutine: Any) -> None:
-                lock._run = blocking._run
-                blocking._run(coroutine) if has_run else coroutine.close()
+                del thread.run
+                thread.run(coroutine) if has_run else coroutine.close()
                 raise KeyboardInterrupt
 
-            lock._run = interrupted  # type: ignore[assignment]
+            thread.run = interrupted  # type: ignore[method-assign]
+            blocking._dispatcher.keeper.callers.append(None)  # Beside another call, this one goes to the event loop.
             with pytest.raises(KeyboardInterrupt):
                 getattr(lock, call)()
             assert not lock.token

@@ -115,7 +115,7 @@ class ExactBatch(Operation):
         elif not self._vote_without_read(now_us):
             slots = [item.slot for item in items]
             self._begin(_READ_PHASE, m.Read(context.new_id(self), context.configuration.digest, slots), now_us)
-            may_vote_early = context.expects_absent and context.is_upgraded(group)
+            may_vote_early = context.expects_absent[items[0].is_unconditional] and context.is_upgraded(group)
             if may_vote_early and all(item.is_creating for item in items):
                 drafts = self._drafts_after([(b"", b"")] * len(items), now_us)
                 self._early = EarlyVote(context, group, drafts, now_us) if drafts else None
@@ -314,7 +314,7 @@ class ExactBatch(Operation):
         plain, others, salted = self._settled()
         are_absent = not others and not any(item.replaced for item in plain)
         if are_creating := all(item.is_creating for item in self._items):
-            context.expects_absent = are_absent
+            context.expects_absent[self._items[0].is_unconditional] = are_absent
         if (early := self._early) is not None:
             was_guess_right = are_absent and are_creating
             if was_guess_right and not early.finished:

@@ -185,6 +185,11 @@ class ExactItem:
         return [token for _, token in self.asked]
 
     @property
+    def is_unconditional(self) -> bool:
+        """Whether the change accepts any value."""
+        return isinstance(self.change, Unconditional)
+
+    @property
     def is_creating(self) -> bool:
         """Whether the change is `Creating` and not outdated, and the client knows no entry of the slot."""
         change = self.change.change if isinstance(self.change, Unconditional) else self.change
