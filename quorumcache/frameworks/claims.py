@@ -94,6 +94,8 @@ class Claim:
         #: The header of a delete's claim that was there before the last read of the key.
         self._earlier_delete = b""
         self._read_at_us = 0
+        #: The cluster time just before the last `read`. Any write of the key since then may have released the claim.
+        self.since_us = 0
         #: The claim's own header, once it is taken.
         self.header = b""
         #: A read of the key that counts as made under the claim, if `take` has made one.
@@ -109,7 +111,7 @@ class Claim:
 
     async def read(self, cache: Operations) -> tuple[Outcome, Outcome]:
         """Return the outcomes of reads of the key and of its claim, for `take`."""
-        self._read_at_us = now_us()
+        self._read_at_us, self.since_us = now_us(), cache.cluster_us()
         seen, held = await cache.read_many([self._key_slot, self.slot])
         is_others_delete = type(held) is Found and _is_of_other_delete(held.salted[SALT_BYTES:], self._own)
         if is_others_delete and type(seen) is Missed and header_of(held) != self._earlier_delete:
@@ -125,7 +127,7 @@ class Claim:
         """
         space, header = self._space, header_of(seen)
         # An empty slot gets a stamp below the holder's write, but above any value that nodes have forgotten.
-        empty_us = space.cluster_us() - space.configuration.max_skew_us - 1
+        empty_us = self.since_us - space.configuration.max_skew_us - 1
         stamp = header_stamp(header) if header else stamp_of(empty_us, bytes(32), 0)
         self._seen = stamp if type(seen) is Found else None
 

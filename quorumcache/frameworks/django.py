@@ -8,6 +8,7 @@ from __future__ import annotations
 import inspect
 import math
 import re
+import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -15,11 +16,13 @@ from functools import partial
 from typing import Any, Final, NoReturn
 
 from asgiref.sync import iscoroutinefunction, markcoroutinefunction, sync_to_async
+from django.conf import settings
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 
 from quorumcache.client import Client
 from quorumcache.client.loaders.run import loader_in_this_loop
+from quorumcache.driver.namespace.scope import SCOPE
 from quorumcache.driver.namespace.scoped import forget_read
 from quorumcache.driver.values.arguments import key_bytes, seconds_of
 from quorumcache.errors import Misuse
@@ -45,6 +48,13 @@ def _computes(name: bytes) -> Iterator[None]:
         yield
     finally:
         _computing.reset(token)
+
+
+def _is_of_session(key: object) -> bool:
+    """Return whether `key` has the prefix of the site's session engine, or else that of Django's own."""
+    engine = sys.modules.get(settings.SESSION_ENGINE) if settings.configured else None
+    own_prefix = getattr(getattr(engine, "SessionStore", None), "cache_key_prefix", None)
+    return isinstance(key, str) and key.startswith(own_prefix if isinstance(own_prefix, str) else _SESSION_PREFIX)
 
 
 class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
@@ -330,7 +340,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         """Return the key in the cluster, for a call that is about to use it."""
         name = key_of(DJANGO_PREFIX + self.make_and_validate_key(key, version=version))
         # Before Django saves a session, it reads it again to notice a logout. A scope must not answer that read.
-        if isinstance(key, str) and key.startswith(_SESSION_PREFIX):
+        if SCOPE.get() is not None and _is_of_session(key):
             forget_read(self._entries.twin._operations, name)
         return name
 

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 import sim
-from quorumcache import Client, LockLost
+from quorumcache import Client, LockLost, OutcomeUnknown, Unavailable
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.config.amend import add_namespace, revoke_writer
 from tests.support.changing_cluster import live
@@ -58,6 +58,23 @@ def test_a_repeated_release_leaves_the_next_acquisition_of_its_object_alone() ->
         return await lock.release()
 
     assert play(program, SHORT_OUTAGE)
+
+
+@pytest.mark.parametrize("tries_count", [1, 3])
+def test_acquisitions_that_an_outage_has_cut_off_leave_the_lock_free(tries_count: int) -> None:
+    """The nodes have locked the first attempt. A release that only reads would see no lock."""
+
+    async def program(cluster: Any) -> bool:
+        began_s, cache = time.monotonic(), await cluster.client()
+        await asyncio.sleep(began_s + 1 - time.monotonic())
+        lock = cache.lock("report", ttl="1h", wait="5s")
+        for error in [OutcomeUnknown, Unavailable, Unavailable][:tries_count]:
+            with pytest.raises(error):
+                await lock.acquire()
+        await asyncio.sleep(40)
+        return bool(await cache.lock("report", ttl="1h", wait="5s").acquire())
+
+    assert play(program, "at 1.045 s kill n0 n1; at 25 s heal")
 
 
 def test_a_lock_that_expires_in_an_outage_is_lost_and_its_release_is_not_repeated_for_ever() -> None:

@@ -9,6 +9,7 @@ import os
 import sys
 import tracemalloc
 from concurrent.futures import Future
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -17,7 +18,8 @@ import pytest
 import sim
 from quorumcache import Client, Misuse, PermissionDenied, SyncClient, Unavailable
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.driver.namespace.scope import context_without_scope
+from quorumcache.driver.namespace.scope import Scope, context_without_scope
+from quorumcache.driver.namespace.scope_block import AsyncBlock
 from quorumcache.testing import LocalCluster
 
 
@@ -29,10 +31,10 @@ def elsewhere(call: Any) -> asyncio.Task[Any]:
     return asyncio.create_task(call, context=context_without_scope())
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cluster() -> Any:
     """A cluster whose default writer may not change the namespace "closed"."""
-    closed = [NamespaceInfo("closed", writers=("other",))]
+    closed = [NamespaceInfo("exact", "exact"), NamespaceInfo("closed", writers=("other",))]
     with LocalCluster(f=0, tls=False, op_time=30.0, writers=("default", "other"), namespaces=closed) as running:
         yield running
 
@@ -202,6 +204,24 @@ def test_no_write_is_deferred_under_gevent(cluster: LocalCluster, monkeypatch: p
         cache.set("k", b"1")
 
 
+def test_a_scope_that_is_in_use_cannot_be_entered_again(cluster: LocalCluster) -> None:
+    with (block := cluster.sync_client().scope()), pytest.raises(Misuse, match="in use"), block:
+        pass
+
+
+def test_no_write_is_deferred_in_an_async_block_without_asyncio(cluster: LocalCluster) -> None:
+    """Under trio, the block's end could not wait."""
+    cache = cluster.sync_client(namespace="closed")
+
+    async def request() -> None:
+        async with AsyncBlock(partial(Scope, (cache._twin._operations.connection,), True)):
+            with pytest.raises(PermissionDenied):
+                cache.set("k", b"1")
+
+    with pytest.raises(StopIteration):
+        request().send(None)
+
+
 # --- two clients ---
 
 
@@ -232,6 +252,13 @@ async def test_a_blocking_client_does_not_pass_a_deferred_write_of_the_loop_that
 
 
 # --- locks ---
+
+
+def test_a_lock_in_the_scope_does_not_hide_a_failed_write_behind_a_redirect(cluster: LocalCluster) -> None:
+    cache = cluster.sync_client(namespace="closed")
+    with pytest.raises(PermissionDenied), cache.scope(defer_writes=True), cache.lock("cart", "1m"):  # noqa: PT012
+        cache.delete("session")
+        raise LookupError
 
 
 @pytest.mark.parametrize("has_begun", [False, True])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
@@ -150,10 +151,17 @@ async def test_an_asgi_scope_ends_before_the_response_begins(cluster: LocalClust
         asgi.ScopeMiddleware(app, None)
 
 
-@pytest.mark.parametrize("engine", ["cache", "cached_db"])
-async def test_a_repeated_read_of_a_session_notices_a_logout(cluster: LocalCluster, engine: str) -> None:
-    """Django reads a session again before it saves it. These are the keys of its engines."""
-    cache, session = _alias(cluster), f"django.contrib.sessions.{engine}x7"
+@pytest.mark.parametrize("prefix", ["django.contrib.sessions.cache", "django.contrib.sessions.cached_db", "mine"])
+async def test_a_repeated_read_of_a_session_notices_a_logout(
+    cluster: LocalCluster, prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Django reads a session again before it saves it. A site's own engine may have another prefix."""
+    cache, session = _alias(cluster), f"{prefix}x7"
+    engine = SimpleNamespace(SessionStore=SimpleNamespace(cache_key_prefix=prefix))
+    monkeypatch.setitem(sys.modules, "engine", engine if prefix == "mine" else None)
+    monkeypatch.setattr(
+        "quorumcache.frameworks.django.settings", SimpleNamespace(configured=True, SESSION_ENGINE="engine")
+    )
     reads = [cache.get, cache.has_key, lambda key: cache.get_many([key]), lambda key: asyncio.run(cache.aget(key))]
 
     def work() -> None:

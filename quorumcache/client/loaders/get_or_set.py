@@ -41,9 +41,10 @@ from quorumcache.errors import (
 
 CACHE_TIMEOUT_S: Final = 2.0
 #: With so many late runs of one key in one client, callers wait until one of them ends, or for a pause. These runs may
-#: hang for ever. The pause doubles with each further one, so a day of that takes 20 threads.
+#: hang for ever. The pause doubles with each further one, up to its limit.
 LATE_RUNS_MAX: Final = 4
-LATE_PAUSE_S: Final = 2.0
+LATE_PAUSE_S_MIN: Final = 2.0
+LATE_PAUSE_S_MAX: Final = 60.0
 
 
 class LoaderPolicy(NamedTuple):
@@ -265,8 +266,8 @@ class _Caller:
         late = self._operations.engine.loads.late(self._slot)
         if len(late) < LATE_RUNS_MAX:
             return 0.0
-        end_s = late[-1].late_since_s + LATE_PAUSE_S * 2.0 ** (len(late) - LATE_RUNS_MAX)
-        return max(0.0, end_s - time.monotonic())
+        pause_s = min(LATE_PAUSE_S_MIN * 2.0 ** min(len(late) - LATE_RUNS_MAX, 30), LATE_PAUSE_S_MAX)
+        return max(0.0, late[-1].late_since_s + pause_s - time.monotonic())
 
     def _running(self, read: CachedRead) -> SharedCall[bytes | None] | None:
         loads = self._operations.engine.loads

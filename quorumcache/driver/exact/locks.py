@@ -103,7 +103,7 @@ class Hold:
         self.is_unknown = False
         #: Whether `data` is that of an earlier acquisition, which may have taken the lock.
         self.is_resumed = False
-        #: Whether an interrupt or a timeout has ended an attempt in the caller's thread. Nodes may have half of it.
+        #: Whether an attempt was interrupted or unconfirmed. Nodes may have a part of it, which reads do not show.
         self.is_cut_off = False
         #: True from `acquire` to `release`, even if the lock has expired.
         self.is_taken = False
@@ -323,7 +323,7 @@ class Lock:
             self._give_up(hold)
             raise
         except QuorumCacheError:
-            if hold.is_unknown:
+            if hold.is_unknown or hold.is_resumed:
                 self._queue_release(hold)
             raise
         finally:
@@ -349,7 +349,7 @@ class Lock:
             hold.late.discard(hold.owner)
             hold.outsiders |= hold.late
             if before.is_unknown:
-                hold.data, hold.is_resumed = before.data, True
+                hold.data, hold.is_resumed, hold.is_cut_off = before.data, True, before.is_cut_off
             before.token = 0  # Its time is over, so its renewal has to end.
 
     async def _take(self, hold: Hold, first: Outcome | None) -> int:
@@ -384,6 +384,7 @@ class Lock:
             elif outcome is not REFUSED or not has_waited:
                 assert isinstance(outcome, Failed)
                 hold.is_unknown |= outcome.kind == UNKNOWN
+                hold.is_cut_off |= outcome.kind == UNKNOWN
                 if outcome.kind != UNKNOWN or tries + 1 >= _UNKNOWN_MAX:
                     raise error_of(unknown or outcome)
                 unknown, tries = outcome, tries + 1
@@ -527,6 +528,11 @@ class Lock:
         self._give_up(hold)
 
     async def _release(self, hold: Hold, driver: Operations | None = None) -> bool:
+        if was_held := await self._free(hold, driver):
+            raise_failures()  # A lost lock is the graver news. Then the errors wait for the next barrier.
+        return was_held
+
+    async def _free(self, hold: Hold, driver: Operations | None) -> bool:
         operations, was_held = self._operations.on_driver_of(driver or self._operations), False
         try:
             await settle(operations)  # The next holder has to see the scope's writes.
@@ -545,14 +551,13 @@ class Lock:
             _log.warning("a lock stays until it expires, or a release in the background succeeds: %s", error)
             await operations.wait_in_loop(self._give_up_in_loop(hold))
         forget_reads()
-        if was_held:  # A lost lock is the graver news. The errors wait for the next barrier.
-            raise_failures()
         return was_held
 
     async def _end_block(self, hold: Hold, value: BaseException | None, driver: Operations | None = None) -> None:
         """Release the lock at the end of a `with` block. `value` is the exception that ended the block."""
         try:
-            if not await self._release(hold, driver):
+            # Beside `value`, the errors of deferred writes would only become a note. The scope reports them.
+            if not await (self._release if value is None else self._free)(hold, driver):
                 raise self._lost(
                     f"the lock was lost before the block ended, so others may have worked at the same time: check what "
                     f"the block did, and give the lock more than {self._ttl:g} s, or renew=True"

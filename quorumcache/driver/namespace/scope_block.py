@@ -15,7 +15,7 @@ from quorumcache.driver.namespace.scope import Scope
 from quorumcache.driver.namespace.scope_memory import Deferred
 from quorumcache.driver.runtime.outlast import outlast
 from quorumcache.driver.values.interrupts import is_time_limit
-from quorumcache.errors import QuorumCacheError
+from quorumcache.errors import Misuse, QuorumCacheError
 
 _log: Final = logging.getLogger("quorumcache.client")
 
@@ -25,9 +25,15 @@ class _Block:
 
     def __init__(self, new_scope: Callable[[], Scope]) -> None:
         self._new_scope = new_scope
+        self._uses: list[None] = []
 
     def _begin(self) -> None:
+        self._uses.append(None)
+        if len(self._uses) > 1:
+            self._uses.pop()
+            raise Misuse("this scope is in use: call scope() again for each `with` statement")
         self._scope, self._entered = self._new_scope(), ExitStack()
+        self._entered.callback(self._uses.pop)
         self._entered.enter_context(self._scope.entered())
 
 
@@ -36,6 +42,8 @@ class AsyncBlock(_Block):
 
     async def __aenter__(self) -> None:
         self._begin()
+        if asyncio._get_running_loop() is None:  # Under trio, the end could not wait.
+            self._scope.defers = False
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -38,14 +38,12 @@ class RecentReads:
         #: The recent slots that a scope has written since their last read. Their copies are not worth a question.
         self.written: set[bytes] = set()
         self._credits: OrderedDict[Hashable, int] = OrderedDict()
-        #: The round trip to the nodes: the quicker of the last two reads, so that one slow read does not count.
+        #: The round trip to the nodes: the quickest recent read, because a busy process makes others look slow.
         self.trip_us = 0
-        self._last_read_us: int | None = None
 
     def note_read_time(self, took_us: int) -> None:
-        """Note how long a scope has waited for a read."""
-        self.trip_us = took_us if self._last_read_us is None else min(took_us, self._last_read_us)
-        self._last_read_us = took_us
+        """Note how long a scope has waited for a read. The round trip may rise by a 64th, as routes change."""
+        self.trip_us = min(took_us, self.trip_us * 65 // 64 + 1) if self.trip_us else took_us
 
     def add(self, slot: bytes) -> None:
         """Note that a scope has read `slot`."""

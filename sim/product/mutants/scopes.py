@@ -112,6 +112,7 @@ def _deferred_error_lost(patches: Patches) -> None:
 @catalogue.add("frameworks: the claim of a delete is taken over after an older miss", workload="backends")
 def _backend_trusts_older_miss(patches: Patches) -> None:
     async def read(self: Claim, cache: Operations) -> list[Outcome]:
+        self.since_us = cache.cluster_us()
         outcomes = await cache.read_many([self._key_slot, self.slot])
         self._earlier_delete = header_of(outcomes[1])
         return outcomes
