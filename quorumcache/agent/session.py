@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Final, cast
 
@@ -279,6 +279,8 @@ class WorkerSession(asyncio.Protocol):
                 self._turns.leave(ticket, header)
             case w.EndWatch(watch):
                 self._end_watch(watch)
+            case w.Counted(increases):
+                self._add_counts(increases)
             case r.RenewNonce():
                 self._engine.submit(notice)
             case StampRange():
@@ -287,6 +289,12 @@ class WorkerSession(asyncio.Protocol):
                     own.latest_us, own.is_moving = max(own.latest_us, notice.latest_us), notice.is_moving
             case _:
                 require(False, "kind")
+
+    def _add_counts(self, increases: Sequence[dict[str, int]]) -> None:
+        names = {name for increase in increases for name in increase}
+        for name in names.intersection(info.name for info in self._engine.configuration.namespaces):
+            for table, increase in zip(self._engine.statistics.calls.tables, increases, strict=True):
+                table[name] += increase.get(name, 0)
 
     def _end_watch(self, watch: int) -> None:
         if watch in self._watches:

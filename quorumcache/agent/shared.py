@@ -50,7 +50,8 @@ class Shared:
     def describe_state(self) -> None:
         """Renew `state_frame`. A worker has to hear of it at once only if `version` has changed."""
         engine, knowledge = self.engine, self.engine.knowledge
-        state = w.State(self.problem, engine.is_lost, engine.unreachable, knowledge.counts, list(knowledge.evidence))
+        evidence = list(knowledge.evidence)
+        state = w.State(self.problem, engine.is_lost, engine.unreachable, knowledge.counts, evidence, takes_counts=True)
         self.state_frame, self.version = w.frame_of(state), self._version()
 
     def _version(self) -> object:

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from quorumcache.ops.survey import NodeReport
 
 KEYS_SHOWN_MAX: Final = 20
+NAMESPACES_SHOWN_MAX: Final = 10
 
 ReaderKeyOption: TypeAlias = Annotated[
     Path | None, typer.Option("--key", "-k", help="A writer's key file, for namespaces that not everybody may read.")
@@ -57,7 +58,7 @@ def status(
     """Show the state of each node, how many more failures the cluster survives, and what to do next.
 
     It also says whether the stored data survives a restart or a power cut of all nodes, and whether data was lost.
-    It names the nodes that have an earlier protocol or version than this command.
+    It names the nodes that have an earlier protocol or version than this command, and shows the clients' hit ratio.
 
     A node counts as failed if it is down or unreachable, lags, takes no writes, has a wrong clock, lies, or is accused
     or convicted. Exit status 0 if at most f nodes of each group have failed and a client can connect, otherwise 3.
@@ -94,6 +95,7 @@ def status(
         _print_table(found)
         _print_denials(found.reports)
         _print_verdict(found)
+        _print_hit_ratios(found)
         _print_upgrade(found.reports)
         if found.divergence is not None and found.sample is not None:
             _print_deep(found.configuration, found.divergence, found.sample)
@@ -144,6 +146,9 @@ def _print_json(found: Examination) -> None:
         "problems": described(found.health.problems),
         "notes": described(found.health.notes),
         "refused_calls": found.health.refused_calls_count,
+        "lookups": found.health.lookups._asdict(),
+        "lookups_by_namespace": {k: v._asdict() for k, v in found.health.lookups_by_namespace(configuration).items()},
+        "redis_lookups": found.health.redis_lookups._asdict(),
         "accusations": msgspec.to_builtins(found.health.cases),
         "convicted_writers": found.convicted_writers,
         "warnings": warnings_of(configuration),
@@ -299,6 +304,19 @@ def _print_verdict(found: Examination) -> None:
         console.print(f"[yellow]{refused}[/yellow]\n  {OVERLOAD_REMEDY}")
     for warning in warnings_of(configuration):
         console.print(f"[yellow]Warning:[/yellow] {escape(warning)}")
+
+
+def _print_hit_ratios(found: Examination) -> None:
+    health = found.health
+    parts = list(health.lookups_by_namespace(found.configuration).items())[:NAMESPACES_SHOWN_MAX]
+    rows = [
+        ("Hit ratio in the last minute", health.lookups),
+        *((f"  {name}", part) for name, part in parts if len(parts) > 1),
+        ("Redis hit ratio in the last minute", health.redis_lookups),
+    ]
+    for title, each in rows:
+        if each.percent is not None:
+            say(f"{title}: {each.percent:.1f} % ({each.hits:,} hits, {each.misses:,} misses)")
 
 
 def _print_upgrade(reports: list[NodeReport]) -> None:

@@ -370,10 +370,15 @@ class Client(Generic[V]):
 
     @property
     def counts(self) -> dict[str, int]:
-        """The numbers of events so far, such as fast reads, misses, write attempts and rejected lies."""
+        """The numbers of events so far, such as fast reads, write attempts and rejected lies, in all namespaces.
+
+        "hits" and "misses" count the keys whose values the program has asked for, also through scopes, near caches
+        and loaders.
+        """
         connection = self._operations.connection
         loaders = connection.loader_limit.counts | connection.loader_limit.run_counts | connection.unstored.counts
-        return connection.engine.knowledge.counts | connection.counts | loaders
+        engine = connection.engine
+        return engine.statistics.calls.totals | engine.knowledge.counts | connection.counts | loaders
 
     @property
     def namespace_name(self) -> str:
@@ -434,6 +439,7 @@ class Client(Generic[V]):
             outcome = await operations.whole(slot, outcome)
         if type(outcome) is Found:
             value = operations.decode((slot, outcome))
+            operations.count_hits(value is not STALE_VALUE)
             if value is STALE_VALUE:
                 return default
             if not with_proof:
@@ -445,6 +451,7 @@ class Client(Generic[V]):
                 )
             return value, make_proof(outcome.entry, self._signed_under(outcome.entry))
         operations.check_miss(outcome, strict)
+        operations.count_hits(0)
         return default
 
     async def set(self, key: Key, value: V, *, ttl: Duration | None = None) -> None:
@@ -484,8 +491,9 @@ class Client(Generic[V]):
                 found.append((key, (slot, outcome)))
             else:
                 self._operations.check_miss(outcome, strict)
-
-        return values_of(found, self._operations.decode)
+        values = values_of(found, self._operations.decode)
+        self._operations.count_hits(len(values), len(wanted))
+        return values
 
     async def exists(self, key: Key, *, strict: bool | None = None) -> bool:
         """Return whether the key has a value. `strict`: as in `get`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from quorumcache.client.client import Client
 from quorumcache.client.outbox.changes import OutboxStatus
@@ -27,20 +27,31 @@ _OUTBOX_METRICS: Final = (
 )
 
 
+class _CacheBackend(Protocol):
+    """The backend for Django or Flask."""
+
+    @property
+    def counts(self) -> dict[str, int]: ...
+
+
 class PrometheusCollector:
     """Gives a client's metrics to prometheus-client: `REGISTRY.register(PrometheusCollector(client))`.
 
-    The metrics cover all namespaces that share the client's sessions. Any thread may collect them.
+    It also takes the cache backend of Django or Flask. The metrics cover all namespaces that share the client's
+    sessions. Any thread may collect them.
     """
 
-    def __init__(self, client: Client | SyncClient) -> None:
-        if not isinstance(client, Client | SyncClient):
-            raise Misuse(f"PrometheusCollector needs a Client or a SyncClient, not {type(client).__name__}")
-        self._client = client._twin if isinstance(client, SyncClient) else client
+    def __init__(self, client: Client | SyncClient | _CacheBackend) -> None:
+        if not isinstance(getattr(client, "_twin", client), Client):
+            raise Misuse(
+                "PrometheusCollector needs a Client or a SyncClient, or a cache backend of quorumcache (in Flask: "
+                f"cache.cache), not {type(client).__name__}"
+            )
+        self._source: Any = client
 
     def collect(self) -> Iterable[Metric]:
         """Return the present values. The registry calls this for each scrape."""
-        return client_metrics(self._client).collect()
+        return client_metrics(getattr(self._source, "_twin", self._source)).collect()
 
 
 def quorum_margin_of(client: Client) -> int:
@@ -54,6 +65,9 @@ def client_metrics(client: Client) -> Metrics:
     metrics, engine = Metrics(), client._engine
     number, by_label, statistics = metrics.number, metrics.by_label, engine.statistics
     by_label("client_operations_total", "Operations that ended.", "outcome", statistics.outcomes)
+    calls = statistics.calls
+    by_label("client_hits_total", "Keys that programs asked for, and got.", "namespace", calls.hits.copy())
+    by_label("client_misses_total", "Keys that programs asked for in vain.", "namespace", calls.misses.copy())
     metrics.durations("client_operation_duration_seconds", "Time from sending to the outcome.", statistics.timings)
     by_label("client_events_total", "The numbers in `client.counts`.", "event", client.counts)
     number("client_operations_in_flight", "Operations that have a place in the window.", engine.window.count)

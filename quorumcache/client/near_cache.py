@@ -121,15 +121,21 @@ class NearCache:
             near = await self._calls.run(slot, partial(self._read, slot))
         else:
             self._hits += 1
+        self._operations.count_hits(near.is_there)
         return self.value_of(near, default)
 
     async def get_many(self, keys: Iterable[Key]) -> dict[Key, Any]:
         """Return the values of those keys that have one, in one round trip. Raises as `Client.get_many` does."""
         if self._reads is not None:
             return await self._reads.get_many(self._operations, keys)
+        values = await self._values_of(wanted := distinct_keys(keys))
+        self._operations.count_hits(len(values), len(wanted))
+        return values
+
+    async def _values_of(self, keys: list[Key]) -> dict[Key, Any]:
         found: dict[Key, LocalEntry] = {}
         far: dict[Key, bytes] = {}
-        for key in distinct_keys(keys):
+        for key in keys:
             slot = self._operations.slot(key)
             near = self._fresh(slot)
             if near is None:
@@ -233,6 +239,7 @@ class NearCache:
         except KeyError:
             pass  # Another thread has just dropped the entry, but it was valid when we read it.
         self._hits += 1
+        self._operations.count_hits(near.is_there)
         return near
 
     def glance(self, key: Key) -> LocalEntry | None:

@@ -8,6 +8,7 @@ from typing import Final
 
 from quorumcache.core.testimony import CommandFigures
 from quorumcache.ops.examination import Examination
+from quorumcache.ops.health import Lookups
 from quorumcache.ops.survey import number_of, table_of
 from quorumcache.telemetry.timings import BOUNDS_S
 
@@ -25,12 +26,10 @@ class ClientFigures:
     namespaces: Counter[str]
     #: An upper bound for the latency of 99 % of the operations, or None if there were no operations.
     p99_ms: float | None
-
-    @property
-    def hits_percent(self) -> float | None:
-        """Return the share of the keys that Redis commands found, or None if they looked up none."""
-        hits, misses = self.counts["hits"], self.counts["misses"]
-        return 100 * hits / (hits + misses) if hits + misses else None
+    lookups: Lookups
+    redis_lookups: Lookups
+    #: Whether a Redis gateway has reported a command.
+    has_gateway: bool
 
     @property
     def full_reads_percent(self) -> float | None:
@@ -52,7 +51,9 @@ def client_figures(found: Examination) -> ClientFigures:
     for bound_us, count in sorted(latencies.items()):
         if left > 0:
             left, p99_ms = left - count, bound_us / 1000
-    return ClientFigures(len(recent), counts, namespaces, p99_ms)
+    health = found.health
+    has_gateway = any(x.commands for x in recent)
+    return ClientFigures(len(recent), counts, namespaces, p99_ms, health.lookups, health.redis_lookups, has_gateway)
 
 
 @dataclass(frozen=True, slots=True)

@@ -98,6 +98,8 @@ def render(
         fewest_answering=min(len(answering.keys() & names) for names in found.health.groups),
         sample=samples[-1],
         latency_ms_max=LATENCY_MS_MAX,
+        has_gateway=any(x.clients.has_gateway for x in samples),
+        lookups=found.health.lookups_by_namespace(found.configuration),
         commands=command_rows(found),
         events=events,
         plots=plots_of(samples),

@@ -46,13 +46,15 @@ def plots_of(samples: Sequence[Sample]) -> list[Plot]:
         return [sum(x.clients.counts[word] for word in words) if x.clients.processes_count else None for x in samples]
 
     liars = sum((Counter(x.lies) for x in samples), Counter[str]()).most_common(LIE_PLOTS_MAX)
+    redis = plot("Redis hit ratio", [x.clients.redis_lookups.percent for x in samples], " %")
     return [
         plot("Failures left", [x.failures_left for x in samples]),
         *(plot(f"Reported lies of {name}", [x.lies.get(name, 0) for x in samples], "/min") for name, _ in liars),
         plot("Operations", counted("operations"), "/min"),
         plot("Unavailable or unknown", counted("unavailable", "unknown"), "/min"),
-        plot("Redis hit ratio", [x.clients.hits_percent for x in samples], " %"),
-        plot("Misses of Python clients", counted("missed"), "/min"),
+        plot("Hit ratio", [x.clients.lookups.percent for x in samples], " %"),
+        *([redis] if any(x.clients.has_gateway for x in samples) else []),
+        plot("Misses", counted("client_misses", "misses"), "/min"),
         plot("Latency, p99", [x.clients.p99_ms and min(x.clients.p99_ms, LATENCY_MS_MAX) for x in samples], " ms"),
         plot("Full reads", [x.clients.full_reads_percent for x in samples], " %"),
         plot("Memory, fullest node", [x.memory_percent for x in samples], " %"),

@@ -5,18 +5,21 @@ from __future__ import annotations
 import logging
 import pickle
 import time
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
+from quorumcache.client import Client
 from quorumcache.driver.namespace.scope import SCOPE, Scope, barrier_blocking, barrier_in_any_loop, is_deferred
 from quorumcache.driver.namespace.scope_block import AsyncBlock, BlockingBlock
 from quorumcache.driver.namespace.scoped import EXCUSE
 from quorumcache.driver.values.serializers import Serializer, serializer_of
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.frameworks.clients import check_options, entries_for
-from quorumcache.frameworks.entries import CONNECTIONS, Entries
+from quorumcache.frameworks.entries import CONNECTIONS, Entries, value_of
 from quorumcache.frameworks.outage import SLOW_CALL_S, NodesSilent
+
+_MISSING: Final = object()
 
 _log = logging.getLogger("quorumcache.frameworks")
 
@@ -34,10 +37,10 @@ class _Pickle:
 class _Guard:
     """The context of one call. If it hides an outage, the code after the block returns an empty cache's answer."""
 
-    __slots__ = ("_backend", "_began_s", "_is_read", "_may_defer", "_token")
+    __slots__ = ("_backend", "_began_s", "_is_read", "_keys", "_may_defer", "_token")
 
-    def __init__(self, backend: Backend, is_read: bool, may_defer: bool) -> None:
-        self._backend, self._is_read, self._may_defer = backend, is_read, may_defer
+    def __init__(self, backend: Backend, is_read: bool, may_defer: bool, keys: Iterable[bytes]) -> None:
+        self._backend, self._is_read, self._may_defer, self._keys = backend, is_read, may_defer, keys
 
     def __enter__(self) -> None:
         self._began_s = time.monotonic()
@@ -47,6 +50,8 @@ class _Guard:
         backend = self._backend
         if self._token is not None:
             EXCUSE.reset(self._token)
+        if backend._opened is not None:
+            backend._opened.outage.recent_keys.extend(self._keys)
         if error is not None and is_deferred(error):
             return False  # The backend that made those writes does not ignore outages.
         if isinstance(error, NodesSilent):
@@ -80,6 +85,11 @@ class Backend:
         self.serializer: Serializer = _Pickle() if serializer == "pickle" else serializer_of(serializer)
         self._opened: Entries | None = None
 
+    @property
+    def counts(self) -> dict[str, int]:
+        """The `Client.counts` of this process, with its "hits" and "misses". Caches with equal options share them."""
+        return self._twin.counts
+
     def scope(self, *, defer_writes: bool = False) -> BackendScope:
         """Do `Client.scope` for all caches of this process that use quorumcache. It works with `async with` too."""
         return BackendScope(defer_writes)
@@ -109,14 +119,24 @@ class Backend:
         return self._opened
 
     @property
+    def _twin(self) -> Client:
+        return self._entries.twin
+
+    @property
     def _live(self) -> Entries:
         """The entries, for a call inside `_guard`. Raises NodesSilent."""
         entries = self._entries
         entries.check_nodes()
         return entries
 
-    def _guard(self, *, is_read: bool = False, may_defer: bool = False) -> _Guard:
-        return _Guard(self, is_read, may_defer)
+    def _guard(self, *, is_read: bool = False, may_defer: bool = False, keys: Iterable[bytes] = ()) -> _Guard:
+        return _Guard(self, is_read, may_defer, keys)
+
+    def _counted(self, data: bytes | None, default: Any) -> Any:
+        """Return the value in the `data` of a key that a program has asked for, and count a hit or a miss."""
+        value = value_of(data, self.serializer.loads, _MISSING)
+        self._entries.count_hits(value is not _MISSING)
+        return default if value is _MISSING else value
 
     async def _add_to(
         self, key: bytes, delta: Any, ttl: float, start: Callable[[], Any], entries: Entries | None = None

@@ -82,6 +82,7 @@ def _open(options: Mapping[str, Any]) -> Entries:
         if "key" not in given:
             given["key"] = _only_key_of(cluster)
     client = SyncClient(cluster, **given).namespace(timeout=given.get("timeout"), attempts=attempts)
+    client._twin._operations.stop_counting()  # Only the backend knows which of its reads are a program's.
     return Entries(client, lock, _follow_exit)
 
 

@@ -61,27 +61,22 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     # --- reading ---
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        with self._guard(is_read=True):
-            return value_of(self._live.client.get(self._key(key, version)), self.serializer.loads, default)
-        return default
+        return self._counted(self._read(self._key(key, version)), default)
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        with self._guard(is_read=True):
-            entries, name = self._live, self._key(key, version)
-            return value_of(await entries.read(lambda client: client.get(name)), self.serializer.loads, default)
-        return default
+        return self._counted(await self._aread(self._key(key, version)), default)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = self._keys(keys, version)
-        with self._guard(is_read=True):
+        with self._guard(is_read=True, keys=names):
             return self._values(names, self._live.client.get_many(names))
-        return {}
+        return self._values(names, {})
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = self._keys(keys, version)
-        with self._guard(is_read=True):
+        with self._guard(is_read=True, keys=names):
             return self._values(names, await self._live.read(lambda client: client.get_many(names)))
-        return {}
+        return self._values(names, {})
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         with self._guard(is_read=True):
@@ -95,16 +90,20 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         """The result of a function is not stored if somebody sets or deletes the key while the function runs."""
-        ttl = self._ttl(timeout)
+        ttl, name, progress = self._ttl(timeout), self._key(key, version), Load()
         if not callable(default) or ttl <= 0:
-            return super().get_or_set(key, default, timeout, version)
-        name, progress = self._key(key, version), Load()
-        with self._guard(is_read=True, may_defer=True):
+            if (value := self.get(key, _MISSING, version)) is not _MISSING:
+                return value
+            self.add(key, value := default() if callable(default) else default, timeout, version)
+            return value_of(self._read(name), self.serializer.loads, value)  # Another call may have come first.
+        with self._guard(is_read=True, may_defer=True, keys=(name,)):
             data = self._live.client._dispatcher.run_in_scope(partial(progress.read, name))
             if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
+                self._entries.count_hits(1)
                 return value
             if data is not None:
                 self._live.client.delete(name)  # It cannot be read.
+        self._entries.count_hits(0)
         if name in _computing.get():
             return default()  # The outer call stores its result.
 
@@ -123,15 +122,20 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     ) -> Any:
         """See `get_or_set`. The function may be async."""
         ttl = self._ttl(timeout)
-        if not callable(default):
-            return await super().aget_or_set(key, default, timeout, version)
         entries, name, progress = self._entries, self._key(key, version), Load()
-        with self._guard(is_read=True, may_defer=True):
+        if not callable(default):
+            if (value := await self.aget(key, _MISSING, version)) is not _MISSING:
+                return value
+            await self.aadd(key, default, timeout, version)
+            return value_of(await self._aread(name), self.serializer.loads, default)
+        with self._guard(is_read=True, may_defer=True, keys=(name,)):
             data = await self._live.read(partial(progress.read, name))
             if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
+                entries.count_hits(1)
                 return value
             if data is not None:
                 await self._live.wait_for(entries.twin.delete(name))  # It cannot be read.
+        entries.count_hits(0)
 
         async def load() -> bytes:
             with _computes(name):
@@ -308,6 +312,16 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     # --- internals ---
 
+    def _read(self, name: bytes) -> bytes | None:
+        with self._guard(is_read=True, keys=(name,)):
+            return self._live.client.get(name)
+        return None
+
+    async def _aread(self, name: bytes) -> bytes | None:
+        with self._guard(is_read=True, keys=(name,)):
+            return await self._live.read(lambda client: client.get(name))
+        return None
+
     def _pattern(self, search: str, version: int | None) -> tuple[bytes, bytes]:
         """Return the bytes before each key of a version, and the pattern for the stored keys."""
         start = self.make_key("", version)
@@ -339,7 +353,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         return {self._key(key, version): key for key in keys}
 
     def _values(self, names: Mapping[Any, Any], found: Mapping[Any, bytes]) -> dict[Any, Any]:
-        values = ((names[name], value_of(data, self.serializer.loads, _MISSING)) for name, data in found.items())
+        values = ((key, self._counted(found.get(name), _MISSING)) for name, key in names.items())
         return {key: value for key, value in values if value is not _MISSING}
 
     def _ttl(self, timeout: Any) -> float:

@@ -168,7 +168,12 @@ class Entries:
     def check_nodes(self) -> None:
         """Raise NodesSilent during an outage."""
         if self.outage.is_on:
+            self._operations.engine.statistics.calls.unsent[self._operations.namespace] += 1
             raise NodesSilent("too few nodes have answered lately, so nothing was sent: check `quorumcache status`")
+
+    def count_hits(self, hits_count: int, keys_count: int = 1) -> None:
+        """Do `Operations.count_hits` for a call of a backend."""
+        self._operations.engine.statistics.calls.add(self._operations.namespace, hits_count, keys_count)
 
     def doubt_nodes(self) -> None:
         """Find out in the background whether the nodes are silent."""

@@ -18,7 +18,7 @@ from quorumcache.driver.namespace.scope import barrier_blocking
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.errors import InvalidValue
 from quorumcache.frameworks.backend import Backend, BackendScope
-from quorumcache.frameworks.entries import key_of, value_of
+from quorumcache.frameworks.entries import key_of
 
 Timeout = int | timedelta | None
 
@@ -46,16 +46,16 @@ class QuorumCache(Backend, BaseCache):
         return cls(*args, **{"key_prefix": config["CACHE_KEY_PREFIX"]} | kwargs)
 
     def get(self, key: str) -> Any:
-        with self._guard(is_read=True):
-            return value_of(self._live.client.get(self._key(key)), self.serializer.loads, None)
-        return None
+        name, data = self._key(key), None
+        with self._guard(is_read=True, keys=(name,)):
+            data = self._live.client.get(name)
+        return self._counted(data, None)
 
     def get_many(self, *keys: str) -> list[Any]:
-        names = [self._key(key) for key in keys]
-        with self._guard(is_read=True):
+        names, found = [self._key(key) for key in keys], {}
+        with self._guard(is_read=True, keys=names):
             found = self._live.client.get_many(names)
-            return [value_of(found.get(name), self.serializer.loads, None) for name in names]
-        return [None] * len(keys)
+        return [self._counted(found.get(name), None) for name in names]
 
     def has(self, key: str) -> bool:
         with self._guard(is_read=True):

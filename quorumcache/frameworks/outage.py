@@ -1,19 +1,22 @@
 """Lets the calls of a backend fail at once while the nodes are known to be silent.
 
-After a call that failed or was slow, a task reads a few keys. If none of the reads gets a certain answer, the nodes
-count as silent until one does. So no request of the site has to find out when they are back.
+After a call that failed or was slow, a task reads a few keys. If no group answers, the nodes count as silent until one
+does. So no request of the site has to find out when they are back. The task also reads the site's latest keys, because
+a liar may be honest about keys without a value.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from typing import Final
 
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed, Outcome
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.call_queue import unrefused
 from quorumcache.driver.runtime.process import this_process
+from quorumcache.driver.runtime.requests import ReadEntry
 from quorumcache.errors import Unavailable
 
 #: A call that takes this long begins a probe, even if it ends without an error.
@@ -21,6 +24,7 @@ SLOW_CALL_S: Final = 1.0
 PROBE_PAUSE_S: Final = 0.25
 #: Several keys, so that one silent group of a large cluster does not stop the calls to the others.
 _PROBE_KEYS: Final = tuple(b"quorumcache:probe:%d" % number for number in range(16))
+RECENT_KEYS_MAX: Final = 32
 
 _log = logging.getLogger("quorumcache.frameworks")
 
@@ -39,6 +43,10 @@ class Outage:
         self._silent_in: int | None = None
         #: Whether reads that were sent would end as uncertain misses, and not with an error.
         self.are_reads_missing = False
+        #: The keys that the program has read last, with or without success.
+        self.recent_keys: deque[bytes] = deque(maxlen=RECENT_KEYS_MAX)
+        #: The slots for which the last probe had no quorum. The recent keys may all be missing ones.
+        self._failed: list[bytes] = []
 
     @property
     def is_on(self) -> bool:
@@ -60,17 +68,31 @@ class Outage:
                 _log.warning("the nodes answer again")
         finally:
             self._probing_in = self._silent_in = None
+            self._failed = []
 
     async def _are_silent(self) -> bool:
         space = self._space
         try:
             with unrefused():  # Overload is no silence.
-                outcomes = await space.read_many([space.slot(key) for key in _PROBE_KEYS])
+                keys = (*_PROBE_KEYS, *self.recent_keys.copy())
+                slots = list(dict.fromkeys([*self._failed, *map(space.slot, keys)]))
+                outcomes = await space.run_many([ReadEntry(slot, is_probe=True) for slot in slots], is_write=False)
         except Unavailable:
             self.are_reads_missing = False
             return True
         self.are_reads_missing = all(map(self._counts_as_miss, outcomes))
-        return all(map(self._lacks_quorum, outcomes))
+        self._failed = [slot for slot, each in zip(slots, outcomes, strict=True) if self._lacks_quorum(each)]
+        del self._failed[RECENT_KEYS_MAX:]
+        by_group: dict[tuple[int, ...], list[Outcome]] = {}
+        for slot, outcome in zip(slots, outcomes, strict=True):
+            by_group.setdefault(space.configuration.group_of(slot).members, []).append(outcome)
+        return all(self._is_silent(members, each) for members, each in by_group.items())
+
+    def _is_silent(self, members: tuple[int, ...], outcomes: list[Outcome]) -> bool:
+        """Return whether a group answers no read, or only reads of missing keys while one of its nodes is away."""
+        nodes, away = self._space.configuration.nodes, self._space.engine.unreachable
+        shows_no_value = Found not in map(type, outcomes) and any(nodes[index].name in away for index in members)
+        return (any if shows_no_value else all)(map(self._lacks_quorum, outcomes))
 
     def _counts_as_miss(self, outcome: Outcome) -> bool:
         return type(outcome) is Missed and not self._space.settings.strict

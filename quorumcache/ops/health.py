@@ -8,13 +8,15 @@ from __future__ import annotations
 import base64
 import contextlib
 import statistics
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed
 from quorumcache.core.testimony import Board, Case, Testimony, cases_in, has_correct_node, open_testimony
+from quorumcache.driver.runtime.reporter import figure_name
 from quorumcache.ops.durability import Loss, Survival, loss_of, survival_of
 from quorumcache.ops.survey import NodeReport, number_of, record_of, table_of
 from quorumcache.telemetry.node_status import NodeStatus, RecordField, StatusField
@@ -146,6 +148,18 @@ class Problem:
         return REMEDIES[self.kind].format(name=self.node)
 
 
+class Lookups(NamedTuple):
+    """How many of the keys that programs asked for had a value, and how many had none."""
+
+    hits: int
+    misses: int
+
+    @property
+    def percent(self) -> float | None:
+        """Return the hit ratio, or None if nobody asked for a key."""
+        return 100 * self.hits / sum(self) if sum(self) else None
+
+
 @dataclass(frozen=True, slots=True)
 class Health:
     """The verdict on a cluster."""
@@ -204,13 +218,34 @@ class Health:
     @property
     def failed_operations_count(self) -> int:
         """Return how many operations of the last minute failed, as clients report it. A writer may lie about that."""
-        recent = (x.counts for x in self.testimonies if x.is_fresh(self.now_us))
-        return sum(counts.get("unavailable", 0) + counts.get("unknown", 0) for counts in recent)
+        return self._reported("unavailable") + self._reported("unknown")
 
     @property
     def refused_calls_count(self) -> int:
         """Return how many calls of the last minute clients refused because of overload, by their own reports."""
-        return sum(x.counts.get("overloaded", 0) for x in self.testimonies if x.is_fresh(self.now_us))
+        return self._reported("overloaded")
+
+    @property
+    def lookups(self) -> Lookups:
+        """Return the hits and misses of the last minute that Python clients, agents and HTTP servers report."""
+        return Lookups(self._reported("client_hits"), self._reported("client_misses"))
+
+    @property
+    def redis_lookups(self) -> Lookups:
+        """Return the hits and misses of the last minute that Redis gateways report."""
+        return Lookups(self._reported("hits"), self._reported("misses"))
+
+    def lookups_by_namespace(self, configuration: Configuration) -> dict[str, Lookups]:
+        """Return the parts of `lookups`, the largest first. Each client reports only its busiest namespaces."""
+        figures = Counter[str]()
+        for testimony in self.testimonies:
+            figures.update(testimony.namespaces if testimony.is_fresh(self.now_us) else {})
+        names = [info.name for info in configuration.namespaces]
+        parts = {name: Lookups(*(figures[figure_name(event, name)] for event in Lookups._fields)) for name in names}
+        return {name: part for name, part in sorted(parts.items(), key=lambda item: -sum(item[1])) if sum(part)}
+
+    def _reported(self, event: str) -> int:
+        return sum(x.counts.get(event, 0) for x in self.testimonies if x.is_fresh(self.now_us))
 
     def gravest(self, node: str) -> Problem | None:
         """Return the gravest problem of the node with this name, or None if it has none."""

@@ -55,6 +55,9 @@ class History:
     def slot(self, key: str) -> bytes:
         return key.encode()
 
+    def count_hits(self, hits_count: int, keys_count: int = 1) -> None:
+        pass
+
     def check_miss(self, outcome: Outcome, strict: bool | None = None) -> None:
         pass
 

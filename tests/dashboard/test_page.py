@@ -8,12 +8,19 @@ import pytest
 from msgspec import structs
 
 from quorumcache.core.config import Configuration, SignedConfiguration, amend
-from quorumcache.core.testimony import ACCUSATIONS_MAX, TESTIMONY_BYTES_MAX, Accusation, CommandFigures, sign_testimony
+from quorumcache.core.testimony import (
+    ACCUSATIONS_MAX,
+    FIGURES_MAX,
+    TESTIMONY_BYTES_MAX,
+    Accusation,
+    CommandFigures,
+    sign_testimony,
+)
 from quorumcache.dashboard.events import Events
 from quorumcache.dashboard.figures import CommandRow, SampleHistory, client_figures, command_rows
 from quorumcache.dashboard.page import ConfigurationDraft, draft_in, render
 from quorumcache.dashboard.server import Dashboard
-from quorumcache.driver.runtime.reporter import HOT_NAMESPACES_MAX, REPORTED_COMMANDS_MAX
+from quorumcache.driver.runtime.reporter import HOT_NAMESPACES_MAX, REPORTED_COMMANDS_MAX, figure_name
 from quorumcache.files.signing import write_draft
 from quorumcache.net.peers import open_http
 from quorumcache.ops.examination import Examination
@@ -137,19 +144,34 @@ def test_gateways_add_up_to_a_hit_ratio_and_to_figures_by_command() -> None:
         signed_claim("w1", None, process=1, counts={"hits": 10}, commands={"get": slow}),
         signed_claim("w2", None, counts={"missed": 167}),
     )
-    assert client_figures(found).hits_percent == 80
+    assert client_figures(found).redis_lookups.percent == 80
     assert command_rows(found)[1] == CommandRow("get", 100, 2, 25, 60_000)
     page = _page(found)
     assert "80 hits, 20 misses" in page
     assert "<IMG" not in page
 
 
-def test_the_largest_testimony_of_a_gateway_is_accepted() -> None:
+def test_the_hit_ratio_is_shown_for_each_namespace_and_redis_only_with_a_gateway() -> None:
+    figures = {figure_name("hits", "test"): 3, figure_name("misses", "test"): 1}
+    page = _page(_found(signed_claim("w1", None, counts={"client_hits": 3, "client_misses": 2}, namespaces=figures)))
+    assert "60 %" in page
+    assert "3 hits, 2 misses" in page
+    assert "<td>75 %</td>" in page
+    assert "Redis" not in page
+    assert "#commands" not in page
+
+
+@pytest.mark.parametrize("is_gateway", [True, False])
+def test_the_largest_testimony_is_accepted(is_gateway: bool) -> None:
     lies = [Accusation(bytes(32), "withheld_value", START_US, 1 << 31)] * ACCUSATIONS_MAX
     counts = {f"outcome{number:05}": 1 << 31 for number in range(16)}
     names = {f"{number:064}": 1 << 31 for number in range(HOT_NAMESPACES_MAX)}
     figures = CommandFigures(1 << 31, 1 << 31, 1 << 50, 60_000_000, 60_000_000)
     commands = {f"{number:020}": figures for number in range(2 * REPORTED_COMMANDS_MAX)}
+    if not is_gateway:
+        names |= {figure_name(event, name): 1 << 31 for name in names for event in ("hits", "misses")}
+        commands = {}
+    assert len(names) <= FIGURES_MAX
     buckets = dict.fromkeys(range(1 << 20, (1 << 20) + 16), 1 << 31)
     largest = claim("w1", None, process=1 << 60, counts=counts, namespaces=names, latencies_us=buckets)
     largest = structs.replace(largest, accusations=lies, commands=commands)

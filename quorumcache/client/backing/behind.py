@@ -187,6 +187,7 @@ class WriteBehind(ReadThrough):
         waiting = self._overlay.get(key_bytes(key))
         if waiting is not None:
             data = waiting.queued.data
+            self._operations.count_hits(data is not None)
             return default if data is None else self._client.serializer.loads(data)
         return await super().get(key, default)
 
@@ -198,12 +199,13 @@ class WriteBehind(ReadThrough):
         await self._ready()
         found: dict[Key, Any] = {}
         rest: list[Key] = []
-        for key in distinct_keys(keys):
+        for key in (wanted := distinct_keys(keys)):
             waiting = self._overlay.get(key_bytes(key))
             if waiting is None:
                 rest.append(key)
             elif waiting.queued.data is not None:
                 found[key] = self._client.serializer.loads(waiting.queued.data)
+        self._operations.count_hits(len(found), len(wanted) - len(rest))
         return found | (await super().get_many(rest) if rest else {})
 
     # --- writing ---

@@ -134,7 +134,9 @@ class ReadThrough:
         cached = (await self._read([key])).get(key)
         if cached is not None and cached.value is not None:
             self._counts["hits"] += 1
+            self._operations.count_hits(1)
             return cached.value
+        self._operations.count_hits(0)
         if cached is not None and self._has_no_value(key, cached):
             return default
         data = await self._load_once(key, cached or CachedRow())
@@ -151,6 +153,7 @@ class ReadThrough:
         cached = await self._read(wanted)
         found = {key: one.value for key, one in cached.items() if one.value is not None}
         self._counts["hits"] += len(found)
+        self._operations.count_hits(len(found), len(wanted))
         missing = {
             key: cached.get(key, CachedRow())
             for key in wanted

@@ -175,12 +175,15 @@ async def get_or_set(
             if read is None or _needs_connection(operations, read):
                 read = await read_cached(operations, slot, policy)
             if (cached := read.cached) is not None and not cached.is_due:
+                operations.count_hits(1)
                 return cached.value
             await settle(operations)
             with outside_scopes():  # A result that came from a scope's older reads would outlast the scope.
                 caller = _Caller(operations, slot, loader, policy)
                 if cached is not None and not caller.has_to_wait(cached, read):
+                    operations.count_hits(1)
                     return cached.value
+                operations.count_hits(0)
                 return await caller.fresh_value(read)
     except Exception as error:
         is_late = isinstance(error, TimeoutError) and deadline.expired()

@@ -9,6 +9,7 @@ import asyncio
 import math
 import select
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from quorumcache.client.sync.runner import DriverKeeper, LimitReached
@@ -74,6 +75,9 @@ class AgentDriver:
         return not self.is_retired
 
     def end_call(self) -> None:
+        if self.is_retired and self.is_orderly and self._agent_socket is not None:
+            with suppress(SocketFailed):  # The agent is gone, or does not read.
+                self._agent_socket.send(self.engine.knowledge.counts_frame(is_last=True), now_us())
         if self.is_retired or not self.is_orderly:
             self._hang_up()
 
@@ -99,7 +103,7 @@ class AgentDriver:
             data = b"".join([w.frame_of(each, number, agent_us) for number, each in left.items()])
             if len(data) > w.FRAME_BYTES_MAX:
                 return False  # The event loop refuses a request that is too large.
-            agent_socket.send(data, self.limit_us)
+            agent_socket.send(data + self.engine.knowledge.counts_frame(), self.limit_us)
             while left and agent_socket.wait(self.limit_us):
                 for answer, number in agent_socket.receive():
                     del left[number]

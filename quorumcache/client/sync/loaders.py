@@ -47,6 +47,7 @@ def blocking_get_or_set(
         slot = operations.slot_or_stand_in(key)
         read = dispatcher.run_in_scope(lambda client: read_cached(client._operations, slot, policy))
         if (cached := read.cached) is not None and not cached.is_due:
+            operations.count_hits(1)
             return cached.value
 
     async def ask(load: Callable[[], Any]) -> Any:

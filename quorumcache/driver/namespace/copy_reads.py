@@ -82,8 +82,10 @@ class CopyReads:
                 operations.keep_copy(copies, slot, outcome)
         if type(outcome) is Found:
             value = operations.decode((slot, outcome))
+            operations.count_hits(value is not STALE_VALUE)
             return default if value is STALE_VALUE else value
         operations.check_miss(outcome)
+        operations.count_hits(0)
         return default
 
     async def get_many(self, operations: Operations, keys: Iterable[Key]) -> dict[Key, Any]:
@@ -112,7 +114,9 @@ class CopyReads:
         self._misses += len(slots) - hits_count
         if hits_count < len(known) - known.count(None):
             copies.note_failure()
-        return values_of(found, operations.decode)
+        values = values_of(found, operations.decode)
+        operations.count_hits(len(values), len(wanted))
+        return values
 
     def _copies_of(self, engine: BaseEngine) -> Copies:
         blocking = self._blocking

@@ -50,6 +50,8 @@ class Settings(NamedTuple):
     trace: Trace | None = None
     #: If the namespace `name` has another type, the first one of this type takes its place.
     kind: str | None = None
+    #: Whether reads count as hits and misses. The library's own reads do not.
+    is_counted: bool = True
 
 
 class Encoding:

@@ -265,6 +265,15 @@ class Operations(Encoding):
 
     # --- reads ---
 
+    def count_hits(self, hits_count: int, keys_count: int = 1) -> None:
+        """Count the keys whose values a program has asked for. Call this once, when the cache's answer is known."""
+        if self.settings.is_counted:
+            self.connection.engine.statistics.calls.add(self.namespace, hits_count, keys_count)
+
+    def stop_counting(self) -> None:
+        """Leave the reads of these operations out of the hit ratio, and those of later `with_settings` too."""
+        self.settings = self.settings._replace(is_counted=False)
+
     def read(self, slot: bytes, full: bool = False) -> Awaitable[Outcome]:
         """Read a slot. With `full`, the outcome includes the entry with its certificate."""
         return self.runner.one(ReadEntry(slot, full), is_write=False)

@@ -20,7 +20,7 @@ from quorumcache.driver.runtime import requests as r
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.increments import Adders
-from quorumcache.driver.runtime.tokens import AsWritten, OnlyHead, Token, tell
+from quorumcache.driver.runtime.tokens import AsWritten, OnlyHead, Probe, Token, tell
 from quorumcache.driver.runtime.weights import admit
 from quorumcache.net.link import Link
 
@@ -36,8 +36,8 @@ class RequestHost(BaseEngine):
 
 
 def _read_entry(engine: RequestHost, request: r.ReadEntry, token: Token) -> None:
-    if request.head_bytes:
-        token = OnlyHead(token, request.head_bytes)
+    if request.head_bytes or request.is_probe:
+        token = (Probe if request.is_probe else OnlyHead)(token, request.head_bytes)
     engine._core.read(request.slot, _seeing_marks(engine, token) if request.shows_mark else token, full=request.full)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import zlib
 from collections import Counter, deque
 from collections.abc import Iterable
 from typing import Final, NamedTuple
@@ -40,12 +41,22 @@ LAST_POST_S_MAX: Final = 0.5
 _random: Final = random.SystemRandom()
 
 
+def figure_name(event: str, namespace: str) -> str:
+    """Return the name of a namespace's "hits" or "misses" in `Testimony.namespaces`. The whole name may be too long."""
+    return f"{event}:{zlib.crc32(namespace.encode()):x}"
+
+
 class _Figures(NamedTuple):
     counts: Counter[str]
     namespaces: Counter[str]
+    hits: Counter[str]
+    misses: Counter[str]
     latencies_us: Counter[int]
     calls: Counter[str]
     durations: dict[str, Histogram]
+
+
+_NO_FIGURES: Final = _Figures(Counter(), Counter(), Counter(), Counter(), Counter(), Counter(), {})
 
 
 class Reporter:
@@ -59,7 +70,7 @@ class Reporter:
         self._lies = LieLog()
         self._has_unreported = False
         #: Recent snapshots of the totals. The first of them is a minute old.
-        self._totals = deque([_Figures(Counter(), Counter(), Counter(), Counter(), {})], MINUTE_US // TESTIFY_US)
+        self._totals = deque([_NO_FIGURES], MINUTE_US // TESTIFY_US)
         self._due_us = now_us + TESTIFY_US
         self._posting: asyncio.Task[None] | None = None
 
@@ -103,10 +114,13 @@ class Reporter:
     def _testify(self, core: Coordinator, links: Iterable[Link], now_us: int, timeout_s: float) -> None:
         configuration, time_us = core.configuration, core.clock.time_us(now_us)
         accusations = self._lies.accusations(time_us)
-        counts, namespaces, latencies_us, calls, durations = self._last_minute(core)
+        counts, namespaces, hits, misses, latencies_us, calls, durations = self._last_minute(core)
+        counts += Counter(client_hits=hits.total(), client_misses=misses.total())
         if not (accusations or counts):
             return
         hottest = dict(namespaces.most_common(HOT_NAMESPACES_MAX))
+        for name, _ in (hits + misses).most_common(HOT_NAMESPACES_MAX):
+            hottest |= {figure_name("hits", name): hits[name], figure_name("misses", name): misses[name]}
         figures = counts, hottest, latencies_us, _notable_commands(calls, durations)
         testimony = Testimony(self._key.public, self._process, time_us, accusations, *figures)
         signed = sign_testimony(configuration, testimony, self._key.sign)
@@ -129,6 +143,7 @@ class Reporter:
         for histogram in statistics.timings.histograms.copy().values():  # Another thread may add to the original.
             latencies_us.update(dict(zip(bounds_us, histogram.counts, strict=True)))
         namespaces = Counter(statistics.namespaces.copy())
+        hits, misses = Counter(statistics.calls.hits.copy()), Counter(statistics.calls.misses.copy())
         calls, durations = Counter[str](), dict[str, Histogram]()
         if statistics.served is not None:
             served = statistics.served()
@@ -136,11 +151,13 @@ class Reporter:
             counts.update(hits=served.hits_count, misses=served.misses_count)
             calls.update(served.calls)
             durations = {name: Histogram().plus(each) for name, each in served.timings.histograms.items()}
-        self._totals.append(_Figures(counts, namespaces, latencies_us, calls, durations))
+        self._totals.append(_Figures(counts, namespaces, hits, misses, latencies_us, calls, durations))
         increases = {name: each.plus(before.durations.get(name, Histogram()), -1) for name, each in durations.items()}
         return _Figures(
             counts - before.counts,
             namespaces - before.namespaces,
+            hits - before.hits,
+            misses - before.misses,
             latencies_us - before.latencies_us,
             calls - before.calls,
             # CONFIG RESETSTAT makes totals fall.

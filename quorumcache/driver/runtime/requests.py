@@ -30,6 +30,8 @@ class ReadEntry(Struct, frozen=True, gc=False):
     head_bytes: int = 0
     #: Return a transaction's mark, and do not wait until it is gone.
     shows_mark: bool = False
+    #: Only find out whether the nodes answer. Such a read does not count as an operation.
+    is_probe: bool = False
 
 
 class ReadSlot(Struct, frozen=True, gc=False):

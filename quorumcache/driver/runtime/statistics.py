@@ -7,17 +7,21 @@ estimates. One random operation of a batch stands for all operations that were s
 from __future__ import annotations
 
 import copy
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Final, NamedTuple
 
 from quorumcache.core.client import outcome as o
+from quorumcache.driver.runtime.process import this_process
+from quorumcache.driver.runtime.tokens import Probe
 from quorumcache.telemetry.timings import Timings
 
 #: The shortest time between two samples of one kind of operation.
 SAMPLE_US_MIN: Final = 20_000
+#: The shortest time between two reports of a worker's `CallCounts` to its agent.
+REPORT_US_MIN: Final = 100_000
 
 _OUTCOME_WORDS: Final[dict[type, str]] = {
     o.Found: "found",
@@ -42,6 +46,45 @@ class Served(NamedTuple):
     timings: Timings
 
 
+class CallCounts:
+    """The counts by namespace that only a program's calls can give. An agent has the sums of its workers.
+
+    Each key whose value a program asks for counts once. It is a hit if the cache gives a value, and otherwise a miss.
+    """
+
+    def __init__(self) -> None:
+        self.hits: defaultdict[str, int] = defaultdict(int)
+        self.misses: defaultdict[str, int] = defaultdict(int)
+        #: The calls that failed at once during an outage, and began no operation.
+        self.unsent: defaultdict[str, int] = defaultdict(int)
+        self.tables = self.hits, self.misses, self.unsent
+        self._reported = [Counter[str]() for _ in self.tables]
+        self._report_us, self._process = 0, this_process()
+
+    @property
+    def totals(self) -> dict[str, int]:
+        """The hits and the misses of all namespaces."""
+        return {"hits": sum(self.hits.values()), "misses": sum(self.misses.values())}
+
+    def add(self, namespace: str, hits_count: int, keys_count: int) -> None:
+        """Count the keys of one call. Any thread may do that."""
+        self.hits[namespace] += hits_count
+        self.misses[namespace] += keys_count - hits_count
+
+    def take_increases(self, now_us: int, *, is_last: bool = False) -> list[Counter[str]]:
+        """Return how each of `tables` has grown since the last report, or an empty list if no report is due."""
+        if self._process != this_process():  # A fork has copied the parent's counts.
+            self._process, self._reported = this_process(), [Counter() for _ in self.tables]
+            for table in self.tables:
+                table.clear()
+        if now_us < self._report_us and not is_last:
+            return []
+        self._report_us = now_us + REPORT_US_MIN
+        before, self._reported = self._reported, [Counter(table.copy()) for table in self.tables]
+        increases = [now - then for now, then in zip(self._reported, before, strict=True)]
+        return increases if any(increases) else []
+
+
 @dataclass(slots=True)
 class _Sampler:
     next_us: int = 0
@@ -60,6 +103,7 @@ class Statistics:
         self.served: Callable[[], Served] | None = None
         #: The calls that were refused because of overload. They began no operation.
         self.refused_count = 0
+        self.calls = CallCounts()
         self._now_us = now_us
         self._random = Random().random  # A separate generator, because the application may have seeded the global one.
         self._types: defaultdict[type, int] = defaultdict(int)
@@ -80,7 +124,8 @@ class Statistics:
         counts = dict.fromkeys(_OUTCOME_WORDS.values(), 0)
         for kind, word in _OUTCOME_WORDS.items():
             counts[word] += self._types.get(kind, 0)
-        return counts | self._failures
+        unavailable_count = self._failures[o.UNAVAILABLE] + sum(self.calls.unsent.values())
+        return counts | self._failures | {o.UNAVAILABLE: unavailable_count}
 
     def sending(self, operation: str, count: int, queued_at: Callable[[int], tuple[bytes, Sequence[object]]]) -> int:
         """Start to time one of `count` queued operations, if a sample is due. Return the time.
@@ -93,7 +138,7 @@ class Statistics:
             return now_us
         slot, tokens = queued_at(int(self._random() * count))
         # Do not time operations that the core started by itself, because their outcomes never reach `ended`.
-        if tokens and hasattr(tokens[0], "set_result"):
+        if tokens and hasattr(tokens[0], "set_result") and type(tokens[0]) is not Probe:
             self._timed[tokens[0]] = (operation, slot, (sampler.skipped_count + count) * len(tokens), now_us)
             sampler.next_us, sampler.skipped_count = now_us + SAMPLE_US_MIN, 0
         return now_us
@@ -106,6 +151,8 @@ class Statistics:
         """Count operations that ended: pairs of token and outcome."""
         timed, found, found_count = self._timed, o.Found, 0
         for token, outcome in done:
+            if type(token) is Probe:
+                continue
             if type(outcome) is found:  # Hits are the fastest operations, so counting them must cost least.
                 found_count += 1
             elif type(outcome) is o.Failed:

@@ -67,6 +67,10 @@ class OnlyHead:
         self._token.set_result(outcome)
 
 
+class Probe(OnlyHead):
+    """The token of a read that only asks whether the nodes answer. The statistics leave it out."""
+
+
 def tell(token: Token, outcome: Outcome) -> None:
     """Give `token` its outcome, unless its caller has left."""
     if not token.done():

@@ -112,7 +112,7 @@ class AgentChannel:
                     frames.append(w.frame_of(notice, number))
                 elif not self._connection.is_ending:
                     frames.append(self._hand_over(number, agent_us))
-            self._connection.transport.write(b"".join(frames))
+            self._connection.transport.write(b"".join([*frames, self._view.counts_frame()]))
             if self._timer is None:
                 self._listen_for_beats()
         elif self._unsent:
@@ -210,6 +210,7 @@ class AgentChannel:
         self._on_news(beat)
 
     def _listen_for_beats(self) -> None:
+        self._send_counts()
         # Count the looks and not the time, so that a pause of this process is no silence of the agent.
         is_waiting = self.is_up and bool(self._sent or self._unsent)
         self._timer, self._silent_beats = None, self._silent_beats + 1 if is_waiting else 0
@@ -218,6 +219,10 @@ class AgentChannel:
         elif is_waiting:
             pause_s = self._view.configuration.op_time_us / w.BEATS / 1e6
             self._timer = self._loop.call_later(pause_s, self._listen_for_beats)
+
+    def _send_counts(self) -> None:
+        if self._connection is not None and self.is_up and not self._connection.has_ended():
+            self._connection.transport.write(self._view.counts_frame(is_last=True))
 
     def _lose(self, connection: _AgentProtocol) -> None:
         if connection is not self._connection:
@@ -235,6 +240,7 @@ class AgentChannel:
     def close(self, failed: Failed) -> None:
         """End all requests. The unsent and the later ones get `failed`."""
         self._closed = failed
+        self._send_counts()
         for waiting in (self._timer, self._connecting):
             if waiting is not None:
                 waiting.cancel()

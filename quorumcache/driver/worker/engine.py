@@ -45,7 +45,7 @@ class WorkerEngine(BaseEngine):
 
     def __init__(self, view: AgentView) -> None:
         super().__init__()
-        self.knowledge = view
+        self.knowledge, self.statistics.calls = view, view.calls
         if view.is_described:
             view.tickets = Tickets(view.configuration.op_time_us)
         #: The open changes of each exact slot. All but one of them need no place.
@@ -176,7 +176,8 @@ class WorkerEngine(BaseEngine):
         done = [(token, outcome := outcome_of(request, answer))]
         self.callers.pop(token, None)
         if not token.done():
-            self.statistics.ended(done)
+            if not (type(request) is r.ReadEntry and request.is_probe):
+                self.statistics.ended(done)
             token.set_result(outcome)
         elif isinstance(token, Part) and outcome == NOT_BEGUN:
             token.note_unsent()

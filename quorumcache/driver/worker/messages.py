@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from typing import Annotated, Any, Final, Literal
 
@@ -174,6 +174,12 @@ class EndWatch(_Message, frozen=True):
     watch: int
 
 
+class Counted(_Message, frozen=True):
+    """The result of `CallCounts.take_increases`."""
+
+    increases: Annotated[Sequence[dict[str, _Count]], Meta(min_length=3, max_length=3)]
+
+
 class Withdraw(_Message, frozen=True):
     """The caller of a request has left. The agent answers that request at once."""
 
@@ -201,6 +207,8 @@ class State(_Message, frozen=True):
     unreachable: dict[str, str]
     counts: dict[str, int]
     evidence: list[Equivocation | DoubleGrant]
+    #: An agent that does not know `Counted` would end the connection.
+    takes_counts: bool = False
 
 
 class Beat(_Message, frozen=True):
@@ -249,7 +257,7 @@ _KINDS: Final[tuple[type, ...]] = (
     *(Hello, Refusal, *PLAIN_REQUESTS, Write, Exact, ExactSwap, ExactWrite, CheckCopy, AskFeeds, Listen, WaitForTurn),
     *(Renew, Leave, EndWatch, Withdraw, StampRange, r.RenewNonce, Epoch, State, Beat, Crowded, Replaced, Called, Fed),
     *o.Outcome.__args__,
-    CheckCopies,
+    *(CheckCopies, Counted),
 )
 _NUMBERS: Final = {kind: number for number, kind in enumerate(_KINDS)}
 

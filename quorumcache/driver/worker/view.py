@@ -18,6 +18,7 @@ from quorumcache.core.config.files import parse_toml
 from quorumcache.core.proofs.evidence import DoubleGrant, Equivocation
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.lazy_attributes import late
+from quorumcache.driver.runtime.statistics import CallCounts
 from quorumcache.driver.worker import messages as w
 from quorumcache.driver.worker.address import AgentAddress
 from quorumcache.errors import Misuse, Unavailable
@@ -64,6 +65,8 @@ class AgentView:
         """Raises ConfigurationError."""
         self.address, self._wants_verify = address, verify
         self.state = w.State(None, False, {"agent": "it has not started"}, {}, [])
+        #: They outlast the worker's engines, so that the agent hears of all.
+        self.calls = CallCounts()
         self._names = itertools.count()
         self._offset_us = time.time_ns() // 1000 - now_us()
         self._last_us = self._heard_us = 0
@@ -106,6 +109,11 @@ class AgentView:
         if (configuration := _parsed(epoch.description.cluster).configuration).digest == self.configuration.digest:
             configuration = self.configuration
         vars(self).update(_facts_of(epoch, configuration))
+
+    def counts_frame(self, *, is_last: bool = False) -> bytes:
+        """Return the bytes that tell the agent the latest hits and misses. They are empty if no report is due."""
+        increases = self.calls.take_increases(now_us(), is_last=is_last)
+        return w.frame_of(w.Counted(increases)) if increases and self.state.takes_counts else b""
 
     @property
     def has_met_agent(self) -> bool:

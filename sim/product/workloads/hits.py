@@ -1,6 +1,7 @@
 """Checks that the cache is useful: the loader of an unchanged key runs a bounded number of times, also beside a liar.
 
 All other checkers accept a miss. Each story here begins with the first call of a fresh client, direct or of an agent.
+At the end, the hits and misses that clients and agent have counted are compared with those that programs have seen.
 """
 
 from __future__ import annotations
@@ -8,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import random
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
@@ -94,6 +97,59 @@ _STORIES: Final[dict[str, Callable[[_Story], Awaitable[str]]]] = {
 }
 
 
+async def _look_up(cache: Client, name: str, draw: random.Random) -> Counter[str]:
+    """Ask for keys in each way that a program has, between writes. Return the hits and misses that it has seen."""
+    seen = Counter[str]()
+    keys = [f"{name} {number}" for number in range(6)]
+    readers: list[Any] = [cache, cache.near(), cache.near(staleness=1)]
+
+    async def load() -> bytes:
+        seen.update(hits=-1, misses=1)
+        return b"tea"
+
+    async def step() -> None:
+        key, reader = draw.choice(keys), draw.choice(readers)
+        match draw.randrange(6):
+            case 0:
+                await (cache.set(key, b"tea", ttl=draw.choice((0.5, 600))) if draw.randrange(2) else cache.delete(key))
+            case 1:
+                await cache.exists(key)
+            case 2:
+                await cache.get_or_set(key, load, 600, eagerness=draw.choice((0, 1e12)))
+                seen["hits"] += 1
+                await asyncio.sleep(1)  # The next call would share the result that is still being stored.
+            case 3:
+                found = await reader.get_many(asked := draw.sample(keys, 3))
+                seen.update(hits=len(found), misses=len(asked) - len(found))
+            case _:
+                seen["misses" if await reader.get(key) is None else "hits"] += 1
+
+    for _ in range(_CALLS_COUNT):
+        async with cache.scope(defer_writes=draw.random() < 0.5) if draw.randrange(3) else contextlib.nullcontext():
+            for _ in range(5):
+                await step()
+    return seen
+
+
+async def _compare_counts(stage: Stage, cluster: Cluster) -> None:
+    """Let a direct client and two workers look keys up. Their own counts have to agree, and so do their agent's."""
+    agent, draw = SimulatedAgent(cluster, partial(stage.process, "counting agent")), stage.world.random("counts")
+    of_workers = Counter[str]()
+
+    def compare(who: str, client: Client, seen: Counter[str]) -> None:
+        counted = Counter({event: client.counts[event] for event in ("hits", "misses")})
+        stage.report.verdict("hits", "" if counted == seen else f"{who} has counted {counted} in place of {seen}")
+
+    for number, space in enumerate(("default", "exact", "default")):
+        cache = (agent.worker() if number else cluster.client()).namespace(space)
+        compare(f"client {number}", cache, seen := await _look_up(cache, f"counted {number}", draw))
+        of_workers.update(seen if number else {})
+        await cache.close()
+    await asyncio.sleep(1)
+    assert agent.client is not None
+    compare("the agent", agent.client, of_workers)
+
+
 async def run(stage: Stage) -> None:
     """Play each story in both kinds of namespace, with and without an agent."""
     # A lease lasts only while its reads are less than `max_skew` apart. Other workloads make that a few round trips.
@@ -112,5 +168,6 @@ async def run(stage: Stage) -> None:
         stage.report.verdict("hits", await _STORIES[name](story))
 
     await asyncio.gather(*itertools.starmap(play, itertools.product(_STORIES, ("default", "exact"), (False, True))))
+    await _compare_counts(stage, cluster)
     for node in cluster.nodes:
         node.machine.behaviour = None

@@ -86,7 +86,8 @@ def _stats(gateway: SharedState, totals: InfoTotals) -> _Facts:
         "quorumcache_keyspace_age_seconds": gateway.keyspace.age_s,
         "quorumcache_relay_on": int(gateway.notifications.relay.is_on),
         "quorumcache_relay_lost": gateway.notifications.relay.lost_count,
-        **{f"quorumcache_{name}": count for name, count in gateway.client.counts.items()},
+        # Redis's own fields have the hits and misses.
+        **{f"quorumcache_{name}": n for name, n in gateway.client.counts.items() if name not in ("hits", "misses")},
     }
 
 

@@ -68,7 +68,8 @@ class Relay:
         self.is_on = client.writer is not None and client._operations.is_exact
         #: Counts the messages and commits that other gateways may have missed.
         self.lost_count = 0
-        self._client = client
+        self._client = client = client.namespace()
+        client._operations.stop_counting()
         self._interest = interest
         self._deliver = deliver
         own_id = secrets.token_bytes(8)

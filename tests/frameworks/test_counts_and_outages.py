@@ -1,0 +1,110 @@
+"""The numbers of the backends are those of the program's calls, and an outage is found also beside a liar."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from quorumcache import PrometheusCollector, Unavailable
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.frameworks import django, flask
+from quorumcache.frameworks.clients import close_all
+from quorumcache.frameworks.outage import NodesSilent, Outage
+from quorumcache.testing import LocalCluster
+from tests.support.agents import LocalAgent
+from tests.support.monitoring import until
+
+
+@pytest.fixture
+async def cluster(request: pytest.FixtureRequest) -> AsyncIterator[LocalCluster]:
+    options = getattr(request, "param", {})
+    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("exact", "exact")], **options) as cluster:
+        yield cluster
+        await asyncio.to_thread(close_all)
+
+
+def options_of(cluster: LocalCluster) -> dict[str, Any]:
+    return {"cluster": cluster.signed, "key": cluster.writers["default"]}
+
+
+def lookups(cache: Any) -> tuple[int, int]:
+    return cache.counts["hits"], cache.counts["misses"]
+
+
+def operations(source: Any) -> dict[str, float]:
+    samples = [sample for metric in PrometheusCollector(source).collect() for sample in metric.samples]
+    return {x.labels["outcome"]: x.value for x in samples if x.name.endswith("client_operations_total")}
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_django_counts_each_key_once(cluster: LocalCluster, is_async: bool) -> None:
+    cache = django.QuorumCache("", {"OPTIONS": options_of(cluster)})
+
+    async def call(name: str, *given: Any) -> Any:
+        method = getattr(cache, f"a{name}" if is_async else name)
+        return await (method(*given) if is_async else asyncio.to_thread(method, *given))
+
+    await (await cluster.client()).set("django::1:broken", b"no pickle")
+    for key, default in (("plain", 1), ("loaded", lambda: 1)) * 2:
+        assert await call("get_or_set", key, default) == 1
+    assert lookups(cache) == (2, 2)
+    assert (await call("get", "plain"), await call("get", "broken")) == (1, None)
+    assert await call("get_many", ["plain", "missing", "broken"]) == {"plain": 1}
+    assert await call("get_or_set", "broken", lambda: 2) == 2
+    assert lookups(cache) == (4, 6)
+    for name, *given in (("incr", "plain"), ("add", "new", 1), ("has_key", "new"), ("delete", "new")):
+        assert await call(name, *given)
+    assert not await asyncio.to_thread(cache.lock("job").locked)
+    assert lookups(cache) == (4, 6)
+
+
+async def test_flask_counts_each_key_once(cluster: LocalCluster) -> None:
+    cache = flask.QuorumCache(**options_of(cluster))
+    await asyncio.to_thread(cache.set_many, {"one": 1, "none": None})
+    assert await asyncio.to_thread(cache.get_many, "one", "none", "missing") == [1, None, None]
+    assert await asyncio.to_thread(cache.get, "missing") is None
+    assert lookups(cache) == (2, 2)
+
+
+@pytest.mark.parametrize("has_agent", [False, True])
+@pytest.mark.parametrize("cluster", [{"op_time": 1.0}], indirect=True)
+async def test_an_outage_counts_the_calls_of_the_program_and_no_probes(cluster: LocalCluster, has_agent: bool) -> None:
+    agent = await LocalAgent(cluster).start() if has_agent else None
+    options = options_of(cluster) if agent is None else {"agent": agent.path}
+    cache = django.QuorumCache("", {"OPTIONS": options | {"ignore_exceptions": True}})
+    await cache.aset("page", 1)
+    await asyncio.gather(cluster.kill(0), cluster.kill(1))
+    assert await cache.aget("page") is None
+    await until(lambda: cache._entries.outage.is_on)
+    for _ in range(9):
+        assert await cache.aget("page") is None
+    assert (lookups(cache), operations(cache)["unavailable"]) == ((0, 10), 10)
+    if agent is not None:
+        await until(lambda: lookups(agent.client) == (0, 10))
+        assert operations(agent.client)["unavailable"] == 10
+
+
+@pytest.mark.parametrize("cluster", [{"op_time": 1.0, "byzantine": {3: "forged-value"}}], indirect=True)
+async def test_calls_fail_at_once_if_one_node_lies_and_another_is_down(cluster: LocalCluster) -> None:
+    cache = django.QuorumCache("", {"OPTIONS": options_of(cluster)})
+    await cache.aset("page", 1)
+    await cluster.kill(0)
+    with pytest.raises(Unavailable):
+        await cache.aget("page")
+    await until(lambda: cache._entries.outage.is_on)
+    with pytest.raises(NodesSilent):
+        await cache.aget("page")
+    await cluster.restart(0)
+    await until(lambda: not cache._entries.outage.is_on)
+
+
+async def test_one_unreadable_key_is_no_outage(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = await cluster.client()
+    await client.set_many({"good": b"1", "bad": b"unreadable"})
+    outage = Outage(client._operations)
+    monkeypatch.setattr(outage, "_lacks_quorum", lambda read: getattr(read, "salted", b"").endswith(b"unreadable"))
+    outage.recent_keys.extend([b"good", b"bad"])
+    await cluster.kill(0)
+    await until(lambda: bool(client.unreachable))
+    assert not await outage._are_silent()
