@@ -131,11 +131,16 @@ def _steps(ended: pd.DataFrame, quantile: float, intervals: int, end_s: float) -
 
 
 def _log_axis(ax: Axes, values: pd.Series) -> None:
-    """Give `ax` a logarithmic y axis with plain numbers."""
+    """Give `ax` a logarithmic y axis with plain numbers. If a value is 0, the axis is linear below all others."""
     low, high = values[values > 0].min() / 1.3, values.max() * 1.3
     ratio = max(high / low, 5)
-    ax.set_yscale("log")
-    ax.set_ylim(low, low * ratio)
+    if (values > 0).all():
+        ax.set_yscale("log")
+        ax.set_ylim(low, low * ratio)
+    else:
+        linear = 10 ** math.floor(math.log10(low))
+        ax.set_yscale("symlog", linthresh=linear, linscale=0.3)
+        ax.set_ylim(-0.3 * linear, low * ratio)
     if ratio < 60:
         ax.yaxis.get_major_locator().set_params(subs=(1, 2, 5))  # type: ignore[call-arg]
     ax.yaxis.set_major_formatter(lambda value, _: f"{value:g}")
@@ -409,8 +414,9 @@ def sweep(table: pd.DataFrame, x: str, y: str, by: str | None = None, ax: Axes |
     places = table[x] if is_ordered else table[x].map(_name_of)
     ticks = sorted(places.unique()) if is_ordered else list(places.unique())
     position = {tick: tick if is_ordered else number for number, tick in enumerate(ticks)}
-    # Lines are moved apart a little, so that one does not hide another.
-    gap = 0.012 * (ticks[-1] - ticks[0]) if is_ordered else 0.15
+    # Points stand side by side in the column of a name. Numbers have to stay in place, so their markers are hollow.
+    gap = 0 if is_ordered else 0.15
+    face = "none" if is_ordered and names.nunique() > 1 else None
     with canvas(ax, 2.3) as ax:
         entries = {}
         for number, (name, (colour, dashes, marker)) in enumerate(zip(names.unique(), _LINES, strict=False)):
@@ -418,7 +424,9 @@ def sweep(table: pd.DataFrame, x: str, y: str, by: str | None = None, ax: Axes |
             found = values.groupby(places[names == name].map(position)).agg(["mean", "min", "max"])
             at = found.index + gap * (number - (names.nunique() - 1) / 2)
             ax.vlines(at, found["min"], found["max"], color=colour, lw=0.6)
-            line = ax.plot(at, found["mean"], color=colour, ls=dashes if is_ordered else "none", marker=marker)
+            line = ax.plot(
+                at, found["mean"], color=colour, ls=dashes if is_ordered else "none", marker=marker, mfc=face
+            )
             entries[short(name if name[:1].isalpha() else f"{by} = {name}")] = line[0]
         if not is_ordered:
             is_crowded = len(ticks) * max(map(len, ticks)) > 36

@@ -18,6 +18,7 @@ from matplotlib.text import Text
 import sim
 from sim.study.figures import plot_latency, plot_sweep
 from sim.study.percentiles import percentile, samples_needed
+from sim.study.plots import latency_of
 
 matplotlib.use("Agg")
 QUIET = sim.SimConfig(operations=30, byzantine_nodes=0, byzantine_writers=0, features=())
@@ -164,6 +165,20 @@ def test_a_sweep_shows_the_mean_of_its_runs() -> None:
     ax = plot_sweep(SWEEP, "faults", "available", by="nodes")
     assert [list(line.get_ydata()) for line in ax.lines] == [[1, pytest.approx(0.8)], [1, pytest.approx(0.55)]]
     assert legend_of(ax) == {"nodes = 4", "nodes = 7"}
+
+
+def test_a_sweep_draws_each_point_and_bar_at_its_own_x() -> None:
+    sizes = [2, 3, 5, 1000]
+    table = pd.DataFrame([{"size": size, "liars": liars, "ms": size + liars} for size in sizes for liars in (0, 1)])
+    ax = plot_sweep(table, "size", "ms", by="liars")
+    assert [list(line.get_xdata()) for line in ax.lines] == [sizes] * 2
+    assert [[bar[0][0] for bar in bars.get_segments()] for bars in ax.collections] == [sizes] * 2
+
+
+def test_a_latency_of_zero_is_inside_the_plot() -> None:
+    ops = pd.DataFrame({"kind": "read", "start_us": [1, 2, 3], "latency_ms": [0, 2, 30], "outcome": "failed"})
+    ax = latency_of(ops, pd.DataFrame(columns=["start_us", "end_us", "kind", "target"]))
+    assert all(ax.bbox.contains(*point) for point in ax.transData.transform(ax.lines[0].get_xydata()))
 
 
 def test_bad_arguments_get_a_clear_error_and_open_no_figure(lossy: sim.Study) -> None:
