@@ -151,11 +151,11 @@ groups:
           runbook: docs/operate/operations.md#quorumcachediskrefuseswrites
 
       - alert: QuorumcacheDiskStalled
-        expr: quorumcache_node_disk_stalled_seconds > 0
+        expr: quorumcache_node_disk_stalled_seconds > 0 or quorumcache_node_disk_slow_seconds > 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.node }} does not answer. Check the disk or volume."
+          summary: "The disk of {{ $labels.node }} hangs or is slow. Check the disk or volume."
           runbook: docs/operate/operations.md#quorumcachediskstalled
 
       - alert: QuorumcacheDiskAlmostFull
@@ -282,6 +282,7 @@ groups:
       - alert: QuorumcacheOverloaded
         expr: |
           avg_over_time(quorumcache_node_delay_seconds[2m]) >= 0.15 unless quorumcache_node_disk_stalled_seconds > 0
+          unless quorumcache_node_disk_slow_seconds > 0
           or rate(quorumcache_client_overloaded_total[2m]) > 0
         for: 3m
         labels: {severity: warning}

@@ -183,13 +183,16 @@ tests:
     input_series:
       - *f
       - *up
-      - {series: 'quorumcache_node_disk_stalled_seconds{cluster="c", node="n2"}', values: 0+0x20}
+      - {series: 'quorumcache_node_disk_stalled_seconds{cluster="c", node="n1"}', values: 0+0x20}
+      - {series: 'quorumcache_node_disk_slow_seconds{cluster="c", node="n2"}', values: 2+0x20}
+      - {series: 'quorumcache_node_delay_seconds{cluster="c", node="n2"}', values: 2+0x20}
       - {series: 'quorumcache_node_disk_stalled_seconds{cluster="c", node="n3"}', values: 0+60x20}
       - {series: 'quorumcache_node_delay_seconds{cluster="c", node="n3"}', values: 0+60x20}
     promql_expr_test:
       - expr: *firing
         eval_time: 15m
         exp_samples:
+          - {labels: '{alertname="QuorumcacheDiskStalled", node="n2"}', value: 1}
           - {labels: '{alertname="QuorumcacheDiskStalled", node="n3"}', value: 1}
 
   - name: a gateway with an expiring certificate and too few open files

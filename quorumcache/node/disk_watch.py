@@ -1,4 +1,4 @@
-"""Logs that a node's disk hangs. A thread does that, because the event loop itself may be waiting for the disk."""
+"""Logs that a node's disk hangs or is slow. A thread does that, because the event loop may be waiting for the disk."""
 
 from __future__ import annotations
 
@@ -28,11 +28,16 @@ def stalls_logged(name: str, storage: Storage) -> Iterator[None]:
 
 
 def _watch(name: str, storage: SqliteStorage, ended: threading.Event) -> None:
-    before_s = 0.0
+    before_s = slow_before_s = 0.0
     while not ended.wait(LOOK_S):
         if (stalled_s := storage.stalls.stalled_s) and not before_s:
             text = "the disk of %s has not answered for %.0f s: check the disk or volume of %s"
             _log.error(text, name, stalled_s, storage.path, extra={"event": "disk_stalled"})
         elif before_s and not stalled_s:
             _log.warning("the disk of %s answers again after %.0f s", name, before_s, extra={"event": "disk_returned"})
-        before_s = stalled_s
+        if (slow_s := storage.stalls.slow_s) and not slow_before_s:
+            text = "the disk of %s is slow: a sync takes %.1f s. Check the disk or volume of %s"
+            _log.error(text, name, slow_s, storage.path, extra={"event": "disk_slow"})
+        elif slow_before_s and not slow_s:
+            _log.warning("the disk of %s no longer counts as slow", name, extra={"event": "disk_returned"})
+        before_s, slow_before_s = stalled_s, slow_s

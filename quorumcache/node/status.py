@@ -121,6 +121,8 @@ def _reasons_not_to_serve(status: NodeStatus) -> Iterator[str]:
         yield "its disk takes no writes"
     if stalled_s := status.get("storage_stalled_s"):
         yield f"its disk has not answered for {stalled_s:.0f} s"
+    elif slow_s := status.get("storage_slow_s"):
+        yield f"its disk is slow: a sync takes {slow_s:.1f} s"
     peers: dict[str, StatusRecord] = status["peers"]
     # A measured offset may be wrong by half of `max_skew`.
     offsets_s = [abs(peer["clock_offset_s"]) for peer in peers.values()]

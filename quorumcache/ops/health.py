@@ -44,6 +44,7 @@ Kind = Literal[
     "sealed",
     "configuration",
     "stalled",
+    "slow_disk",
     "mute",
     "disk",
     "clock",
@@ -80,6 +81,7 @@ REMEDIES: Final[dict[Kind, str]] = {
         "Put it on the node or on your own machine, whichever has the lower epoch."
     ),
     "stalled": "Check its disk or volume, and the kernel's log. The node goes on by itself when the disk answers.",
+    "slow_disk": "Check its disk or volume, its limit of IOPS, and other programs that use it. Stop no other node.",
     "mute": f"Check the firewall between the nodes, then restart the node. If that fails, replace it: {_REPLACE}",
     "disk": "Make room on its disk. Its log says more.",
     "clock": (
@@ -115,6 +117,7 @@ _STATES: Final[dict[Kind, str]] = {
     "sealed": "ended its epoch, waits for others",
     "configuration": "another configuration",
     "stalled": "its disk hangs",
+    "slow_disk": "its disk is slow",
     "mute": "answers no reads",
     "disk": "takes no writes: its disk is full or fails",
     "clock": "wrong clock",
@@ -297,8 +300,8 @@ def judge(
     notes += [Problem(name, "slow", f"it needs {1000 * min(x):.0f} ms to answer a read") for name, x in slow.items()]
     notes += [x for x in known if x.kind == "slow" and x.node not in slow]
     notes += [Problem(case.node, "reported", case.summary) for case in cases if not case.is_accused]
-    # Requests also wait for a disk that hangs, and the remedies for load and network would mislead.
-    stalled = {problem.node for problem in found if problem.kind == "stalled"}
+    # Requests also wait for a disk that hangs or is slow, and the remedies for load and network would mislead.
+    stalled = {problem.node for problem in found if problem.kind in ("stalled", "slow_disk")}
     notes = [note for note in notes if note.node not in stalled or note.kind not in ("overloaded", "slow")]
     first: dict[tuple[str, Kind], Problem] = {}
     for problem in sorted(found, key=lambda problem: list(REMEDIES).index(problem.kind)):
@@ -342,6 +345,8 @@ def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[
         yield Problem(name, "disk", "its storage takes no writes")
     if (stalled_s := number_of(status, "storage_stalled_s")) > 0:
         yield Problem(name, "stalled", f"its disk has not answered for {stalled_s:.0f} s")
+    elif (slow_s := number_of(status, "storage_slow_s")) > 0:
+        yield Problem(name, "slow_disk", f"its disk is slow: a sync takes {slow_s:.1f} s")
     if (ahead_s := number_of(status, "clock_ahead_s")) > 0:
         yield Problem(name, "clock", f"its time stands still, because its machine's clock went back by {ahead_s:.0f} s")
     if (ahead_s := number_of(status, "floor_ahead_s")) > 0:

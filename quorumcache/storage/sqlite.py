@@ -550,6 +550,7 @@ class SqliteStorage:
             "storage_knows_boot": self._directory is not None and self._directory.knows_boot,
             "storage_takes_writes": not (self._failed or self._broken),
             "storage_stalled_s": round(stalled_s, 1),
+            "storage_slow_s": round(self.stalls.slow_s, 1),
             "storage_distrusted": is_distrusted,
             "storage_set_aside": self.set_aside,
             "storage_values_read": self.fetched_count,
@@ -578,9 +579,11 @@ class SqliteStorage:
 
     def _sync(self, descriptor: int | None) -> None:
         assert descriptor is not None
+        began_s = time.monotonic()
         try:
             with self.stalls.timed():
                 sync(descriptor)
+            self.stalls.note_sync(began_s)
         except OSError as error:
             self._break(error)
         if self._broken:

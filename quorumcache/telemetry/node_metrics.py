@@ -42,6 +42,7 @@ _NODE_NUMBERS: Final[dict[StatusField, tuple[str, str]]] = {
     "stored_bytes_max": ("stored_limit_bytes", "Disk space that entries may take."),
     "storage_takes_writes": ("disk_writable", "1 if the disk takes writes."),
     "storage_stalled_s": ("disk_stalled_seconds", "How long the disk has not answered, or 0 if that is not long."),
+    "storage_slow_s": ("disk_slow_seconds", "The usual time of a sync, or 0 if that is not long."),
     "storage_distrusted": ("disk_distrusted", "1 if the node set aside a database that it could not trust."),
     "open_files_short": ("open_files_short", "1 if the node was near its limit of open files in the last minute."),
     "storage_values_read": ("disk_reads_total", "Values read from disk."),

@@ -55,6 +55,7 @@ StatusField: TypeAlias = Literal[
     "storage_knows_boot",
     "storage_takes_writes",
     "storage_stalled_s",
+    "storage_slow_s",
     "storage_distrusted",
     "storage_set_aside",
     "storage_values_read",
