@@ -5,7 +5,7 @@ const RELOAD_MS = 2500;
 const STALE_S = 30;
 const byId = (id) => document.getElementById(id);
 // The server's HTML of each section. A section that has not changed is left alone, with its focus and selection.
-const shown = new Map([...document.querySelectorAll("main > section")].map((x) => [x.id, x.innerHTML]));
+const shown = new Map([...document.querySelectorAll("nav, main > section")].map((x) => [x.id, x.innerHTML]));
 let examinedAt = new Date();
 
 function replaceSections(page) {
