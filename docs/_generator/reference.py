@@ -286,6 +286,10 @@ def _command_line() -> Iterator[str]:
     program: Any = typer.main.get_command(app)
     commands = {name: program.get_command(None, name) for name in SUBCOMMANDS}
     yield "`quorumcache COMMAND --help` prints the same texts. [Exit codes](limits.md#exit-codes) are listed elsewhere."
+    yield (
+        "A `DURATION` is a number in the option's unit, or text like `500ms`, `10m` or `1h30m`. "
+        "[Environment variables](api.md#environment-variables) have rules of their own."
+    )
     yield _overview("quorumcache", commands)
     for name, command in commands.items():
         yield from _command(f"quorumcache {name}", command, "##")

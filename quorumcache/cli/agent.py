@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.logs import LogFormatOption, SlowOption, announce, service_log
 from quorumcache.cli.options import (
     ClusterOption,
@@ -44,7 +45,7 @@ def agent(
     timeout: TimeoutOption = 10.0,
     stop_wait: Annotated[
         float,
-        typer.Option(
+        duration_option(
             min=0, max=3600, help="Seconds to go on after SIGTERM while workers are connected. A second signal ends it."
         ),
     ] = 0.0,

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Sequence
+from difflib import get_close_matches
 from functools import cache
 from importlib import import_module
 from typing import Annotated, Any, Final
@@ -15,44 +17,48 @@ from typer.core import TyperGroup
 from quorumcache.cli import exit_codes, help_screens
 from quorumcache.cli.output import say, shown_lines
 from quorumcache.errors import QuorumCacheError
+from quorumcache.files.variables import VARIABLES, VERIFY_VARIABLE, variable
 from quorumcache.version import PROTOCOL, PROTOCOL_MIN, VERSION
 
-_LOOK = "Try it out"
-_USE = "Use a cluster"
+_DAILY = "Everyday commands"
+_SERVE = "Serve programs"
 _RUN = "Run a cluster"
+_DATA = "Keep and move data"
+_PROOFS = "Check proofs"
+_LOOK = "Try it out"
 
 #: Name of each command -> (panel of the help text, module, function). Add new commands here.
 SUBCOMMANDS: Final[dict[str, tuple[str, str, str]]] = {
+    "up": (_DAILY, "quorumcache.cli.up", "up"),
+    "status": (_DAILY, "quorumcache.cli.status", "status"),
+    "get": (_DAILY, "quorumcache.cli.data", "get"),
+    "set": (_DAILY, "quorumcache.cli.data", "set_"),
+    "add": (_DAILY, "quorumcache.cli.data", "add"),
+    "delete": (_DAILY, "quorumcache.cli.data", "delete"),
+    "keys": (_DAILY, "quorumcache.cli.keys", "keys"),
+    "watch": (_DAILY, "quorumcache.cli.watch", "watch"),
+    "dashboard": (_DAILY, "quorumcache.cli.dashboard", "dashboard"),
+    "agent": (_SERVE, "quorumcache.cli.agent", "agent"),
+    "gateway": (_SERVE, "quorumcache.cli.gateway", "gateway"),
+    "http": (_SERVE, "quorumcache.cli.http", "http"),
+    "init": (_RUN, "quorumcache.cli.init", "init"),
+    "node": (_RUN, "quorumcache.cli.node", "node"),
+    "admin": (_RUN, "quorumcache.cli.admin", "admin"),
+    "keygen": (_RUN, "quorumcache.cli.keygen", "keygen"),
+    "party": (_RUN, "quorumcache.cli.party", "party"),
+    "supervise": (_RUN, "quorumcache.cli.supervise", "supervise"),
+    "backup": (_DATA, "quorumcache.cli.backup", "backup"),
+    "restore": (_DATA, "quorumcache.cli.backup", "restore"),
+    "import": (_DATA, "quorumcache.cli.transfer", "import_"),
+    "export": (_DATA, "quorumcache.cli.transfer", "export"),
+    "outbox": (_DATA, "quorumcache.cli.outbox", "outbox"),
+    "verify": (_PROOFS, "quorumcache.cli.verify", "verify"),
+    "audit": (_PROOFS, "quorumcache.cli.audit", "audit"),
+    "evidence": (_PROOFS, "quorumcache.cli.evidence", "evidence"),
     "demo": (_LOOK, "quorumcache.cli.demo", "demo"),
-    "up": (_LOOK, "quorumcache.cli.up", "up"),
     "replay": (_LOOK, "quorumcache.cli.replay", "replay"),
     "sim": (_LOOK, "quorumcache.cli.simulator", "sim"),
     "lab": (_LOOK, "quorumcache.cli.lab", "lab"),
-    "get": (_USE, "quorumcache.cli.data", "get"),
-    "set": (_USE, "quorumcache.cli.data", "set_"),
-    "add": (_USE, "quorumcache.cli.data", "add"),
-    "delete": (_USE, "quorumcache.cli.data", "delete"),
-    "keys": (_USE, "quorumcache.cli.keys", "keys"),
-    "watch": (_USE, "quorumcache.cli.watch", "watch"),
-    "outbox": (_USE, "quorumcache.cli.outbox", "outbox"),
-    "status": (_USE, "quorumcache.cli.status", "status"),
-    "dashboard": (_USE, "quorumcache.cli.dashboard", "dashboard"),
-    "verify": (_USE, "quorumcache.cli.verify", "verify"),
-    "audit": (_USE, "quorumcache.cli.audit", "audit"),
-    "evidence": (_USE, "quorumcache.cli.evidence", "evidence"),
-    "agent": (_USE, "quorumcache.cli.agent", "agent"),
-    "http": (_USE, "quorumcache.cli.http", "http"),
-    "gateway": (_USE, "quorumcache.cli.gateway", "gateway"),
-    "init": (_RUN, "quorumcache.cli.init", "init"),
-    "party": (_RUN, "quorumcache.cli.party", "party"),
-    "keygen": (_RUN, "quorumcache.cli.keygen", "keygen"),
-    "admin": (_RUN, "quorumcache.cli.admin", "admin"),
-    "node": (_RUN, "quorumcache.cli.node", "node"),
-    "supervise": (_RUN, "quorumcache.cli.supervise", "supervise"),
-    "backup": (_RUN, "quorumcache.cli.backup", "backup"),
-    "restore": (_RUN, "quorumcache.cli.backup", "restore"),
-    "import": (_RUN, "quorumcache.cli.transfer", "import_"),
-    "export": (_RUN, "quorumcache.cli.transfer", "export"),
 }
 
 
@@ -85,6 +91,12 @@ class _Commands(TyperGroup):
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         return _command(cmd_name) if cmd_name in SUBCOMMANDS else None
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        # Typer suggests only commands that are imported already.
+        if args[0] not in SUBCOMMANDS and (similar := get_close_matches(args[0][:80].lower(), SUBCOMMANDS)):
+            ctx.fail(f"No such command {args[0]!r}. Did you mean {' or '.join(map(repr, similar))}?")
+        return super().resolve_command(ctx, args)
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         help_screens.print_help(self, ctx, formatter)
@@ -142,6 +154,8 @@ def _program(
 
 def run(arguments: Sequence[str] | None = None) -> int:
     """Run the command in `arguments`, or in those of the process, and return the exit status."""
+    for name in os.environ.keys() & {*VARIABLES.values(), VERIFY_VARIABLE}:
+        os.environ[name] = variable(name)  # Typer reads them from there.
     try:
         app(None if arguments is None else list(arguments), prog_name="quorumcache")
     except SystemExit as end:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from quorumcache.cli import exit_codes
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption, KeyOption, bytes_of, cluster_path, follow_epochs
 from quorumcache.cli.output import console_of, escape, say
 from quorumcache.errors import InvalidProof, Misuse, Unavailable
@@ -45,7 +46,7 @@ def audit(
         Path | None,
         typer.Option(help="A file that keeps the nodes' signed answers. The next audit checks new ones against them."),
     ] = None,
-    timeout: Annotated[float, typer.Option(min=0.1, max=600, help="Seconds to wait for each answer.")] = 5.0,
+    timeout: Annotated[float, duration_option(min=0.1, max=600, help="Seconds to wait for each answer.")] = 5.0,
 ) -> None:
     """Ask all nodes for proofs of misbehaviour, and verify them.
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
 import typer
 
 from quorumcache.cli import options
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.formatting import bytes_text, time_text
 from quorumcache.cli.options import ClusterOption, DataKeysOption, KeyOption, TimeoutOption, names_in
 from quorumcache.cli.output import say
@@ -44,7 +45,7 @@ def backup(
     key: KeyOption = None,
     timeout: TimeoutOption = 10.0,
     wait: Annotated[
-        float, typer.Option(min=1, max=86400, help="Seconds to search for a moment between transactions.")
+        float, duration_option(min=1, max=86400, help="Seconds to search for a moment between transactions.")
     ] = 120.0,
 ) -> None:
     """Copy the keys of a running cluster, with their certificates, into a new file.

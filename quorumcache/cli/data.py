@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from quorumcache.cli import exit_codes
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import (
     ClusterOption,
     DataKeysOption,
@@ -39,7 +40,7 @@ _WAITING_WORDS = "Waiting for enough nodes to answer ..."
 
 KeyArgument = Annotated[str, typer.Argument(metavar="KEY", help="The key, 1 to 1024 bytes.", show_default=False)]
 FieldTtlOption = Annotated[
-    float | None, typer.Option(help="The seconds after which these members or this name expire.", show_default=False)
+    float | None, duration_option(help="The seconds after which these members or this name expire.", show_default=False)
 ]
 FieldOption = Annotated[
     str | None, typer.Option(metavar="NAME", help="Only this name of a map, or member of a set.", show_default=False)
@@ -98,7 +99,7 @@ def set_(
     key_file: KeyOption = None,
     namespace: NamespaceOption = None,
     ttl: Annotated[
-        float | None, typer.Option(help="The time to live in seconds. Default: no limit.", show_default=False)
+        float | None, duration_option(help="The time to live in seconds. Default: no limit.", show_default=False)
     ] = None,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,
@@ -134,7 +135,7 @@ def add(
     key_file: KeyOption = None,
     namespace: NamespaceOption = None,
     ttl: Annotated[
-        float | None, typer.Option(help="The time to live in seconds, if this creates the key.", show_default=False)
+        float | None, duration_option(help="The time to live in seconds, if this creates the key.", show_default=False)
     ] = None,
     timeout: TimeoutOption = 5.0,
     field_ttl: FieldTtlOption = None,

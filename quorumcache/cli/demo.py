@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import typer
 
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.event_loops import run_loop
 from quorumcache.cli.output import console_of
 
 
 def demo(
-    seconds: float = typer.Option(15.0, min=3.0, max=3600.0, help="How many seconds the clients work."),
+    seconds: Annotated[float, duration_option(min=3.0, max=3600.0, help="How many seconds the clients work.")] = 15.0,
     seed: int = typer.Option(1, help="The random seed for keys and times to live."),
 ) -> None:
     """Show a cluster in which one of four nodes lies, while clients read and write. Exit status 1 if any check fails.

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias
 
 import typer
 
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.logs import LogFormatOption, SlowOption, announce, service_log
 from quorumcache.cli.options import (
     ClusterOption,
@@ -28,6 +29,7 @@ from quorumcache.cli.options import (
     read_data,
     read_key,
 )
+from quorumcache.cli.output import say
 from quorumcache.telemetry.timings import SLOW_MS_DEFAULT
 
 if TYPE_CHECKING:
@@ -110,7 +112,7 @@ def gateway(
     ] = None,
     connections_max: Annotated[int, typer.Option(min=1, max=65_536, help="The limit of open connections.")] = 10_000,
     idle: Annotated[
-        float, typer.Option(min=0, help="Close a connection after this many idle seconds; 0 for never.")
+        float, duration_option(min=0, help="Close a connection after this many idle seconds; 0 for never.")
     ] = 0.0,
     maxmemory_policy: Annotated[
         str,
@@ -123,9 +125,7 @@ def gateway(
     no_scripts: Annotated[bool, typer.Option("--no-scripts", help="Refuse Lua scripts: EVAL and SCRIPT.")] = False,
     script_timeout: Annotated[
         float,
-        typer.Option(
-            metavar="SECONDS", help="End a Lua script after this much CPU time. All clients wait for a script."
-        ),
+        duration_option(help="End a Lua script after this much CPU time. All clients wait for a script."),
     ] = 2.0,
     strict: Annotated[
         bool, typer.Option("--strict", help="Answer with an error instead of a miss that too few nodes confirm.")
@@ -214,12 +214,16 @@ def read_password(file: Path | None, variable: str) -> str | None:
     """
     from quorumcache.errors import KeyFileError
     from quorumcache.files.secret_file import read_secret
+    from quorumcache.files.variables import unquoted
 
     if file is None:
-        return os.environ[variable].rstrip("\r\n") if os.environ.get(variable) else None
-    password, problem = read_secret(file, partial(_first_line, file))
-    if password is None:
-        raise KeyFileError(f"--password-file: {problem}")
+        password = os.environ[variable].rstrip("\r\n") if os.environ.get(variable) else None
+    else:
+        password, problem = read_secret(file, partial(_first_line, file))
+        if password is None:
+            raise KeyFileError(f"--password-file: {problem}")
+    if password and unquoted(password) != password.strip():
+        say(f"Warning: the password in {file or variable} is in quotes, which count as a part of it.", err=True)
     return password
 
 

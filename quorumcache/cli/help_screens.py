@@ -57,6 +57,9 @@ def print_help(command: Any, context: Any, _formatter: Any) -> None:
         for group, name, meaning in rows:
             if group == heading:
                 show(meaning, f"  {name}", indent)
+    if any(each.metavar == "DURATION" for each in command.params):
+        console.print()
+        show("A DURATION is a number in the option's unit, or text like 500ms, 10m or 1h30m.")
     if command.epilog:
         console.print()
         show(command.epilog)

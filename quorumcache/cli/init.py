@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.formatting import node_command
 from quorumcache.cli.options import each_once, names_in
 from quorumcache.cli.output import console_of, escape
@@ -193,9 +194,17 @@ def init(
         str, typer.Option(help="The cluster's name. Default: the name of DIR.", show_default=False)
     ] = "",
     max_skew_ms: Annotated[
-        int, typer.Option(help="The largest difference between the nodes' clocks, in milliseconds.")
+        int,
+        duration_option(
+            unit="milliseconds",
+            is_whole=True,
+            help="The largest difference between the nodes' clocks, in milliseconds.",
+        ),
     ] = 1000,
-    op_time_ms: Annotated[int, typer.Option(help="The time limit of an operation, in milliseconds.")] = 5000,
+    op_time_ms: Annotated[
+        int,
+        duration_option(unit="milliseconds", is_whole=True, help="The time limit of an operation, in milliseconds."),
+    ] = 5000,
     shards: Annotated[
         int | None,
         typer.Option(help="The number of shards. Default: depends on the number of nodes.", show_default=False),

@@ -38,7 +38,7 @@ def ports_for(servers: list[str], file: Path, first: int | None) -> dict[str, in
     for number, name in enumerate(servers):
         if first is not None:
             kept[name] = first + number
-        elif name not in kept or not _is_free(kept[name]):
+        elif name not in kept or not is_free(kept[name]):
             if name in kept:
                 say(f"Port {kept[name]} is taken, so {name} gets another one.", fg="yellow", err=True)
             kept[name] = spare.pop()
@@ -58,7 +58,8 @@ def _read(file: Path) -> dict[str, int]:
     return {name: port for name, port in ports.items() if name.isascii()}
 
 
-def _is_free(port: int) -> bool:
+def is_free(port: int) -> bool:
+    """Return whether a server could listen on `port`."""
     try:
         socket.create_server(("127.0.0.1", port)).close()
     except OSError:

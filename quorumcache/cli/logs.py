@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 import typer
 
 from quorumcache.cli import exit_codes
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.output import say, shown_lines
 from quorumcache.errors import QuorumCacheError
 from quorumcache.telemetry.json_logs import JsonFormatter
@@ -19,7 +20,14 @@ LogFormatOption = Annotated[
     Literal["text", "json"], typer.Option(help="The format of the log on standard error. json is one object a line.")
 ]
 SlowOption = Annotated[
-    int, typer.Option(min=1, max=3_600_000, help="Log operations that take longer than this many milliseconds.")
+    int,
+    duration_option(
+        unit="milliseconds",
+        is_whole=True,
+        min=1,
+        max=3_600_000,
+        help="Log operations that take longer than this many milliseconds.",
+    ),
 ]
 
 

@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Annotated, TypeAlias, TypeVar
 
 import typer
 
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.exit_codes import CannotListen
 from quorumcache.cli.output import say
 from quorumcache.errors import Misuse
+from quorumcache.files.variables import VARIABLES, VERIFY_VARIABLE
 
 if TYPE_CHECKING:
     from quorumcache.core.config import SignedConfiguration
     from quorumcache.files.data_keys import DataKeys
     from quorumcache.wire.keys import SigningKey
 
-CLUSTER_VARIABLE = "QUORUMCACHE_CLUSTER"
-KEY_VARIABLE = "QUORUMCACHE_KEY"
-DATA_KEYS_VARIABLE = "QUORUMCACHE_DATA_KEYS"
+CLUSTER_VARIABLE, KEY_VARIABLE, DATA_KEYS_VARIABLE = VARIABLES["cluster"], VARIABLES["key"], VARIABLES["data_keys"]
 
 ClusterOption: TypeAlias = Annotated[
     Path | None,
@@ -61,12 +61,12 @@ VerifyOption: TypeAlias = Annotated[
     bool,
     typer.Option(
         "--verify",
-        envvar="QUORUMCACHE_VERIFY",
+        envvar=VERIFY_VARIABLE,
         help="Check the writer's signature of each value, so that not even all nodes together can forge one.",
     ),
 ]
 TimeoutOption: TypeAlias = Annotated[
-    float, typer.Option(min=0.1, max=3600, help="Seconds to wait for enough nodes to connect.")
+    float, duration_option(min=0.1, max=3600, help="Seconds to wait for enough nodes to connect.")
 ]
 
 

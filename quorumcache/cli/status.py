@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias
 import typer
 
 from quorumcache.cli import exit_codes
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.formatting import bytes_text, count_text
 from quorumcache.cli.options import ClusterOption, cluster_path, note_epochs, read_key
 from quorumcache.cli.output import console_of, escape, say, shown
@@ -38,7 +39,7 @@ TrustWriterOption: TypeAlias = Annotated[
 ]
 NodeTimeoutOption: TypeAlias = Annotated[
     float,
-    typer.Option(
+    duration_option(
         min=0.1, max=600, help="Seconds to wait for each node. A late node is asked again, with three times as long."
     ),
 ]

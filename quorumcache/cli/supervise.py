@@ -14,6 +14,7 @@ import typer
 from quorumcache.cli import exit_codes
 from quorumcache.cli.admin.plan import current, show_spares
 from quorumcache.cli.admin.spares import PlanOption, plan_path
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.event_loops import end_of_service, run_loop
 from quorumcache.cli.evidence import convictions_in
 from quorumcache.cli.logs import LogFormatOption, service_log
@@ -38,7 +39,9 @@ def supervise(
     evidence: Annotated[
         Path | None, typer.Option(help="A directory from quorumcache audit --out. Its convictions count too.")
     ] = None,
-    interval: Annotated[float, typer.Option(min=0.1, max=3600, help="Seconds between two checks of the nodes.")] = 5.0,
+    interval: Annotated[
+        float, duration_option(min=0.1, max=3600, help="Seconds between two checks of the nodes.")
+    ] = 5.0,
     log_format: LogFormatOption = "text",
 ) -> None:
     """Replace dead or convicted nodes by spares, one at a time, until Ctrl-C or SIGTERM.

@@ -193,10 +193,11 @@ def _origin(
 
     from quorumcache.cli.certificates import load_certificate
     from quorumcache.cli.gateway import read_password
+    from quorumcache.files.variables import variable
     from quorumcache.ops.transfer.address import parse_url
 
     is_typed = not source.startswith("env:")
-    if not is_typed and not (source := os.environ.get(source[4:], "")):
+    if not is_typed and not (source := variable(source[4:])):
         raise Misuse("the environment variable of the source is not set")
     if "://" not in source:
         return Path(source)

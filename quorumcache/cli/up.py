@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from quorumcache.cli.exit_codes import CannotListen
 from quorumcache.cli.output import console_of, escape, say
 
 if TYPE_CHECKING:
@@ -216,7 +217,7 @@ async def _up(
 
     from quorumcache.cli.child_processes import Children
     from quorumcache.cli.event_loops import end_of_service
-    from quorumcache.cli.kept_ports import claim_directory, ports_for
+    from quorumcache.cli.kept_ports import claim_directory, is_free, ports_for
     from quorumcache.core.config import warnings_of
     from quorumcache.errors import Misuse
     from quorumcache.files.founding import cluster_file_of
@@ -236,6 +237,7 @@ async def _up(
     troubled = asyncio.create_task(children.troubled.wait(), name="a child fails")
     writable = asyncio.create_task(_write_once(signed, writer, "gateway" in servers), name="first write")
     tasks = [told, troubled, writable]
+    failed: dict[str, str] = {}
     try:
         say(f"Starting {len(nodes)} node{'s' * (len(nodes) > 1)} ...", dim=True, err=True)
         for node in nodes:
@@ -253,14 +255,17 @@ async def _up(
             socket = await _start_agent(directory, cluster, writer, children) if "agent" in servers else None
             servers = [name for name in servers if name in _ADDRESSES]
             ports = ports_for(servers, directory / "ports.json", None if base_port is None else base_port + len(nodes))
-            for name in servers:
-                arguments = ["--cluster", str(cluster), "--key", str(writer), "--port", str(ports[name])]
-                await children.start(name, [name, *arguments])
-            for port in ports.values():
-                await _listening(port, children)
-            if socket is not None:
-                await _listening(socket, children)
-            _explain(directory, cluster, writer, signed, ports, socket)
+            for name, port in ports.items():
+                if is_free(port):
+                    arguments = ["--cluster", str(cluster), "--key", str(writer), "--port", str(port)]
+                    await children.start(name, [name, *arguments])
+                else:  # Another program would answer in its place.
+                    failed[name] = f"port {port} is taken. Choose another --base-port"
+            places: dict[str, int | Path] = {**ports, **({"agent": socket} if socket else {})}
+            for name, place_of_server in places.items():
+                if name not in failed and not await _listens(name, place_of_server, children):
+                    failed[name] = f"see {name}.log"
+            _explain(directory, cluster, writer, signed, places, failed)
             await told
         say("Stopping.", err=True)
     finally:
@@ -269,6 +274,8 @@ async def _up(
         await asyncio.gather(*tasks, return_exceptions=True)
         with claim:
             await children.stop()
+    if failed:
+        raise CannotListen(f"the cluster ran without these servers, which did not start: {', '.join(failed)}")
 
 
 async def _start_agent(directory: Path, cluster: Path, writer: Path, children: Children) -> Path | None:
@@ -339,13 +346,13 @@ async def _wait_for_compare_and_set(client: Client) -> None:
             return
 
 
-async def _listening(place: int | Path, children: Children) -> None:
-    """Wait until a process listens on the port or socket, or until a child process has failed too often."""
+async def _listens(name: str, place: int | Path, children: Children) -> bool:
+    """Wait until the child `name` listens on the port or socket. Return False if it fails too often, or is too late."""
     import asyncio
 
     for _ in range(round(START_S_MAX / 0.05)):
-        if children.troubled.is_set():
-            return
+        if name in children.given_up:
+            break
         try:
             if isinstance(place, Path):
                 _, writer = await asyncio.open_unix_connection(place)
@@ -355,7 +362,8 @@ async def _listening(place: int | Path, children: Children) -> None:
             await asyncio.sleep(0.05)
         else:
             writer.close()
-            return
+            return True
+    return False
 
 
 def _explain(
@@ -363,8 +371,8 @@ def _explain(
     cluster: Path,
     writer: Path,
     signed: SignedConfiguration,
-    ports: dict[str, int],
-    socket: Path | None,
+    places: dict[str, int | Path],
+    failed: dict[str, str],
 ) -> None:
     from quorumcache.cli.options import CLUSTER_VARIABLE, KEY_VARIABLE
 
@@ -390,11 +398,10 @@ def _explain(
     nodes = " ".join(node.address for node in configuration.nodes)
     for row, line in enumerate(textwrap.wrap(nodes, 66, break_long_words=False, break_on_hyphens=False)):
         console.print(f"  {'' if row else 'Nodes':<11}{line}", markup=False)
-    for name, port in ports.items():
-        title, address = _ADDRESSES[name]
-        console.print(f"  {title:<11}{address.format(port=port, namespace=configuration.namespaces[0].name)}")
-    if socket is not None:
-        console.print(f"  {'Agent':<11}{socket}", markup=False)
+    for name, place in places.items():
+        title, address = _ADDRESSES.get(name, ("Agent", "{port}"))
+        text = address.format(port=place, namespace=configuration.namespaces[0].name)
+        console.print(f"  {title:<11}{f'did not start: {failed[name]}' if name in failed else text}", markup=False)
     console.print("\nNext, in another terminal:")
     console.print(f"  source {shlex.quote(str(environment))}", markup=False)
     console.print("  quorumcache set hello world && quorumcache get hello")

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import (
     ClusterOption,
     DataKeysOption,
@@ -47,7 +48,7 @@ def watch(
     ] = None,
     json_: Annotated[bool, typer.Option("--json", help="Print each change as a line of JSON.")] = False,
     interval: Annotated[
-        float, typer.Option(min=0.001, max=3600, help="The least time between two requests to a node, in seconds.")
+        float, duration_option(min=0.001, max=3600, help="The least time between two requests to a node, in seconds.")
     ] = 0.1,
     data_keys: DataKeysOption = None,
     timeout: TimeoutOption = 5.0,

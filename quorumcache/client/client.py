@@ -21,6 +21,7 @@ from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import Merge, SiblingsHandle
 from quorumcache.client.collections.watches import watch_of
+from quorumcache.client.connecting import check_agent_options
 from quorumcache.client.environment import connect
 from quorumcache.client.large_values.values import LargeValues
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator, ResultSource
@@ -155,6 +156,7 @@ class Client(Generic[V]):
           `QUORUMCACHE_CLUSTER` from the environment, and then also the other variables that the commands read.
         - `key`: a writer's key file, or the key. Without a key, the client only reads.
         - `agent`: the socket of `quorumcache agent`, in place of `cluster` and `key`. The agent may start later.
+          If no cluster is named here or in the environment, the default is `QUORUMCACHE_AGENT`.
         - `namespace`: where the keys are. The default is the cluster's first namespace.
         - `serializer`: "bytes", "str", "json", "msgpack", "pickle", an object with `dumps` and `loads`, or the type of
           the values, such as a dataclass.
@@ -174,8 +176,8 @@ class Client(Generic[V]):
         try:
             name, wait = ("timeout", timeout) if connect_timeout is None else ("connect_timeout", connect_timeout)
             limits = seconds_of(wait, name), integer_of(outage_loaders_max, "outage_loaders_max", 1)
-            if agent is not None and (compress or any(each is not None for each in (cluster, key, data_keys))):
-                raise Misuse("with an agent, leave out cluster, key, data_keys and compress: they are its options")
+            if agent is not None:
+                check_agent_options(has_others=compress or any(each is not None for each in (cluster, key, data_keys)))
             connection = connect(cluster, agent, key, data_keys, limits, compress, verify)
         finally:
             del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import time
@@ -17,28 +18,48 @@ from quorumcache.driver.worker.keyring import AgentKeyring
 from quorumcache.driver.worker.view import AgentView
 from quorumcache.errors import ConfigurationError, KeyFileError, Misuse
 from quorumcache.files.founding import cluster_file_of, read_cluster_file, writer_key_paths
+from quorumcache.files.variables import VARIABLES as VARIABLES
+from quorumcache.files.variables import VERIFY_VARIABLE, variable
 from quorumcache.wire.keys import SigningKey, verify
 
-#: The environment variables for options that are not set. The command line reads the same ones.
-VARIABLES: Final = {"cluster": "QUORUMCACHE_CLUSTER", "key": "QUORUMCACHE_KEY", "data_keys": "QUORUMCACHE_DATA_KEYS"}
 _ADDRESS: Final = re.compile(r"\w+://.*|[^/\\]*:\d+(/\d*)?|localhost|\d+(\.\d+){3}")
 _OFF: Final = ("", "0", "false", "f", "no", "n", "off")
+_log: Final = logging.getLogger("quorumcache.client")
 
 
 def options_in_environment() -> dict[str, Any]:
-    """Return the client's options that the environment sets."""
-    given = {option: os.environ[name] for option, name in VARIABLES.items() if os.environ.get(name)}
-    return {**given, "verify": os.environ.get("QUORUMCACHE_VERIFY", "").lower() not in _OFF}
+    """Return the client's options that the environment sets. An agent counts only if no cluster is named."""
+    given = {option: text for option, name in VARIABLES.items() if (text := variable(name))}
+    if "cluster" in given:
+        given.pop("agent", None)
+    return {**given, "verify": variable(VERIFY_VARIABLE).lower() not in _OFF}
+
+
+def check_agent_options(*, has_others: bool) -> None:
+    """Raise Misuse if a client of an agent `has_others` of the options that belong to the agent."""
+    if has_others:
+        raise Misuse(
+            f"with an agent (from agent= or {VARIABLES['agent']}), leave out cluster, key, data_keys and compress: "
+            "they are its options"
+        )
+
+
+def note_unused_agent() -> None:
+    """Warn if the environment names both a cluster and an agent."""
+    if variable(VARIABLES["cluster"]) and variable(VARIABLES["agent"]):
+        _log.warning("%(agent)s is ignored, because %(cluster)s is set too. To use the agent, unset that", VARIABLES)
 
 
 def from_environment(key: Any, data_keys: Any, verifies: bool) -> tuple[str, Any, Any, bool]:
     """Return the cluster of the environment, and the arguments with its values as their defaults. Raises Misuse."""
-    if not os.environ.get(VARIABLES["cluster"]):
+    if not variable(VARIABLES["cluster"]):
         del key, data_keys  # Keep them out of the traceback.
         raise Misuse(
             f"which cluster? Give the client its directory, or an agent's socket as agent=, or set "
-            f"{VARIABLES['cluster']}. After `quorumcache up -d mycluster`: source mycluster/env.sh"
+            f"{VARIABLES['cluster']} or {VARIABLES['agent']}. After `quorumcache up -d mycluster`: "
+            "source mycluster/env.sh"
         )
+    note_unused_agent()
     given = options_in_environment()
     if "key" not in given and len(found := writer_key_paths(Path(given["cluster"]))) == 1:
         given["key"] = found[0]
@@ -58,6 +79,10 @@ def connection_for(
     if agent is not None:
         return to_agent(agent, limits, verifies=verifies)
     try:
+        if cluster is None and "agent" in options_in_environment():
+            check_agent_options(has_others=compress or key is not None or data_keys is not None)
+            verifies = verifies or options_in_environment()["verify"]
+            return to_agent(variable(VARIABLES["agent"]), limits, verifies=verifies)
         if cluster is None:
             cluster, key, data_keys, verifies = from_environment(key, data_keys, verifies)
         signed, file = load_cluster(cluster)

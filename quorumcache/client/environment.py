@@ -18,6 +18,7 @@ from quorumcache.client.connecting import VARIABLES, connection_for
 from quorumcache.client.sandbox import SANDBOXES, current_sandbox, without_cluster
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.errors import QuorumCacheError
+from quorumcache.files.variables import variable
 
 #: A test sets this for its subprocesses. It has the shell's paths of clusters and agents, one on each line.
 HIDDEN_VARIABLE: Final = "QUORUMCACHE_HIDDEN_BY_TEST"
@@ -40,7 +41,13 @@ def is_in_environment(place: object) -> bool:
     if type(place) is not str or not place:
         return place is None
     hidden = os.environ.get(HIDDEN_VARIABLE, "").splitlines()
-    return place in os.environ.values() or place in hidden or _TESTS_PATH.search(place) is not None
+    known = (*os.environ.values(), *map(variable, VARIABLES.values()), *hidden)
+    return place in known or _TESTS_PATH.search(place) is not None
+
+
+def names_cluster() -> bool:
+    """Return whether the environment names a cluster or an agent."""
+    return bool(variable(VARIABLES["cluster"]) or variable(VARIABLES["agent"]))
 
 
 def is_redirected(place: object) -> bool:
@@ -57,7 +64,7 @@ def connect(
     del key, data_keys  # Keep them out of the traceback.
     if not is_in_environment(place := cluster if agent is None else agent):
         return outside()
-    is_early = place is None and early_clients.allowed_by and not os.environ.get(VARIABLES["cluster"])
+    is_early = place is None and early_clients.allowed_by and not names_cluster()
     if is_early and early_clients.allowed_by == "sim.check" and current_sandbox() is None:
         _log.warning("%s is not set, so this client works only under sim.check", VARIABLES["cluster"])
     connection = again() if is_early or is_redirected(place) else outside()

@@ -22,7 +22,7 @@ from nacl.bindings import (
 from nacl.exceptions import CryptoError
 
 from quorumcache.errors import CannotOpen, KeyFileError
-from quorumcache.files.secret_file import create_secret_file, lines_of, read_secret
+from quorumcache.files.secret_file import create_secret_file, lines_of, read_secret, remedy_for
 from quorumcache.files.text_file import NotText
 
 KEY_BYTES: Final = 32
@@ -191,4 +191,5 @@ def _data_keys_from(path: Path, content: bytes) -> DataKeys:
 
 
 def _unusable(path: Path, problem: str) -> KeyFileError:
-    return KeyFileError(f"{path}: is not a usable file of data keys: {problem}. Restore a copy, or make new ones.")
+    remedy = remedy_for(path, "Restore a copy, or make new ones.")
+    return KeyFileError(f"{path}: is not a usable file of data keys: {problem}. {remedy}")

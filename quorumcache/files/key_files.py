@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from quorumcache.errors import KeyFileError
-from quorumcache.files.secret_file import SECRET_BYTES_MAX, create_secret_file, lines_of, read_secret
+from quorumcache.files.secret_file import SECRET_BYTES_MAX, create_secret_file, lines_of, read_secret, remedy_for
 from quorumcache.files.text_file import NotText
 from quorumcache.wire.keys import SigningKey
 
@@ -84,4 +84,5 @@ def _fields(path: Path, content: bytes) -> dict[str, str]:
 
 
 def _corrupt(path: Path, problem: str) -> KeyFileError:
-    return KeyFileError(f"{path}: is not a usable key file: {problem}. Restore a copy, or make a new key.")
+    remedy = remedy_for(path, "Restore a copy, or make a new key.")
+    return KeyFileError(f"{path}: is not a usable key file: {problem}. {remedy}")

@@ -20,6 +20,7 @@ from typing import Final, TypeVar
 from quorumcache.errors import KeyFileError
 from quorumcache.files.disk import sync, sync_directory
 from quorumcache.files.text_file import decode_text
+from quorumcache.files.variables import unquoted
 
 T = TypeVar("T")
 
@@ -71,12 +72,18 @@ def create_secret_file(path: Path, text: str) -> None:
 def lines_of(content: bytes) -> list[str]:
     """Return the lines of a key file that hold something, without surrounding spaces. Raises NotText.
 
-    A variable set in an `.env` file is a single line, with `\\n` in place of each line end.
+    A variable set in an `.env` file is a single line, with `\\n` in place of each line end. It may be in quotes.
     """
-    text = decode_text(content).strip()
+    text = unquoted(decode_text(content))
     if "\n" not in text:
-        text = text.replace("\\n", "\n")
+        text = text.replace("\\r", "").replace("\\n", "\n")
     return [line.strip() for line in text.split("\n") if line.strip()]
+
+
+def remedy_for(path: Path, for_file: str) -> str:
+    """Return what to do about a damaged secret. If it came from a variable, its file is probably sound."""
+    in_variable = "Put the whole file into the variable, on one line with \\n for each line end, and without quotes."
+    return in_variable if str(path).startswith("env:") else for_file
 
 
 def read_secret(

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorumcache.client import SyncClient
-from quorumcache.client.connecting import VARIABLES, load_cluster, options_in_environment
+from quorumcache.client.connecting import VARIABLES, load_cluster, note_unused_agent, options_in_environment
 from quorumcache.client.environment import is_redirected
 from quorumcache.errors import ConfigurationError, Misuse
 from quorumcache.files.founding import writer_key_paths
@@ -65,8 +65,12 @@ def close_all() -> None:
 
 def _open(options: Mapping[str, Any]) -> Entries:
     given = options_in_environment()
-    if options.get("agent") is not None:
-        given = {"verify": given["verify"]}  # The agent has the others.
+    if options.get("cluster") is not None:
+        given.pop("agent", None)
+    if (agent := options.get("agent") or given.get("agent")) is not None:
+        given = {"agent": agent, "verify": given["verify"]}  # The agent has the others.
+    elif options.get("cluster") is None and not is_redirected(None):
+        note_unused_agent()
     given |= {option: value for option, value in options.items() if value is not None}
     cluster, lock, attempts = (given.pop(option, None) for option in ("cluster", "lock", "attempts"))
     if isinstance(cluster, (list, tuple)):
@@ -74,7 +78,7 @@ def _open(options: Mapping[str, Any]) -> Entries:
     if not cluster and "agent" not in given:
         raise Misuse(
             "which cluster? Name its directory or file in the cache's settings (LOCATION in Django, the option "
-            f"cluster in Flask), or in {VARIABLES['cluster']}"
+            f"cluster in Flask), or in {VARIABLES['cluster']}. Or name an agent in {VARIABLES['agent']}"
         )
     if "agent" not in given and not is_redirected(cluster):
         if isinstance(cluster, (str, os.PathLike)):

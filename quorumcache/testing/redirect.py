@@ -20,7 +20,7 @@ from typing import Any, Final, Self
 from weakref import WeakKeyDictionary
 
 from quorumcache.client.connecting import VARIABLES
-from quorumcache.client.environment import FOLLOWERS, HIDDEN_VARIABLE
+from quorumcache.client.environment import FOLLOWERS, HIDDEN_VARIABLE, names_cluster
 from quorumcache.client.outbox.couriers import Couriers
 from quorumcache.client.sandbox import DATA_KEYS, KEY_FILE, SANDBOXES, Sandbox
 from quorumcache.core.config import SignedConfiguration, to_toml
@@ -29,6 +29,7 @@ from quorumcache.early_clients import NO_CLUSTER, TEST_VARIABLE
 from quorumcache.files.data_keys import write_data_keys
 from quorumcache.files.founding import CLUSTER_FILE, KEYS_DIRECTORY
 from quorumcache.files.key_files import write_key_file
+from quorumcache.files.variables import variable
 from quorumcache.wire.keys import SigningKey
 
 #: How long the end of a test waits for a client in the event loop of another thread.
@@ -53,7 +54,7 @@ class Redirect:
         self._variables: dict[str, str] = {}
         self._undo = ExitStack()
         #: Whether clients can reach a cluster outside the test.
-        self.hides_any = bool(os.environ.get(VARIABLES["cluster"])) or any(not each.problem for each in list(FOLLOWERS))
+        self.hides_any = names_cluster() or any(not each.problem for each in list(FOLLOWERS))
 
     def pause_outboxes(self) -> None:
         """Stop the deliveries to the previous cluster, whose changes must not go to this one."""
@@ -96,13 +97,15 @@ class Redirect:
     def set_variables(self) -> None:
         """Give subprocesses this cluster, in place of those that the environment names at the moment."""
         places = {*os.environ.get(HIDDEN_VARIABLE, "").splitlines(), *os.environ.values()}
+        hidden = {*filter(_leads_to_a_cluster, places), variable(VARIABLES["cluster"]), variable(VARIABLES["agent"])}
         wanted: dict[str, str | None] = {
             VARIABLES["cluster"]: NO_CLUSTER,
             TEST_VARIABLE: str(self.sandbox.directory),
-            HIDDEN_VARIABLE: "\n".join(sorted(filter(_leads_to_a_cluster, places))),
+            HIDDEN_VARIABLE: "\n".join(sorted(hidden - {""})),
         }
         if self._variables:
             wanted |= {name: self._variables.get(option) for option, name in VARIABLES.items()}
+        wanted[VARIABLES["agent"]] = NO_CLUSTER if VARIABLES["agent"] in os.environ else None
         for name, text in wanted.items():
             self._undo.callback(_set_variable, name, os.environ.get(name))
             _set_variable(name, text)

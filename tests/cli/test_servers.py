@@ -20,11 +20,13 @@ from pathlib import Path
 import pytest
 
 from quorumcache import QuorumCacheError, SyncClient
+from quorumcache.cli.kept_ports import is_free
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.files.founding import found_cluster
 from quorumcache.net.accepting import KEEPALIVE_IDLE_S
 from quorumcache.net.http_server import free_ports
 from quorumcache.ops.health import judge
+from quorumcache.ops.readiness import blockers
 from quorumcache.ops.survey import survey
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -216,6 +218,44 @@ def test_a_server_does_its_duties(site: Site, kind: str) -> None:
     answers_begun_work_when_it_stops(server)
     assert re.search("has stopped|n0 stops", server.log)
     assert "Traceback" not in server.log
+
+
+def test_a_node_whose_disk_is_slow_says_so_and_is_not_ready(site: Site) -> None:
+    slowed = "lambda file, sync=sqlite.sync: (time.sleep(0.3 * os.path.exists('slow')), sync(file))"
+    node = Server(
+        site,
+        "node",
+        f"from quorumcache.storage import sqlite, stalls; stalls.SLOW_SYNC_S = 0.25; sqlite.sync = {slowed}",
+    )
+    cache, configuration = site.client(), site.founded.configuration
+
+    def write_until(condition: Callable[[], object]) -> None:
+        until(lambda: cache.set("key", b"value") or condition())
+
+    (site.path / "slow").touch()
+    write_until(lambda: "the disk of n0 is slow" in node.log)
+    assert "its disk is slow" in request(node.port, "GET", "/readyz")[1]
+    reports = asyncio.run(survey(configuration, timeout_s=30))
+    health = judge(configuration, reports)
+    assert [each.kind for each in (*health.problems, *health.notes)] == ["slow_disk"]
+    assert "its disk is slow" in blockers(configuration, reports)["n0"]
+    (site.path / "slow").unlink()
+    write_until(lambda: "no longer counts as slow" in node.log and request(node.port, "GET", "/readyz")[0] == 200)
+
+
+def test_up_does_not_announce_a_server_whose_port_is_taken(tmp_path: Path) -> None:
+    port = next(port for port in free_ports(20) if is_free(port + 1))
+    words = ["up", "--f", "0", "--no-http", "--no-redis", "--no-agent", "--base-port", str(port)]
+    with socket.create_server(("127.0.0.1", port + 1)), (log := tmp_path / "log").open("w") as output:
+        up = subprocess.Popen([sys.executable, "-m", "quorumcache.cli", *words], stdout=output, stderr=output)
+        try:
+            until(lambda: "Logs are in" in log.read_text() or up.poll() is not None)
+        finally:
+            up.terminate()
+            up.wait(60)
+    assert f"Dashboard  did not start: port {port + 1} is taken" in log.read_text()
+    assert "http://" not in log.read_text()
+    assert up.returncode == 3
 
 
 def test_a_node_whose_disk_hangs_says_so_everywhere_and_still_stops_in_time(site: Site) -> None:

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from quorumcache import Client, PrometheusCollector, ReadThrough, SyncClient
 from quorumcache.core.config import NamespaceInfo
@@ -60,6 +61,14 @@ async def test_an_agent_has_the_sums_of_its_workers(cluster: LocalCluster) -> No
     assert (lookups(blocking), lookups(worker)) == ((60, 60), (0, 2))
     await until(lambda: lookups(agent.client) == (60, 62))
     assert by_namespace(agent.client, "hits") == {"default": 60, "exact": 0}
+
+
+async def test_a_worker_sends_no_counts_to_an_agent_that_does_not_know_them(cluster: LocalCluster) -> None:
+    view = (await (await LocalAgent(cluster).start()).worker())._engine.knowledge
+    for takes_counts in (True, False):
+        view.calls.add("default", 1, 1)
+        view.state = structs.replace(view.state, takes_counts=takes_counts)
+        assert bool(view.counts_frame(is_last=True)) == takes_counts
 
 
 @pytest.mark.parametrize("staleness", [0, 60])

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from quorumcache.cli.admin.plan import check_not_edited
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.exit_codes import EXIT_UNAVAILABLE, Unfinished
 from quorumcache.cli.options import ClusterOption, cluster_path
 from quorumcache.cli.output import clear_line, console_of, escape, say
@@ -37,7 +38,9 @@ def apply(
         Path | None, typer.Argument(help="The signed draft. Default: next.toml beside cluster.toml.")
     ] = None,
     cluster: ClusterOption = None,
-    timeout: Annotated[float, typer.Option(min=1, max=3600, help="Seconds that the nodes have for the change.")] = 30.0,
+    timeout: Annotated[
+        float, duration_option(min=1, max=3600, help="Seconds that the nodes have for the change.")
+    ] = 30.0,
     wait: Annotated[
         bool,
         typer.Option(
@@ -45,7 +48,7 @@ def apply(
             help="Wait for recovering nodes after the change. If the draft changes nodes, wait before it too.",
         ),
     ] = True,
-    refill_timeout: Annotated[float, typer.Option(min=1, max=86400, help="Seconds to wait for recovery.")] = 600.0,
+    refill_timeout: Annotated[float, duration_option(min=1, max=86400, help="Seconds to wait for recovery.")] = 600.0,
     accept_outage: Annotated[
         bool, typer.Option("--accept-outage", help="Raise f, although calls fail until the new members have the data.")
     ] = False,

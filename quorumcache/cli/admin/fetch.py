@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from typing import Annotated
 
-import typer
-
 from quorumcache.cli.admin.plan import current
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption
 from quorumcache.cli.output import say
 
@@ -17,7 +16,7 @@ from quorumcache.cli.output import say
 def fetch(
     cluster: ClusterOption = None,
     timeout: Annotated[
-        float, typer.Option(min=0.1, max=3600, help="Seconds to wait for nodes that know a later epoch.")
+        float, duration_option(min=0.1, max=3600, help="Seconds to wait for nodes that know a later epoch.")
     ] = 5.0,
 ) -> None:
     """Update cluster.toml to the present epoch of the nodes, after a change from another machine.

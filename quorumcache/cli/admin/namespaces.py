@@ -8,13 +8,14 @@ import typer
 
 from quorumcache.cli.admin.drafts import ApplyOption, OutOption, draft_change, given
 from quorumcache.cli.admin.plan import current
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption
 from quorumcache.core.config.rules import TYPES
 
 NamespaceArgument: TypeAlias = Annotated[str, typer.Argument(metavar="NAMESPACE", help="The namespace's name.")]
 ValueBytesOption: TypeAlias = Annotated[int | None, typer.Option(min=0, help="The largest value; 0 for the default.")]
 TtlOption: TypeAlias = Annotated[
-    int | None, typer.Option(min=0, help="The longest time to live, in seconds; 0 for no limit.")
+    int | None, duration_option(is_whole=True, min=0, help="The longest time to live, in seconds; 0 for no limit.")
 ]
 QuotaOption: TypeAlias = Annotated[
     int | None, typer.Option(min=0, help="The limit in each node's memory; 0 for no quota.")

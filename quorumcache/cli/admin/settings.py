@@ -10,6 +10,7 @@ import typer
 
 from quorumcache.cli.admin.drafts import ApplyOption, OutOption, draft_change, given
 from quorumcache.cli.admin.plan import current
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption
 from quorumcache.errors import Misuse
 
@@ -21,7 +22,12 @@ def set_cluster(
     shards: Annotated[int | None, typer.Option(help="The number of shards. All nodes have to stop for this.")] = None,
     admins_needed: Annotated[int | None, typer.Option(help="How many administrators have to sign a change.")] = None,
     grace_ms: Annotated[
-        int | None, typer.Option(help="How long clients wait for more answers after a quorum has answered.")
+        int | None,
+        duration_option(
+            unit="milliseconds",
+            is_whole=True,
+            help="How long clients wait for more answers after a quorum has answered.",
+        ),
     ] = None,
     oldest_epoch: Annotated[
         int | None, typer.Option(help="Drop all entries that were written in epochs below this number.")

@@ -14,6 +14,7 @@ import typer
 from quorumcache.cli.admin.plan import current, show_spares
 from quorumcache.cli.admin.records import SignedOption, record_at
 from quorumcache.cli.admin.withdraw import signed_another
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption, names_in
 from quorumcache.cli.output import say
 from quorumcache.errors import Misuse
@@ -45,7 +46,11 @@ def sign_spares(
     ] = None,
     down_for: Annotated[
         int | None,
-        typer.Option(min=1, help=f"Seconds without an answer until a node is replaced. Default: {_DOWN_S_DEFAULT}."),
+        duration_option(
+            is_whole=True,
+            min=1,
+            help=f"Seconds without an answer until a node is replaced. Default: {_DOWN_S_DEFAULT}.",
+        ),
     ] = None,
     only: Annotated[
         list[str] | None, typer.Option(metavar="NODE,...", help="The nodes that may be replaced. Default: all.")

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from quorumcache.cli import exit_codes
+from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption, follow_epochs
 from quorumcache.cli.output import say
 
@@ -16,13 +17,15 @@ def wait(
     ready: Annotated[
         bool, typer.Option("--ready", help="Wait until any one node may be stopped. This is the default.")
     ] = True,
-    timeout: Annotated[float, typer.Option(min=0.1, max=86_400, help="The longest time to wait, in seconds.")] = 600.0,
+    timeout: Annotated[
+        float, duration_option(min=0.1, max=86_400, help="The longest time to wait, in seconds.")
+    ] = 600.0,
 ) -> None:
     """Wait until the next node may be stopped, to restart nodes one after the other.
 
     A node may be stopped when each group has one more ready node than a quorum. A ready node has recovered, accepts
-    writes and compare-and-set, and has the right time. Its clients have connected again. Exit status 3 if the time is
-    over before that. The command then names the nodes that are not ready.
+    writes and compare-and-set, and has the right time and a fast disk. Its clients have connected again. Exit status 3
+    if the time is over before that. The command then names the nodes that are not ready.
 
     Example: [bold]systemctl restart quorumcache-node@n0 && quorumcache admin wait --ready[/bold]
     """
