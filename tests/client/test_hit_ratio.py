@@ -8,8 +8,11 @@ import pytest
 from msgspec import structs
 
 from quorumcache import Client, PrometheusCollector, ReadThrough, SyncClient
+from quorumcache.cli.status import _print_hit_ratios
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.runtime import statistics
+from quorumcache.driver.runtime.clock import now_us
+from quorumcache.ops.examination import examine
 from quorumcache.testing import LocalCluster
 from tests.support.agents import LocalAgent
 from tests.support.monitoring import until
@@ -110,3 +113,21 @@ def test_a_forked_worker_does_not_report_the_hits_of_its_parent(monkeypatch: pyt
     calls.add("default", 1, 3)
     assert calls.take_increases(1) == []
     assert calls.take_increases(statistics.REPORT_US_MIN) == [{"default": 1}, {"default": 2}, {}]
+
+
+async def test_status_shows_the_ratio_of_each_namespace(
+    cluster: LocalCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cache = await Client.connect(cluster.signed, key=cluster.writers["default"])
+    async with cache:
+        await cache.get_many(["page:1", "page:2", "missing"])
+        await cache.namespace("exact").get("missing")
+        engine = cache._engine
+        engine._reporter._testify(engine._core, engine.links.values(), now_us(), 30)
+        await engine._reporter._posting
+    _print_hit_ratios(await examine(cluster.configuration, timeout_s=30))
+    assert capsys.readouterr().out.splitlines() == [
+        "Hit ratio in the last minute: 50.0 % (2 hits, 2 misses)",
+        "  default: 66.7 % (2 hits, 1 misses)",
+        "  exact: 0.0 % (0 hits, 1 misses)",
+    ]
