@@ -21,6 +21,7 @@ from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import Merge, SiblingsHandle
 from quorumcache.client.collections.watches import watch_of
+from quorumcache.client.connecting import check_agent_options
 from quorumcache.client.environment import connect
 from quorumcache.client.large_values.values import LargeValues
 from quorumcache.client.loaders.cached import CachedFunction, CachedOptions, Decorator, ResultSource
@@ -155,6 +156,7 @@ class Client(Generic[V]):
           `QUORUMCACHE_CLUSTER` from the environment, and then also the other variables that the commands read.
         - `key`: a writer's key file, or the key. Without a key, the client only reads.
         - `agent`: the socket of `quorumcache agent`, in place of `cluster` and `key`. The agent may start later.
+          If no cluster is named here or in the environment, the default is `QUORUMCACHE_AGENT`.
         - `namespace`: where the keys are. The default is the cluster's first namespace.
         - `serializer`: "bytes", "str", "json", "msgpack", "pickle", an object with `dumps` and `loads`, or the type of
           the values, such as a dataclass.
@@ -174,8 +176,8 @@ class Client(Generic[V]):
         try:
             name, wait = ("timeout", timeout) if connect_timeout is None else ("connect_timeout", connect_timeout)
             limits = seconds_of(wait, name), integer_of(outage_loaders_max, "outage_loaders_max", 1)
-            if agent is not None and (compress or any(each is not None for each in (cluster, key, data_keys))):
-                raise Misuse("with an agent, leave out cluster, key, data_keys and compress: they are its options")
+            if agent is not None:
+                check_agent_options(has_others=compress or any(each is not None for each in (cluster, key, data_keys)))
             connection = connect(cluster, agent, key, data_keys, limits, compress, verify)
         finally:
             del key, data_keys  # Keep them out of tracebacks: a caller may give a secret instead of its path.
@@ -370,10 +372,15 @@ class Client(Generic[V]):
 
     @property
     def counts(self) -> dict[str, int]:
-        """The numbers of events so far, such as fast reads, misses, write attempts and rejected lies."""
+        """The numbers of events so far, such as fast reads, write attempts and rejected lies, in all namespaces.
+
+        "hits" and "misses" count the keys whose values the program has asked for, also through scopes, near caches
+        and loaders.
+        """
         connection = self._operations.connection
         loaders = connection.loader_limit.counts | connection.loader_limit.run_counts | connection.unstored.counts
-        return connection.engine.knowledge.counts | connection.counts | loaders
+        engine = connection.engine
+        return engine.statistics.calls.totals | engine.knowledge.counts | connection.counts | loaders
 
     @property
     def namespace_name(self) -> str:
@@ -434,6 +441,7 @@ class Client(Generic[V]):
             outcome = await operations.whole(slot, outcome)
         if type(outcome) is Found:
             value = operations.decode((slot, outcome))
+            operations.count_hits(value is not STALE_VALUE)
             if value is STALE_VALUE:
                 return default
             if not with_proof:
@@ -445,6 +453,7 @@ class Client(Generic[V]):
                 )
             return value, make_proof(outcome.entry, self._signed_under(outcome.entry))
         operations.check_miss(outcome, strict)
+        operations.count_hits(0)
         return default
 
     async def set(self, key: Key, value: V, *, ttl: Duration | None = None) -> None:
@@ -484,8 +493,9 @@ class Client(Generic[V]):
                 found.append((key, (slot, outcome)))
             else:
                 self._operations.check_miss(outcome, strict)
-
-        return values_of(found, self._operations.decode)
+        values = values_of(found, self._operations.decode)
+        self._operations.count_hits(len(values), len(wanted))
+        return values
 
     async def exists(self, key: Key, *, strict: bool | None = None) -> bool:
         """Return whether the key has a value. `strict`: as in `get`."""

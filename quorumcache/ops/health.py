@@ -8,13 +8,15 @@ from __future__ import annotations
 import base64
 import contextlib
 import statistics
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed
 from quorumcache.core.testimony import Board, Case, Testimony, cases_in, has_correct_node, open_testimony
+from quorumcache.driver.runtime.reporter import figure_name
 from quorumcache.ops.durability import Loss, Survival, loss_of, survival_of
 from quorumcache.ops.survey import NodeReport, number_of, record_of, table_of
 from quorumcache.telemetry.node_status import NodeStatus, RecordField, StatusField
@@ -42,6 +44,7 @@ Kind = Literal[
     "sealed",
     "configuration",
     "stalled",
+    "slow_disk",
     "mute",
     "disk",
     "clock",
@@ -78,6 +81,7 @@ REMEDIES: Final[dict[Kind, str]] = {
         "Put it on the node or on your own machine, whichever has the lower epoch."
     ),
     "stalled": "Check its disk or volume, and the kernel's log. The node goes on by itself when the disk answers.",
+    "slow_disk": "Check its disk or volume, its limit of IOPS, and other programs that use it. Stop no other node.",
     "mute": f"Check the firewall between the nodes, then restart the node. If that fails, replace it: {_REPLACE}",
     "disk": "Make room on its disk. Its log says more.",
     "clock": (
@@ -113,6 +117,7 @@ _STATES: Final[dict[Kind, str]] = {
     "sealed": "ended its epoch, waits for others",
     "configuration": "another configuration",
     "stalled": "its disk hangs",
+    "slow_disk": "its disk is slow",
     "mute": "answers no reads",
     "disk": "takes no writes: its disk is full or fails",
     "clock": "wrong clock",
@@ -144,6 +149,18 @@ class Problem:
     def remedy(self) -> str:
         """Return the operator's next step."""
         return REMEDIES[self.kind].format(name=self.node)
+
+
+class Lookups(NamedTuple):
+    """How many of the keys that programs asked for had a value, and how many had none."""
+
+    hits: int
+    misses: int
+
+    @property
+    def percent(self) -> float | None:
+        """Return the hit ratio, or None if nobody asked for a key."""
+        return 100 * self.hits / sum(self) if sum(self) else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,13 +221,34 @@ class Health:
     @property
     def failed_operations_count(self) -> int:
         """Return how many operations of the last minute failed, as clients report it. A writer may lie about that."""
-        recent = (x.counts for x in self.testimonies if x.is_fresh(self.now_us))
-        return sum(counts.get("unavailable", 0) + counts.get("unknown", 0) for counts in recent)
+        return self._reported("unavailable") + self._reported("unknown")
 
     @property
     def refused_calls_count(self) -> int:
         """Return how many calls of the last minute clients refused because of overload, by their own reports."""
-        return sum(x.counts.get("overloaded", 0) for x in self.testimonies if x.is_fresh(self.now_us))
+        return self._reported("overloaded")
+
+    @property
+    def lookups(self) -> Lookups:
+        """Return the hits and misses of the last minute that Python clients, agents and HTTP servers report."""
+        return Lookups(self._reported("client_hits"), self._reported("client_misses"))
+
+    @property
+    def redis_lookups(self) -> Lookups:
+        """Return the hits and misses of the last minute that Redis gateways report."""
+        return Lookups(self._reported("hits"), self._reported("misses"))
+
+    def lookups_by_namespace(self, configuration: Configuration) -> dict[str, Lookups]:
+        """Return the parts of `lookups`, the largest first. Each client reports only its busiest namespaces."""
+        figures = Counter[str]()
+        for testimony in self.testimonies:
+            figures.update(testimony.namespaces if testimony.is_fresh(self.now_us) else {})
+        names = [info.name for info in configuration.namespaces]
+        parts = {name: Lookups(*(figures[figure_name(event, name)] for event in Lookups._fields)) for name in names}
+        return {name: part for name, part in sorted(parts.items(), key=lambda item: -sum(item[1])) if sum(part)}
+
+    def _reported(self, event: str) -> int:
+        return sum(x.counts.get(event, 0) for x in self.testimonies if x.is_fresh(self.now_us))
 
     def gravest(self, node: str) -> Problem | None:
         """Return the gravest problem of the node with this name, or None if it has none."""
@@ -262,8 +300,8 @@ def judge(
     notes += [Problem(name, "slow", f"it needs {1000 * min(x):.0f} ms to answer a read") for name, x in slow.items()]
     notes += [x for x in known if x.kind == "slow" and x.node not in slow]
     notes += [Problem(case.node, "reported", case.summary) for case in cases if not case.is_accused]
-    # Requests also wait for a disk that hangs, and the remedies for load and network would mislead.
-    stalled = {problem.node for problem in found if problem.kind == "stalled"}
+    # Requests also wait for a disk that hangs or is slow, and the remedies for load and network would mislead.
+    stalled = {problem.node for problem in found if problem.kind in ("stalled", "slow_disk")}
     notes = [note for note in notes if note.node not in stalled or note.kind not in ("overloaded", "slow")]
     first: dict[tuple[str, Kind], Problem] = {}
     for problem in sorted(found, key=lambda problem: list(REMEDIES).index(problem.kind)):
@@ -307,6 +345,8 @@ def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[
         yield Problem(name, "disk", "its storage takes no writes")
     if (stalled_s := number_of(status, "storage_stalled_s")) > 0:
         yield Problem(name, "stalled", f"its disk has not answered for {stalled_s:.0f} s")
+    elif (slow_s := number_of(status, "storage_slow_s")) > 0:
+        yield Problem(name, "slow_disk", f"its disk is slow: a sync takes {slow_s:.1f} s")
     if (ahead_s := number_of(status, "clock_ahead_s")) > 0:
         yield Problem(name, "clock", f"its time stands still, because its machine's clock went back by {ahead_s:.0f} s")
     if (ahead_s := number_of(status, "floor_ahead_s")) > 0:
