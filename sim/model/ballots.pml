@@ -24,7 +24,7 @@ byte after[BALLOTS + 1];     /* a header's predecessor */
 byte tombstones;             /* a set of headers */
 byte revoked;                /* the revoked writer's headers, which count as tombstones too */
 bool has_revoked;
-bool forgotten;              /* some node has forgotten an entry or a lock */
+bool forgotten;              /* some node has forgotten an entry or a lock, or has ignored an overdue one */
 
 /* Nodes. `certified` and `locked` are the ballots of the certificates of the entry and the lock. */
 byte certified[3], locked[3], promised[3], floor[3];
@@ -42,11 +42,33 @@ hidden byte chain, writable;  /* the properties */
 #define DESCENDS(g, h) ((g) == (h) || after[g] == (h) || after[after[g]] == (h) || after[after[after[g]]] == (h))
 #define FIRST(g) (after[after[g]] -> after[after[g]] : (after[g] -> after[g] : (g)))
 
+/* Overdue entries and locks. A node may be isolated at any time, which only takes some of these votes away. */
+#define MAY_GO(n) (!certified[n] || HAS(tombstones | revoked, CURRENT(n)))
+#if defined(NO_OVERDUE_LOCK)
+#define OVERDUE(n) false
+#elif defined(NO_WAIT_UNTIL_OVERDUE)
+#define OVERDUE(n) true
+#else
+#define OVERDUE(n) (locked[n] <= expired)
+#endif
+#ifdef NO_GAP_AFTER_OVERDUE_LOCK
+#define FAR_LATER(n, h) true
+#else
+#define FAR_LATER(n, h) ((h) > locked[n])
+#endif
+#ifdef NO_VALUE_KEEPS_OVERDUE_LOCK
+#define IGNORES_LOCK(n, h) (OVERDUE(n) && FAR_LATER(n, h))
+#else
+#define IGNORES_LOCK(n, h) (OVERDUE(n) && FAR_LATER(n, h) && !after[h])
+#endif
+#define IGNORES_ENTRY(n, h) (certified[n] && certified[n] <= expired && MAY_GO(n) && !after[h] && (h) > certified[n] && \
+                             (!after[header[locked[n]]] || IGNORES_LOCK(n, h)))
+
 /* Vote rules 1 to 5. */
 #ifdef NO_PREDECESSOR_CHECK
 #define FOLLOWS(n, h) true
 #else
-#define FOLLOWS(n, h) (after[h] == CURRENT(n))
+#define FOLLOWS(n, h) (after[h] == CURRENT(n) || IGNORES_ENTRY(n, h))
 #endif
 #define ABOVE_FLOOR(n, h) (certified[n] -> (h) > CURRENT(n) : (h) > floor[n] || header[locked[n]] == (h))
 #define IN_TIME(n, b) ((b) <= last && (b) > expired && (b) > floor[n])
@@ -66,7 +88,8 @@ hidden byte chain, writable;  /* the properties */
 #else
 #define UNLOCKED(n, h, proof) (!locked[n] || header[locked[n]] == (h) || (proof) > locked[n])
 #endif
-#define CAN_VOTE(n, b) (ADMITS(n, b) && (b) > promised[n] && UNLOCKED(n, header[b], shown[b]))
+#define CAN_VOTE(n, b) (ADMITS(n, b) && (b) > promised[n] && \
+                        (UNLOCKED(n, header[b], shown[b]) || IGNORES_LOCK(n, header[b])))
 #ifdef NO_PROMISE_AT_LOCK
 #define CAN_GRANT(n, b) (ADMITS(n, b) && LOCKABLE(b) && (b) > locked[n])
 #else
@@ -85,6 +108,7 @@ inline begin(h, d, deletes, proof) {
 }
 
 inline vote(n, b) {
+    forgotten = forgotten || IGNORES_ENTRY(n, header[b]) || !UNLOCKED(n, header[b], shown[b]);
     promised[n] = b;
     votes[b] = WITH(votes[b], n)
 }
@@ -112,7 +136,6 @@ inline store(n, b) {
 #endif
 }
 
-#define MAY_GO(n) (!certified[n] || HAS(tombstones | revoked, CURRENT(n)))
 #define CAN_FORGET(n) (LATEST(n) && LATEST(n) <= expired && !promised[n] && MAY_GO(n))
 
 inline forget(n) {
@@ -195,11 +218,11 @@ inline recover(e, l) {
 
 inline check() {
     /* I1, and with it I2: a lock certificate above a decided ballot continues that header's line. Only after a node
-       has forgotten something may it belong to a later line. */
+       has forgotten something, and the decided ballot is old, may it belong to a later line. */
     for (i : 1 .. BALLOTS) {
         for (j : i + 1 .. BALLOTS) {
             chain = !DECIDED(i) || !LOCKABLE(j) || DESCENDS(header[j], header[i]) ||
-                    forgotten && FIRST(header[j]) > i;
+                    forgotten && i <= expired && FIRST(header[j]) > i;
 #ifndef ONLY_BLOCKS
             assert(chain)
 #endif
@@ -213,6 +236,8 @@ inline check() {
 #define ENTRY_AT(n) (header[entry] > CURRENT(n))
 #define TAKES_ENTRY(n) (!ENTRY_AT(n) || certified[n] || header[entry] > floor[n])
 #define LOCK_STAYS(n) (locked[n] && (!ENTRY_AT(n) || locked[n] > entry && header[locked[n]] > header[entry]))
+#define VACANT(n) (MAY_GO(n) && LATEST(n) <= expired)
+#define BEGINS_AGAIN(n) (FOLLOWS(n, last + 1) && (!locked[n] || IGNORES_LOCK(n, last + 1)))
 
 inline check_progress() {
     entry = HIGHER(certified[0], certified[1]);
@@ -223,7 +248,14 @@ inline check_progress() {
     for (i : 0 .. 2) { accepting = accepting + (TAKES_ENTRY(i) && (!LOCK_STAYS(i) || UNLOCKED(i, header[lock], lock))) }
     writable = forgotten || lost ||
                accepting == 3 && (!lock || after[header[lock]] == header[entry] && MAY_FINISH(header[lock]));
-    assert(writable)
+    assert(writable);
+    /* If no node has a value or a recent lock, a new first header needs no pause in the votes of other clients. */
+    if
+    :: last < BALLOTS && !silent && VACANT(0) && VACANT(1) && VACANT(2) ->
+       writable = BEGINS_AGAIN(0) && BEGINS_AGAIN(1) && BEGINS_AGAIN(2);
+       assert(writable)
+    :: else
+    fi
 }
 
 /* Each step is atomic, and any enabled step may come next. Spin needs the `skip` after a loop. */

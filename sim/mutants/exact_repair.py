@@ -118,9 +118,14 @@ def _plain_keys_raise_the_exact_floor(patches: Patches) -> None:
     patches.wrap(NodeFloors, "raise_promises", make)
 
 
-@add("17, what a node forgets: clients no longer see an ended entry that waits for peers", scenario="half_written")
+@add("17, overdue entries and locks, rule 1: clients do not see an overdue entry", scenario="half_written")
 def _waiting_tombstones_are_shown(patches: Patches) -> None:
     patches.set(Instances, "hidden_until_us", lambda self, slot, now_us: 0)
+
+
+@add("17, overdue entries and locks, rule 2: an overdue lock stops no new first header", scenario="retried_beside_lock")
+def _overdue_locks_bind(patches: Patches) -> None:
+    patches.set(Instances, "_has_overdue_lock", lambda self, slot, now_us: False)
 
 
 @add("17, obsolete entries, rule 3: a node remembers the deletions that a peer may lack", scenario="half_written")

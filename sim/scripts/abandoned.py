@@ -82,6 +82,26 @@ def missed_beside_lock(director: Director) -> Iterator[int]:
     yield from _missed_beside_lock(director, always_locks=True)
 
 
+@script("exact", keeps_state=True, shards=1, op_time_ms=1000)
+def retried_beside_lock(director: Director) -> Iterator[int]:
+    """Some nodes lock a creation that nobody can finish. The liars fall silent, and clients retry without a pause."""
+    cluster = director.cluster
+    for liar in director.liars:
+        liar.role, liar.lies, liar.percent = None, (), 0
+    proposal, ballot = proposed(director, b"")
+    yield director.between(4_000, 10_000)
+    proposal.lock(ballot, [node.index for node in director.keepers])
+    yield director.op_time_us + 5 * director.skew_us
+    yield from director.promised([director.forgetful, *director.behind])  # Its end raises their floors.
+    yield 2 * director.op_time_us - 3 * director.skew_us
+    director.cut(director.liars, [*cluster.nodes, director.writer, director.reader])
+    for _ in range(8):
+        director.start_exact(director.writer, "set")
+        yield director.op_time_us // 2
+    yield director.op_time_us // 2
+    yield from _must_write(director)
+
+
 def _must_write(director: Director) -> Iterator[int]:
     cluster = director.cluster
     write = director.start_exact(director.reader, "set")

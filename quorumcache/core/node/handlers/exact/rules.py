@@ -99,6 +99,7 @@ def take_vote(
         locked is not None
         and locked.header != header.raw
         and not (unlocks and locked.ballot < request.lock_ballot < ballot)
+        and not instances.ignores_lock(header, now_us)
     ):
         return m.BallotReply(request.id, now_us, m.LOCKED, locked=locked)
     is_counted = unlocks or instance.voted == header.digest

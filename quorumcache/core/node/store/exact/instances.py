@@ -396,11 +396,34 @@ class Instances:
         stored = self._slots.current.get(slot)
         if stored is None or (end_us := self.ended_at_us(stored.header)) > now_us:
             return 0
-        locked = self.get(slot).locked
+        locked, ballot = self.get(slot).locked, stored.ballot
         if locked is not None and header_metadata(locked.header) != FIRST:
-            return 0
-        due_us = self._end_due_us(stored.ballot, end_us)
+            if not self._has_overdue_lock(slot, now_us):
+                return 0
+            ballot = max(ballot, locked.ballot)
+        due_us = self._end_due_us(ballot, end_us)
         return due_us - self.life_us if due_us < now_us else 0
+
+    def ignores_lock(self, header: Header, now_us: int) -> bool:
+        """Return whether the node may vote for `header`, which fits the slot's entry, in spite of the slot's lock.
+
+        Each retry of a client renews the node's vote, and so keeps it from forgetting an abandoned lock. So it votes as
+        if it had forgotten the lock in time.
+        """
+        is_far_later = header.time_us > stamp_time(self.get(header.slot).lock_ballot) + self.gap_us
+        return header.metadata == FIRST and is_far_later and self._has_overdue_lock(header.slot, now_us)
+
+    def _has_overdue_lock(self, slot: bytes, now_us: int) -> bool:
+        """Return whether the slot's lock is old enough to be forgotten.
+
+        After a start or an isolation, a peer may be about to pass on the locked entry. A new header would then split
+        the nodes, so the node first catches up.
+        """
+        locked_us = stamp_time(self.get(slot).lock_ballot)
+        due_us = locked_us + self.gap_us + self.life_us
+        if due_us >= now_us or self.isolation.keeps_all(now_us, (self._slots.memory.pool_of(slot),)):
+            return False
+        return self.isolation.returned_us < locked_us or self.has_caught_up(slot, now_us)
 
     def _end_due_us(self, ballot: bytes, end_us: int) -> int:
         """Return when an entry of `ballot`, which is deleted or expires at `end_us`, is old enough to be forgotten."""
