@@ -218,11 +218,11 @@ inline recover(e, l) {
 
 inline check() {
     /* I1, and with it I2: a lock certificate above a decided ballot continues that header's line. Only after a node
-       has forgotten something, and the decided ballot is old, may it belong to a later line. */
+       has forgotten something, and the decided header is old, may it belong to a later line. */
     for (i : 1 .. BALLOTS) {
         for (j : i + 1 .. BALLOTS) {
             chain = !DECIDED(i) || !LOCKABLE(j) || DESCENDS(header[j], header[i]) ||
-                    forgotten && i <= expired && FIRST(header[j]) > i;
+                    forgotten && header[i] <= expired && FIRST(header[j]) > i;
 #ifndef ONLY_BLOCKS
             assert(chain)
 #endif

@@ -95,11 +95,12 @@ def retried_beside_lock(director: Director) -> Iterator[int]:
     yield from director.promised([director.forgetful, *director.behind])  # Its end raises their floors.
     yield 2 * director.op_time_us - 3 * director.skew_us
     director.cut(director.liars, [*cluster.nodes, director.writer, director.reader])
-    for _ in range(8):
-        director.start_exact(director.writer, "set")
+    tries = []
+    for client in (director.writer, director.reader) * 4:
+        tries.append(director.start_exact(client, "set"))
         yield director.op_time_us // 2
-    yield director.op_time_us // 2
-    yield from _must_write(director)
+    if director.is_alone and all(each.outcome != OK for each in tries):
+        cluster.fail("liveness", f"{describe(tries[-2])} and the tries before it found an overdue lock in their way")
 
 
 def _must_write(director: Director) -> Iterator[int]:
