@@ -1,15 +1,22 @@
-"""Decides whether a run has done something that excuses a blocked exact key (§17, "What can block a slot")."""
+"""Decides whether a run has done something that excuses a blocked key.
+
+§17, "What can block a slot", lists the cases for exact keys. Decision 0093 has those for keys with fields.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from quorumcache.core.model import stamp_parts, stamp_time
 from sim.checkers.base import View
 from sim.world.nodes import NodeProcess
+from sim.world.record import MISS, OK, Op
 from sim.world.reformed import is_honest
 
 _LAST_TRIES: Final = 5
+LATE_BASE: Final = "keys with a lying writer's late base, beside a lying node"
+FAILED_CREATION: Final = "keys whose failed creation is below a floor, beside a lying node"
 
 
 def last_tries(view: View, slots: Sequence[bytes]) -> Iterator[None]:
@@ -55,6 +62,47 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
     if entries and all(stored.time_us < revoked_us for stored in entries) and _doubts_in_place_of_liar(view, slot):
         return "exact keys of a revoked writer that a replaced liar has blocked"
     return ""
+
+
+def excuse_if_split(view: View, op: Op) -> str:
+    """Return why `op` need not succeed: the correct nodes are split over its key with fields, so it needs a liar."""
+    configuration = view.configuration
+    if op.type in ("", "exact") or not _may_suffer_from_split(op, configuration.f):
+        return ""
+    members = _members(view, op.base)
+    correct = [node for node in members if not node.is_byzantine]
+    keys = [key for node in correct if (key := node.node.slots.keys.get(op.base)) is not None]
+    latest = max(keys, key=lambda key: key.generation, default=None)
+    if latest is None or latest.is_deleted or len(correct) == len(members):
+        return ""
+
+    def leaves_no_quorum(refusers_count: int) -> bool:
+        return max(refusers_count, len(correct) - refusers_count) < configuration.q
+
+    generation = latest.generation
+    late_us = stamp_time(generation) + view.op_time_us + 2 * view.max_skew_us
+    outliving_count = sum(key.generation < generation and key.newest_us > late_us for key in keys)
+    if stamp_parts(generation)[1] in view.evil_writers and leaves_no_quorum(outliving_count):
+        return LATE_BASE
+    passed_count = sum(_has_passed_unseen(node, op.base, stamp_time(generation)) for node in correct)
+    if passed_count > configuration.f or not leaves_no_quorum(passed_count):
+        return ""
+    successes = (x for x in view.ops if (x.base, x.generation, x.outcome) == (op.base, generation, OK))
+    return "" if any(x.end_us is not None and x.end_us <= late_us for x in successes) else FAILED_CREATION
+
+
+def _may_suffer_from_split(op: Op, f: int) -> bool:
+    """Return whether `op` is an uncertain miss, or a failed change that is no deletion of the key."""
+    if op.outcome == MISS:
+        return op.vouchers <= f
+    return op.outcome != OK and op.kind != "read" and (op.kind, op.slot) != ("delete", op.base)
+
+
+def _has_passed_unseen(node: NodeProcess, base: bytes, begun_us: int) -> bool:
+    """Return whether the floor of `node` keeps out a generation that the node has never stored."""
+    slots = node.node.slots
+    is_unseen = base not in slots.keys and begun_us not in node.stored_keys.times.get(base, ())
+    return is_unseen and slots.floor_of(base) >= begun_us
 
 
 def _doubts_in_place_of_liar(view: View, slot: bytes) -> bool:

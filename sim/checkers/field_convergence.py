@@ -10,6 +10,7 @@ deleted key must be a miss. These results are also allowed:
 - A miss or a newer generation, if a Byzantine writer ended the key or started it again. A Byzantine node may commit
   such a write late.
 - A miss, if a Byzantine writer gave the key an expiry time that has passed.
+- An uncertain miss or a failed touch, if the correct nodes are split over the key (decision 0093).
 - A miss, if the read has to write the key back and too many nodes are faulty or lack room (§4).
 """
 
@@ -19,6 +20,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.model import STAMP_AT, header_expires_at, header_is_delete, header_slot, stamp_time
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
 from sim.checkers.base import Checker, View, describe
+from sim.checkers.blocked import excuse_if_split
 from sim.world.nodes import NodeProcess
 from sim.world.record import MISS, OK, Op
 
@@ -51,7 +53,7 @@ class ConvergedKeys(Checker):
             # The liveness checker decides whether nodes may be full.
             is_full = "the node is full" in op.detail
             is_failed_touch = op.kind == "touch" and op.outcome != OK and not is_full
-            if is_failed_touch and not (self._is_let_go(op) or self._lacks_checkpoint(op)):
+            if is_failed_touch and not (self._is_let_go(op) or self._lacks_checkpoint(op) or self._is_split(op)):
                 self.fail(f"{describe(op)} did not give the key a new time to live, after the healing")
             return
         last = self.last.get(op.base)
@@ -64,7 +66,7 @@ class ConvergedKeys(Checker):
             if op.outcome != MISS:
                 self.fail(f"{describe(op)} found a key that was deleted, after the healing: {describe(last)}")
             return
-        if op.outcome == MISS and self._is_let_go(op):
+        if op.outcome == MISS and (self._is_let_go(op) or self._is_split(op)):
             return
         if op.outcome == OK and op.generation > last.generation and self._is_begun_by_adversary(op):
             return
@@ -85,6 +87,12 @@ class ConvergedKeys(Checker):
         for header, code in zip(headers, reply.codes, strict=True):
             if code == m.COMMIT_FULL:
                 self.full_us.setdefault(base_slot_of(header_slot(header)), {})[node.number] = self.view.now_us
+
+    def _is_split(self, op: Op) -> bool:
+        split = excuse_if_split(self.view, op)
+        if split:
+            self.leave_out(split)
+        return bool(split)
 
     def _is_let_go(self, op: Op) -> bool:
         generation = self.last[op.base].generation

@@ -9,11 +9,11 @@ of the slot succeeds (§17, turns, client rule 5).
 from __future__ import annotations
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import DELETE, header_is_delete, header_slot, header_writer, stamp_parts, stamp_time
+from quorumcache.core.model import DELETE, header_is_delete, header_slot, header_writer, stamp_time
 from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.types.base import base_slot_of
 from sim.checkers.base import EVICTED_KEYS, Checker, View, describe
-from sim.checkers.blocked import excuse_if_blocked
+from sim.checkers.blocked import excuse_if_blocked, excuse_if_split
 from sim.world.nodes import NodeProcess
 from sim.world.record import FAILED, PENDING, UNKNOWN, Op
 from sim.world.reformed import ReformedNode
@@ -105,29 +105,10 @@ class Liveness(Checker):
             self.leave_out(excuse)
         elif loss := op.known.get(self.name) or self._partial_loss(op):
             self.leave_out(loss)
-        elif self._has_late_base_of_liar(op):
-            self.leave_out("keys with a lying writer's late base, beside a lying node")
+        elif split := excuse_if_split(self.view, op):
+            self.leave_out(split)
         elif not self._lacks_checkpoint(op):
             self.fail(f"{describe(op)} failed although the network had healed")
-
-    def _has_late_base_of_liar(self, op: Op) -> bool:
-        """Return whether a lying writer's late base splits the correct nodes, so that a write needs a lying one.
-
-        Decision 0093 says why no rule can help. A deletion has to work all the same.
-        """
-        view = self.view
-        if op.type in ("", "exact") or op.kind == "read" or (op.kind, op.slot) == ("delete", op.base):
-            return False
-        members = [view.node_at(index) for index in view.configuration.group_of(op.base).members]
-        keys = [key for node in members if not node.is_byzantine and (key := node.node.slots.keys.get(op.base))]
-        latest = max(keys, key=lambda key: key.generation, default=None)
-        if latest is None or latest.is_deleted or stamp_parts(latest.generation)[1] not in view.evil_writers:
-            return False
-        late_us = stamp_time(latest.generation) + view.op_time_us + 2 * view.max_skew_us
-        refusing = sum(key.generation < latest.generation and key.newest_us > late_us for key in keys)
-        correct_count = sum(not node.is_byzantine for node in members)
-        needs_liar = max(refusing, correct_count - refusing) < view.configuration.q
-        return needs_liar and correct_count < len(members)
 
     def _partial_loss(self, op: Op) -> str:
         """Return the run's excuse if some nodes lost a write's key, but too few for the others to give it up."""

@@ -22,7 +22,7 @@ class View:
         self.room = Room(World(0), [])
         self.ops: list[Op] = []
         self.nodes: list[Any] = []
-        self.configuration = SimpleNamespace(n=4, q=3, group_of=lambda slot: SimpleNamespace(members=(0, 1, 2, 3)))
+        self.configuration = SimpleNamespace(f=1, n=4, q=3, group_of=lambda _: SimpleNamespace(members=(0, 1, 2, 3)))
         self.evil_writers = {EVE}
         self.features: tuple[str, ...] = ()
         self.evil_headers: set[bytes] = set()

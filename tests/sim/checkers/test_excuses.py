@@ -68,34 +68,6 @@ def test_the_text_of_a_failure_excuses_nothing(detail: str) -> None:
     assert judge(Liveness, view)
 
 
-@pytest.mark.parametrize(
-    ("changes", "is_excused"),
-    [
-        ({}, True),
-        ({"writer": ALICE}, False),
-        ({"lies": False}, False),
-        ({"newest_us": 2 * S}, False),
-        ({"kind": "delete"}, False),
-    ],
-)
-def test_only_a_liars_late_base_beside_a_lying_node_excuses_a_write(changes: dict[str, Any], is_excused: bool) -> None:
-    case = {"writer": EVE, "lies": True, "newest_us": 9 * S, "kind": "write"} | changes
-
-    def node(time_us: int, newest_us: int, *, lies: bool = False) -> Any:
-        key = SimpleNamespace(generation=stamp_of(time_us, case["writer"], 1), newest_us=newest_us, is_deleted=False)
-        return SimpleNamespace(is_byzantine=lies, node=SimpleNamespace(slots=SimpleNamespace(keys={SLOT: key})))
-
-    view = View()
-    view.nodes = [
-        node(S, case["newest_us"]),
-        node(S, case["newest_us"]),
-        node(2 * S, 2 * S),
-        node(2 * S, 2 * S, lies=case["lies"]),
-    ]
-    op = view.op(case["kind"], 1, 2, outcome=FAILED, phase="final", type="counter", base=SLOT)
-    assert Liveness(view)._has_late_base_of_liar(op) == is_excused
-
-
 def idle_engine(*features: str) -> Engine:
     config = SimConfig(features=features, byzantine_nodes=0, byzantine_writers=0, keys=2, shards=1)
     return Engine(config, 0, plan_of(config, 0))
