@@ -1,4 +1,4 @@
-"""Finds keys that too few nodes agree on: exact ones (§17, "What can block a slot"), and stranded ones (§8, rule 12).
+"""Finds keys that too few nodes agree on: exact ones (§17, "What can block a slot"), and shared ones (§8, rule 12).
 
 It lists the shards that differ at each node, and reads the keys that the nodes list differently.
 """
@@ -16,7 +16,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import is_gone
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.model import Header, Malformed, slot_of, slot_parts
+from quorumcache.core.model import Header, Malformed, slot_of, slot_parts, stamp_time
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.orphans import is_end_by_former_writer
 from quorumcache.core.types import FIELD_TYPES
@@ -58,14 +58,15 @@ async def disputed_keys(
     *,
     doubting: Collection[int],
     stranding: Collection[int] = (),
+    evicting: Collection[int] = (),
     timeout_s: float,
 ) -> Disputed:
     """Search `shards` for about `timeout_s` seconds. The nodes in `doubting` do not vote on keys that they lack.
 
-    The nodes in `stranding` report stranded keys. Without any, the first epoch leaves out keys with fields.
+    The nodes in `stranding` report stranded keys, and those in `evicting` have evicted keys.
     """
     found = Disputed()
-    types = [EXACT, *FIELD_TYPES] if stranding or configuration.epoch > 1 else [EXACT]
+    types = [EXACT, *FIELD_TYPES]
     namespaces = [info.name.encode() for kind in types for info in configuration.namespaces if info.type == kind]
     places = list(product(namespaces, sorted(shards)))
     if not places:
@@ -73,7 +74,7 @@ async def disputed_keys(
     async with open_sessions(configuration, key, timeout_s=timeout_s / 4) as sessions:
         try:
             async with asyncio.timeout(timeout_s):
-                await _search(sessions, places, doubting, stranding, found)
+                await _search(sessions, places, doubting, stranding, evicting, found)
         except TimeoutError:
             found.is_complete = False
     found.keys.sort(key=lambda each: (each.failures_left, each.namespace, each.key))
@@ -85,6 +86,7 @@ async def _search(
     places: list[tuple[bytes, int]],
     doubting: Collection[int],
     stranding: Collection[int],
+    evicting: Collection[int],
     found: Disputed,
 ) -> None:
     configuration, verifier = sessions.configuration, await sessions.verifier()
@@ -105,6 +107,7 @@ async def _search(
                     disputed = judge(configuration, verifier, slot, answers, doubting, now_us)
                 else:
                     disputed = judge_stranded(configuration, verifier, slot, answers, stranding, now_us)
+                    disputed = disputed or judge_below_floor(configuration, verifier, slot, answers, evicting, now_us)
                     disputed = disputed or judge_lone_ttl(configuration, verifier, slot, answers, now_us)
                 if disputed is not None:
                     found.keys.append(disputed)
@@ -167,9 +170,7 @@ def judge_stranded(
 ) -> DisputedKey | None:
     """Return the dispute about a key with fields that more than f nodes hold, and that a `stranding` node refuses."""
     bases = _headers_in(verifier, slot, answers)
-    live = {node: generation_of(base.raw) for node, base in bases.items() if _is_live(base, now_us)}
-    commonest = max(live.values(), key=list(live.values()).count, default=b"")
-    holders = [node for node, generation in live.items() if generation == commonest]
+    commonest, holders = _commonest_generation(bases, now_us)
 
     def refuses(node: int) -> bool:
         if node in bases:
@@ -180,6 +181,32 @@ def judge_stranded(
     if len(holders) <= configuration.f or not refusers:
         return None
     return _disputed(configuration, slot, holders, refusers, len(holders))
+
+
+def judge_below_floor(
+    configuration: Configuration,
+    verifier: Verifier,
+    slot: bytes,
+    answers: Mapping[int, m.FullAnswer],
+    evicting: Collection[int],
+    now_us: int,
+) -> DisputedKey | None:
+    """Return the dispute about a key with fields that more than f nodes hold, and that the floors of others keep out.
+
+    If more than f nodes have dropped a key, its holders give it up. `evicting` nodes lack keys all the time, so they
+    count only if the key is blocked.
+    """
+    generation, holders = _commonest_generation(_headers_in(verifier, slot, answers), now_us)
+    if len(holders) <= configuration.f:
+        return None
+    floors_us = {node: answer.floor_us for node, answer in answers.items() if answer.entry is None}
+    known_us = configuration.first_floor_us(now_us)  # A node that recovers shows a higher floor.
+    refusers = [node for node, floor_us in floors_us.items() if stamp_time(generation) <= floor_us < known_us]
+    able_count = len(holders) + sum(floor_us < stamp_time(generation) for floor_us in floors_us.values())
+    is_usual_eviction = able_count >= configuration.q and all(node in evicting for node in refusers)
+    if not 0 < len(refusers) <= configuration.f or is_usual_eviction:
+        return None
+    return _disputed(configuration, slot, holders, refusers, able_count)
 
 
 def judge_lone_ttl(
@@ -207,6 +234,13 @@ def _headers_in(verifier: Verifier, slot: bytes, answers: Mapping[int, m.FullAns
         except Malformed:
             continue  # The node lies, and counts for neither side. The spot check names such nodes.
     return headers
+
+
+def _commonest_generation(bases: Mapping[int, Header], now_us: int) -> tuple[bytes, list[int]]:
+    """Return the live generation that most nodes have, and these nodes."""
+    live = {node: generation_of(base.raw) for node, base in bases.items() if _is_live(base, now_us)}
+    commonest = max(live.values(), key=list(live.values()).count, default=b"")
+    return commonest, [node for node, generation in live.items() if generation == commonest]
 
 
 def _is_live(header: Header, now_us: int) -> bool:

@@ -84,8 +84,9 @@ async def examine(
         shards = divergence.undecided.union(*divergence.odd.values())
         doubting = {x.node.index for x in reports if number_of(x.status or {}, "keys_blocked")}
         stranding = {x.node.index for x in reports if number_of(x.status or {}, "keys_stranded")}
+        evicting = {x.node.index for x in reports if number_of(x.status or {}, "evicted")}
         disputed = await disputed_keys(
-            configuration, key, shards, doubting=doubting, stranding=stranding, timeout_s=deep_s
+            configuration, key, shards, doubting=doubting, stranding=stranding, evicting=evicting, timeout_s=deep_s
         )
         # A node that is down or recovering fails the spot check too. Report that as a further problem only if the node
         # lied.

@@ -13,7 +13,7 @@ from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.core.model import slot_of
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.ops import divergence, spot_check
-from quorumcache.ops.blocked_keys import judge, judge_lone_ttl, judge_stranded
+from quorumcache.ops.blocked_keys import judge, judge_below_floor, judge_lone_ttl, judge_stranded
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import verify
 from tests.core.epochs.test_held_back_ends import after_retirement
@@ -21,7 +21,7 @@ from tests.core.node.upkeep import test_stranded_keys as stranded
 from tests.support.batches import Draft
 from tests.support.cluster import START_US, configuration_of, slot
 from tests.support.command_line import run
-from tests.support.fields import base_slot, expire_key
+from tests.support.fields import base_slot, cluster_of, evict_at, expire_key, put
 from tests.support.group import keep_up
 from tests.support.steps import finish
 
@@ -123,6 +123,48 @@ async def test_status_names_a_stranded_key_and_no_evicted_one(tmp_path: Path, mo
         _, output = await asyncio.to_thread(run, "status", "--deep", "--cluster", tmp_path)
     assert "Key sets/waiting is blocked: nobody can write it. It is on n0, n1, and not on n2, n3." in output
     assert "sets/evicted" not in output
+
+
+@pytest.mark.parametrize(
+    ("dropped", "down", "evicting", "failures_left"),
+    [
+        ({2}, {3}, (), -1),
+        ({2}, {3}, (2,), -1),
+        ({2}, set(), (), 0),
+        ({2}, set(), (2,), None),
+        ({2, 3}, set(), (), None),
+        (set(), {3}, (), None),
+    ],
+)
+def test_a_key_below_one_floor_is_named_unless_that_is_a_harmless_eviction(
+    dropped: set[int], down: set[int], evicting: tuple[int, ...], failures_left: int | None
+) -> None:
+    cluster, key = cluster_of(), base_slot("set")
+    finish(client := cluster.client(), put(client, "set", b"member"))
+    for node in dropped:
+        evict_at(cluster, node, "set")
+    request = m.ReadFull(1, cluster.configuration.digest, [key])
+    answers = {node: cluster.answer(node, request).answers[0] for node in cluster.nodes.keys() - down}
+    found = judge_below_floor(cluster.configuration, cluster.nodes[0].verifier, key, answers, evicting, cluster.now_us)
+    assert (found and found.failures_left) == failures_left
+
+
+async def test_status_names_a_key_that_lies_wholly_below_a_floor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (spot_check, divergence):
+        monkeypatch.setattr(module, "PAUSE_S", 0.05)
+    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("sets", "set")], shards=2) as cluster:
+        client = await cluster.client(namespace="sets")
+        await client.set_("passed").add("member")
+        async with asyncio.timeout(60):
+            while not all(len(cluster.node(node).node.slots.current) == 2 for node in range(4)):  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        await cluster.kill(3)
+        cluster.node(2).node.slots.drop(slot_of(b"sets", b"passed"))
+        (tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
+        _, output = await asyncio.to_thread(run, "status", "--deep", "--cluster", tmp_path)
+    assert "Key sets/passed is blocked: nobody can write it. It is on n0, n1, and not on n2." in output
 
 
 def test_a_former_writers_lone_time_to_live_is_named_until_a_writer_sets_one() -> None:
