@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -26,6 +27,11 @@ _ADVICE: Final = {
 _SET_BACK: Final = (
     "If this lasts, check the clocks with quorumcache status. After clocks were set back, restart this program, or its "
     "agent or gateway, because a running client's time never goes back"
+)
+DISPUTED: Final = "the nodes disagree about the key"
+_CURES: Final = (
+    "While they disagree, the key needs each node, and retries fail. Start the nodes that are down, replace a node "
+    "that lies, or delete the key. quorumcache status --deep lists such keys"
 )
 # Each of these texts follows the name of a node.
 _REFUSALS: Final = {
@@ -77,13 +83,20 @@ def denial(detail: str) -> Failed:
 def with_advice(failed: Failed) -> Failed:
     """Return `failed` with a last sentence that says what to do."""
     advice = _ADVICE.get(failed.kind)
+    if advice and DISPUTED in failed.detail:
+        advice = _CURES if failed.kind == UNAVAILABLE else f"{advice}. {_CURES}"
     if advice and _REFUSALS[m.AHEAD] in failed.detail:
         advice = f"{advice}. {_SET_BACK}"
     return msgspec.structs.replace(failed, detail=f"{failed.detail}. {advice}") if advice else failed
 
 
-def of_write(failed: Failed, *, may_take_effect: bool = False) -> Failed:
-    """Return `failed` as the end of a write, which says whether anything was written."""
+def of_write(failed: Failed, *, may_take_effect: bool = False, dispute: str = "") -> Failed:
+    """Return `failed` as the end of a write, which says whether anything was written.
+
+    `dispute` says how the nodes disagreed about the key, if they did.
+    """
+    if dispute and failed.kind in (UNAVAILABLE, UNKNOWN) and not failed.is_out_of_reach:
+        failed = msgspec.structs.replace(failed, detail=f"{dispute}; {failed.detail}")
     if may_take_effect or failed.kind == UNKNOWN:
         return Failed(UNKNOWN, f"the write was sent but not confirmed: {failed.detail}")
     if failed.kind == NO_PERMISSION:
@@ -91,16 +104,16 @@ def of_write(failed: Failed, *, may_take_effect: bool = False) -> Failed:
     return msgspec.structs.replace(failed, detail=f"nothing was written: {failed.detail}")
 
 
-def rejection(tally: Tally[Any]) -> Failed:
+def rejection(tally: Tally[Any], configuration: Configuration) -> Failed:
     """Return the failure of a request that too many nodes rejected, or answered with lies."""
     rejects = tally.rejects
     if not rejects:
-        return Failed(UNAVAILABLE, f"{len(tally.liars)} of {len(tally.members)} nodes sent invalid answers")
+        return Failed(UNAVAILABLE, "; ".join(["too few nodes gave a valid answer", *_objections(tally, configuration)]))
     silent = [reject.detail for reject in rejects.values() if isinstance(reject, Unreachable)]
     if silent:
         there = len(tally.members) - len(silent)
         detail = f"only {there} of the key's {len(tally.members)} nodes can be reached; silent are {'; '.join(silent)}"
-        return Failed(UNAVAILABLE, detail, is_out_of_reach=True)
+        return Failed(UNAVAILABLE, "; ".join([detail, *_objections(tally, configuration)]), is_out_of_reach=True)
     denied = [reject for reject in rejects.values() if reject.code == m.NOT_ALLOWED]
     if 2 * len(denied) > len(rejects):
         return Failed(NO_PERMISSION, denied[0].detail)
@@ -110,11 +123,48 @@ def rejection(tally: Tally[Any]) -> Failed:
     return Failed(MISMATCH if 2 * mismatched > len(rejects) else UNAVAILABLE, detail)
 
 
-def too_few(tally: Tally[Any]) -> str:
-    """Return the reason for a request whose time ran out without a quorum."""
+def too_few(tally: Tally[Any], configuration: Configuration) -> str:
+    """Return the reason for a request whose time ran out without a quorum. It names the nodes that are to blame."""
+    silent = _silent(tally)
+    answered = f"{len(tally.members) - len(silent)} of {len(tally.members)} nodes answered in time"
+    lack = f"{tally.needed} valid answers are needed"
     if len(tally.answers) >= tally.needed:
-        return f"{len(tally.answers)} of {len(tally.members)} nodes answered in time, but no {tally.needed} agreed"
-    return f"{len(tally.answers)} of {len(tally.members)} nodes answered in time, {tally.needed} are needed"
+        lack = f"no {tally.needed} of {_names(tally.answers, configuration)} agreed"
+    return "; ".join([f"{answered}, but {lack}", *_objections(tally, configuration), *_silence(tally, configuration)])
+
+
+def dispute_text(tally: Tally[Any], generations: Mapping[int, bytes], configuration: Configuration) -> str:
+    """Return how the nodes in `tally` disagree about a key with fields. `generations` has each holder's generation."""
+    parts: list[str] = []
+    for generation in sorted(set(generations.values())):
+        holders = _names((node for node, each in generations.items() if each == generation), configuration)
+        parts.append(f"a later creation of it is on {holders}" if parts else f"it is on {holders}")
+    if lacking := tally.answers.keys() - generations.keys():
+        parts.append(f"it is not on {_names(lacking, configuration)}")
+    return f"{DISPUTED} ({'; '.join([*parts, *_objections(tally, configuration), *_silence(tally, configuration)])})"
+
+
+def _silent(tally: Tally[Any]) -> list[int]:
+    unreachable = [node for node, reject in tally.rejects.items() if isinstance(reject, Unreachable)]
+    return [node for node in tally.silent() if node not in tally.invalid] + unreachable
+
+
+def _silence(tally: Tally[Any], configuration: Configuration) -> list[str]:
+    silent = _silent(tally)
+    return [f"{_names(silent, configuration)} did not answer"] if silent else []
+
+
+def _objections(tally: Tally[Any], configuration: Configuration) -> list[str]:
+    """Return texts that name the nodes which have rejected the request, or whose answers do not count."""
+    rejects = [(node, each) for node, each in sorted(tally.rejects.items()) if not isinstance(each, Unreachable)]
+    texts = [rejection_text(configuration.nodes[node].name, reject) for node, reject in rejects]
+    if invalid := (tally.liars | tally.invalid).difference(tally.answers, tally.rejects):
+        texts.append(f"{_names(invalid, configuration)} sent an invalid answer")
+    return texts
+
+
+def _names(nodes: Iterable[int], configuration: Configuration) -> str:
+    return ", ".join(configuration.nodes[node].name for node in sorted(nodes))
 
 
 def summary_of(refusals: dict[int, m.Refusal], answered: int, configuration: Configuration) -> str:

@@ -173,7 +173,7 @@ class FullRead(Operation):
                 for _, tally in self._open():
                     tally.reject(node, reply)
                     if tally.result() == LOST:
-                        self._fail_all(rejection(tally), now_us)
+                        self._fail_all(rejection(tally, self._context.configuration), now_us)
                         break
             return
         if type(reply) is m.CommitReply:
@@ -182,6 +182,8 @@ class FullRead(Operation):
             self._replied.add(node)
             if len(reply.answers) != len(self._slots):
                 self._context.note_lie(node)
+                for tally in self._tallies:
+                    tally.note_invalid(node)
                 return
             if all(tally.awaits(node) for tally in self._tallies):
                 self._context.trips.heard(node, now_us - self.began_us, self._cost)
@@ -193,6 +195,7 @@ class FullRead(Operation):
         entry, configuration = answer.entry, self._context.configuration
         if entry is not None:
             if not self._context.check_entry(node, entry, self._slots[position]):
+                self._tallies[position].note_invalid(node)
                 return
             if not self._context.is_orphan(entry):
                 self._context.note_ahead(self._slots[position], entry.time_us, now_us)
@@ -310,7 +313,7 @@ class FullRead(Operation):
             return
         tallies = [tally for _, tally in self._open()]
         if now_us >= self.end_us:
-            self._fail_all(Failed(UNAVAILABLE, too_few(tallies[0])), now_us)
+            self._fail_all(Failed(UNAVAILABLE, too_few(tallies[0], self._context.configuration)), now_us)
             return
         if self.take_resend(now_us):
             self._resend()

@@ -92,7 +92,7 @@ class ScanPart(Operation):
 
     def _fail_if_lost(self) -> None:
         if self._tally.result() == LOST:
-            self._finish(rejection(self._tally))
+            self._finish(rejection(self._tally, self._context.configuration))
 
     # --- lists that differ ---
 
@@ -178,7 +178,7 @@ class ScanPart(Operation):
         if self.finished:
             return
         if now_us >= self.end_us:
-            self._finish(Failed(UNAVAILABLE, too_few(tally)))
+            self._finish(Failed(UNAVAILABLE, too_few(tally, self._context.configuration)))
             return
         self.late_us = self._context.late_us(self._group, self._request.count)
         if self.take_resend(now_us):

@@ -31,6 +31,7 @@ class PendingWrite:
         "attempt",
         "begins",
         "deadline_us",
+        "dispute",
         "expires_at_us",
         "first_bound_us",
         "kind",
@@ -85,6 +86,8 @@ class PendingWrite:
         self.on_end: Callable[[PendingWrite, Outcome], None] | None = None
         #: Why the last attempt was refused, for the error.
         self.reason = ""
+        #: How the nodes disagreed about a key with fields when the write last read it, for the error.
+        self.dispute = ""
 
     @property
     def may_take_effect(self) -> bool:

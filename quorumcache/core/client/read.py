@@ -180,7 +180,7 @@ class ReadBatch(Operation):
             if isinstance(reply, m.Reject):
                 tally.reject(node, reply)
                 if tally.result() == LOST:
-                    self._fail(rejection(tally))
+                    self._fail(rejection(tally, self._context.configuration))
                 else:
                     self._meet_trouble([node], now_us)
                     self._await_digests(now_us)
@@ -193,6 +193,7 @@ class ReadBatch(Operation):
             self._context.trips.heard(node, now_us - self.began_us, len(self._slots) + VALUE_COST * (high - low))
         if len(digests) != 32 * len(self._slots) or len(reply.values) != 2 * (high - low):
             self._context.note_lie(node)
+            tally.note_invalid(node)
             self._meet_trouble([node], now_us)
             return
         if high:
@@ -503,7 +504,7 @@ class ReadBatch(Operation):
         """Continue without late answers, send requests again, or fail after op_time."""
         context = self._context
         if now_us >= self.end_us:
-            self._fail(Failed(UNAVAILABLE, too_few(self._tally)))
+            self._fail(Failed(UNAVAILABLE, too_few(self._tally, self._context.configuration)))
             return
         self.late_us = max(self._late_us_min, context.late_us(self._group, len(self._slots) * (1 + VALUE_COST)))
         if self._tally.result() == WON:

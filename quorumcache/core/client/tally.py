@@ -41,7 +41,18 @@ class Tally(Generic[T]):
     Each node has one vote: it is in at most one of `answers`, `rejects`, `refusers` and `liars`.
     """
 
-    __slots__ = ("answers", "grace_us", "liars", "members", "needed", "on_awaited", "quorum_us", "refusers", "rejects")
+    __slots__ = (
+        "answers",
+        "grace_us",
+        "invalid",
+        "liars",
+        "members",
+        "needed",
+        "on_awaited",
+        "quorum_us",
+        "refusers",
+        "rejects",
+    )
 
     def __init__(self, members: tuple[int, ...], needed: int, grace_us: int = 0) -> None:
         self.members = members
@@ -51,6 +62,8 @@ class Tally(Generic[T]):
         self.rejects: dict[int, m.Reject] = {}
         self.refusers: frozenset[int] = _NOBODY
         self.liars: frozenset[int] = _NOBODY
+        #: The nodes that have sent an invalid answer, but may send another. Only error messages use this.
+        self.invalid: frozenset[int] = _NOBODY
         #: When the grace time began. `NEVER_US` while there are too few answers.
         self.quorum_us = NEVER_US
         #: Called with a node and the wait for its answer after the quorum. A rejection counts as an endless wait.
@@ -92,6 +105,10 @@ class Tally(Generic[T]):
         """Count `node` against the request permanently, because it lied."""
         self.withdraw(node)
         self.liars |= {node}
+
+    def note_invalid(self, node: int) -> None:
+        """Note that `node` has sent an invalid answer. That counts neither for nor against the request."""
+        self.invalid |= {node}
 
     def withdraw(self, node: int) -> None:
         """Forget the reply of `node`. If too few answers remain, the grace time stops."""

@@ -56,7 +56,7 @@ class ChangesRound(Operation):
             for tally in tallies:
                 tally.reject(node, reply)
                 if tally.result() == LOST:
-                    self._finish(rejection(tally))
+                    self._finish(rejection(tally, self._context.configuration))
                     return
         elif type(reply) is m.ChangesReply:
             self._replies[node] = reply
@@ -118,7 +118,7 @@ class ChangesRound(Operation):
             self._finish(Heard(self._replies))
             return
         if now_us >= self.end_us:
-            self._finish(Failed(UNAVAILABLE, too_few(slowest)))
+            self._finish(Failed(UNAVAILABLE, too_few(slowest, self._context.configuration)))
             return
         self.late_us = self._context.trips.late_us(self._requests, 1)
         if self.take_resend(now_us):

@@ -142,7 +142,7 @@ class WatchStream(Operation):
                     tally.reject(node, self._rejects[node])
             if tally.result() == LOST:
                 self._rejects.clear()
-                self._end(rejection(tally))
+                self._end(rejection(tally, self._context.configuration))
                 return True
             lost = [node for node in group.members if node in silent or not context.is_reachable(node)]
             if len(group.members) - len(lost) < tally.needed:

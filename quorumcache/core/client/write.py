@@ -173,7 +173,7 @@ class WriteBatch(Operation):
         result = tally.result()
         if result != WON:
             if result == LOST:
-                self._fail_asked(rejection(tally))
+                self._fail_asked(rejection(tally, self._context.configuration))
             return
         asked = [i for i, state in enumerate(self._states) if state == ASKED]
         full = full_bitmap(len(self._writes))
@@ -597,7 +597,7 @@ class WriteBatch(Operation):
                 if all(self._states[at] == LEFT for at in part.positions):
                     self._drop_part(request_id)
             return
-        detail = write.reason or too_few(self._tally)
+        detail = write.reason or too_few(self._tally, self._context.configuration)
         mismatch = any(r.code == m.WRONG_CONFIGURATION for r in self._tally.rejects.values())
         kind = MISMATCH if mismatch and len(self._tally.rejects) > members - q else UNAVAILABLE
         self._fail(i, Failed(kind, detail), now_us)

@@ -136,7 +136,7 @@ class WriteQueue:
     def finish_write(self, write: PendingWrite, outcome: Outcome) -> None:
         """End `write`, and make the next write of its slot ready."""
         if isinstance(outcome, Failed):
-            outcome = of_write(outcome, may_take_effect=write.may_take_effect)
+            outcome = of_write(outcome, may_take_effect=write.may_take_effect, dispute=write.dispute)
         self.finish(write.tokens, outcome)
         del self._in_flight[write.slot]
         if write.on_end is not None:

@@ -181,7 +181,7 @@ def beside_a_lone_deletion(ttl_s: int = 0) -> tuple[Cluster, Client]:
     client = cluster.client()
     failure = finish(client, put(client, "set", b"refused"))
     assert failure.kind == UNAVAILABLE
-    assert "Bring back the nodes that are down, or delete the key" in failure.detail
+    assert "the nodes disagree about the key (it is on n1, n2; it is not on n0; n3 did not" in failure.detail
     return cluster, client
 
 
@@ -250,3 +250,15 @@ def test_a_read_ends_if_the_holders_of_a_refused_deletion_forget_it() -> None:
     for node in (0, 1):
         cluster.nodes[node].slots.drop(base_slot("set"))
     assert finish(client, "read") == Missed(2)
+
+
+@pytest.mark.parametrize(("holders", "vouchers"), [({0, 1}, 3), ({0}, 1)])
+def test_a_miss_is_certain_if_f_plus_one_nodes_hold_an_end_that_the_third_has_reaped(
+    holders: set[int], vouchers: int
+) -> None:
+    cluster, key = after_retirement({*holders, 2})[0].new, base_slot("set")
+    cluster.nodes[2].slots.drop(key)
+    cluster.down = {3}
+    outcome = read(cluster.client(), key)
+    assert isinstance(outcome, Missed)
+    assert outcome.vouchers == vouchers

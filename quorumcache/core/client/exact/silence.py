@@ -76,7 +76,7 @@ class SilenceCheck(Operation):
             if not context.speaks(node, m.SILENCE_PROTOCOL):
                 context.maybe_silent.discard(node)
         if tally.result() == LOST:
-            self._fail_all(rejection(tally), now_us)
+            self._fail_all(rejection(tally, self._context.configuration), now_us)
         else:
             self._sort(now_us)
 
@@ -124,7 +124,7 @@ class SilenceCheck(Operation):
     def wake(self, now_us: int) -> None:
         """Ask again, or give up after op_time."""
         if now_us >= self.end_us:
-            self._fail_all(Failed(UNAVAILABLE, too_few(self._tally)), now_us)
+            self._fail_all(Failed(UNAVAILABLE, too_few(self._tally, self._context.configuration)), now_us)
             return
         if self.take_resend(now_us):
             self._ask(self._tally.to_ask_again())

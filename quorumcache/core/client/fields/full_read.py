@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import ClientContext
-from quorumcache.core.client.failures import rejection, too_few
+from quorumcache.core.client.failures import dispute_text, rejection, too_few
 from quorumcache.core.client.fields.comparison import NO_RANK, BucketComparison, KeyView, Tops, unanimous, verify_once
 from quorumcache.core.client.fields.difference import BucketHints, Shown, entry_count, plausible_count
 from quorumcache.core.client.fields.last_reads import Hint
@@ -162,6 +162,13 @@ class FullKeyRead(Operation):
         """See `Operation.open_reads`."""
         return [(self._slot_read, self.tokens, True)] if self.tokens else []
 
+    def dispute(self, now_us: int) -> str:
+        """Return how the nodes disagree about the key, after an uncertain miss. Empty if no node has it alive."""
+        cluster_us = self._context.clock.time_us(now_us)
+        bases = {node: view.base.header for node, view in self._tally.answers.items() if view.base is not None}
+        live = {node: generation_of(raw) for node, raw in bases.items() if not is_gone(raw, cluster_us)}
+        return dispute_text(self._tally, live, self._context.configuration) if live else ""
+
     @property
     def _slot_read(self) -> bytes:
         """Return the slot that the caller asked for: that of a field, a range or the base."""
@@ -195,7 +202,7 @@ class FullKeyRead(Operation):
             if request_id == self._id:
                 tally.reject(node, reply)
                 if tally.result() == LOST:
-                    self._end(rejection(tally), now_us)
+                    self._end(rejection(tally, self._context.configuration), now_us)
                 elif self._hints:
                     self._stop_waiting(now_us)
             return
@@ -323,6 +330,7 @@ class FullKeyRead(Operation):
     def _leave(self, node: int) -> None:
         """Drop the view of `node`, and its unfinished listings."""
         self._tally.withdraw(node)
+        self._tally.note_invalid(node)
         self._unread.pop(node, None)
         self._comparison.forget(node)
         self._settled = None
@@ -423,9 +431,12 @@ class FullKeyRead(Operation):
             self._settle_base(target, now_us)
         rank, generation = rank_of(target.header), generation_of(target.header)
         standing = {node for node, view in views.items() if view.rank >= rank} | self._base_holders
+        has_ended = is_gone(target.header, self._context.clock.time_us(now_us))
+        if has_ended and len(standing) < q:
+            standing |= self._nodes_past_orphan(target)
         if len(standing) < q:
             return
-        if is_gone(target.header, self._context.clock.time_us(now_us)):
+        if has_ended:
             if target.header[KIND_AT] == DELETE:
                 self.tombstone = generation
             self._end(Missed(q), now_us)
@@ -476,6 +487,17 @@ class FullKeyRead(Operation):
                 if view.checkpoint is not None:
                     self._relay.spread(view.checkpoint)
         return {node: view for node, view in views.items() if view.version == commonest}
+
+    def _nodes_past_orphan(self, base: Entry) -> set[int]:
+        """Return the nodes that have dropped the orphan `base`, if more than f others hold it (§9, former keys 6).
+
+        They would confirm its write-back with EVICTED, if they did not answer ORPHAN first.
+        """
+        views, begun_us = self._tally.answers, stamp_time(generation_of(base.header))
+        holders_count = sum(view.base is not None and view.base.header == base.header for view in views.values())
+        if holders_count <= self._context.configuration.f or not self._context.is_orphan(base):
+            return set()
+        return {node for node, x in views.items() if x.base is None and not x.is_unknown and x.floor_us >= begun_us}
 
     def _vouchers(self) -> int:
         views = self._tally.answers.values()
@@ -746,7 +768,7 @@ class FullKeyRead(Operation):
                 return
             self._extend_grace(now_us)
         if now_us >= self.end_us:
-            self._end(Failed(UNAVAILABLE, too_few(self._tally)), now_us)
+            self._end(Failed(UNAVAILABLE, too_few(self._tally, self._context.configuration)), now_us)
             return
         if self._comparison.is_late(now_us) and self._tally.result() == WON:
             self._evaluate(now_us)

@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from quorumcache.core.client.context import ClientContext
+from quorumcache.core.client.failures import DISPUTED
 from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.fields.refusal import GenerationConflict
 from quorumcache.core.client.operation import Operation
@@ -56,9 +57,7 @@ _VACANT_MAX: Final = 16_384
 #: Limits for the fields in the batch of a new base. Further fields wait until the base is written.
 _WITH_BASE_MAX: Final = 256
 _WITH_BASE_BYTES_MAX: Final = 1 << 20
-_DISAGREEMENT: Final = (
-    "some nodes have the key and others lack it. Bring back the nodes that are down, or delete the key"
-)
+_UNSURE: Final = "too few nodes could tell whether the key exists"
 
 
 class OnlyIn(msgspec.Struct, frozen=True):
@@ -235,6 +234,10 @@ class Generations:
             if slot not in self._creating:  # The base that this client is writing is newer than the read.
                 self._known.pop(slot, None)
             return
+        is_uncertain = isinstance(outcome, Missed) and outcome.vouchers <= context.configuration.f
+        dispute = read.dispute(now_us) if is_uncertain else ""
+        for write in writes:
+            write.dispute = dispute
         if isinstance(outcome, Found):
             assert outcome.entry is not None
             self._found(slot, outcome.entry, writes, read.began_us, now_us)
@@ -254,7 +257,7 @@ class Generations:
             elif write.slot == slot or outcome.vouchers > context.configuration.f:
                 context.finish_write(write, outcome)
             else:
-                write.reason = _DISAGREEMENT
+                write.reason = _UNSURE
                 self._later(write, now_us)
         writes = list(filter(_may_create, writes))
         if not writes:
@@ -263,7 +266,7 @@ class Generations:
         if not outcome.vouchers and now_us < patient_until_us:
             # No node has dropped the key, so those that hold it would refuse a new generation.
             for write in writes:
-                write.reason = _DISAGREEMENT
+                write.reason = _UNSURE
                 self._later(write, now_us)
             return
         # The next flush creates the key, in one batch with all others that were found absent meanwhile.
@@ -452,7 +455,7 @@ class Generations:
                 is_news = True
                 self.remember(shown)
             else:
-                write.reason = _DISAGREEMENT  # Nodes have refused both this generation and a new one.
+                write.dispute = write.dispute or DISPUTED  # Nodes have refused both this generation and a new one.
             write.time_min_us = max(write.time_min_us, stamp_time(shown.stamp) + 1)
         elif conflict is not None and conflict.absent >= configuration.q and _may_create(write):
             is_news = True

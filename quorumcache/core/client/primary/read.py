@@ -62,7 +62,7 @@ class GetBatch(InOrder):
             return
         if isinstance(reply, m.Reject):
             if self._take_rejection(node, reply):
-                self._end_all(rejection(self._tally))
+                self._end_all(rejection(self._tally, self._context.configuration))
                 return
         elif isinstance(reply, m.GetReply):
             part = self._parts[request_id]

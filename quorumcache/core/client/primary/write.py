@@ -101,7 +101,7 @@ class PutBatch(InOrder):
             return
         if isinstance(reply, m.Reject):
             if self._take_rejection(node, reply):
-                failed = rejection(self._tally)
+                failed = rejection(self._tally, self._context.configuration)
                 # A node may have stored the write before it rejected a resend, and a liar may store it at any time.
                 if failed.kind == NO_PERMISSION:
                     self._end_all(Failed(NO_PERMISSION, f"{failed.detail}; the write may have taken effect before"))
