@@ -42,7 +42,7 @@ hidden byte chain, writable;  /* the properties */
 #define DESCENDS(g, h) ((g) == (h) || after[g] == (h) || after[after[g]] == (h) || after[after[after[g]]] == (h))
 #define FIRST(g) (after[after[g]] -> after[after[g]] : (after[g] -> after[g] : (g)))
 
-/* Overdue entries and locks. A node may be isolated at any time, which only takes some of these votes away. */
+/* Overdue entries and locks. The waits after an isolation and for a catch-up only take some of these votes away. */
 #define MAY_GO(n) (!certified[n] || HAS(tombstones | revoked, CURRENT(n)))
 #if defined(NO_OVERDUE_LOCK)
 #define OVERDUE(n) false

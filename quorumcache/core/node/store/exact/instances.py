@@ -353,9 +353,12 @@ class Instances:
 
     def may_forget(self, slot: bytes, now_us: int) -> bool:
         """Return whether the slot's latest ballot is old enough to forget the slot, and the node has caught up."""
-        if self.due_us(slot) >= now_us or self.isolation.keeps_all(now_us, (self._slots.memory.pool_of(slot),)):
-            return False
-        return self.has_caught_up(slot, now_us) and not self._is_kept_for_peer(slot, now_us)
+        is_due = self.due_us(slot) < now_us
+        return is_due and self._is_up_to_date(slot, now_us) and not self._is_kept_for_peer(slot, now_us)
+
+    def _is_up_to_date(self, slot: bytes, now_us: int) -> bool:
+        is_isolated = self.isolation.keeps_all(now_us, (self._slots.memory.pool_of(slot),))
+        return not is_isolated and self.has_caught_up(slot, now_us)
 
     def _is_kept_for_peer(self, slot: bytes, now_us: int) -> bool:
         """Return whether a peer may have missed the slot's ended entry, and the node has room to keep that.
@@ -414,16 +417,13 @@ class Instances:
         return header.metadata == FIRST and is_far_later and self._has_overdue_lock(header.slot, now_us)
 
     def _has_overdue_lock(self, slot: bytes, now_us: int) -> bool:
-        """Return whether the slot's lock is old enough to be forgotten.
+        """Return whether the node could forget the slot's lock, apart from a live vote and from the slot's entry.
 
-        After a start or an isolation, a peer may be about to pass on the locked entry. A new header would then split
-        the nodes, so the node first catches up.
+        Until the node has caught up, a peer may be about to pass on the locked entry. A new header would then split
+        the nodes.
         """
-        locked_us = stamp_time(self.get(slot).lock_ballot)
-        due_us = locked_us + self.gap_us + self.life_us
-        if due_us >= now_us or self.isolation.keeps_all(now_us, (self._slots.memory.pool_of(slot),)):
-            return False
-        return self.isolation.returned_us < locked_us or self.has_caught_up(slot, now_us)
+        is_old = stamp_time(self.get(slot).lock_ballot) + self.gap_us + self.life_us < now_us
+        return is_old and self._is_up_to_date(slot, now_us)
 
     def _end_due_us(self, ballot: bytes, end_us: int) -> int:
         """Return when an entry of `ballot`, which is deleted or expires at `end_us`, is old enough to be forgotten."""

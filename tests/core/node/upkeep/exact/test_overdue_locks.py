@@ -64,7 +64,7 @@ def test_retries_do_not_prolong_an_abandoned_lock(replaces_tombstone: bool) -> N
 
 
 @pytest.mark.parametrize("replaces_tombstone", [False, True])
-def test_a_lock_is_overdue_although_its_node_cannot_catch_up(
+def test_a_lock_binds_until_its_node_has_caught_up(
     monkeypatch: pytest.MonkeyPatch, replaces_tombstone: bool
 ) -> None:
     group = locked_at_one_node(replaces_tombstone=replaces_tombstone)
@@ -73,6 +73,8 @@ def test_a_lock_is_overdue_although_its_node_cannot_catch_up(
     group.live(60)
     assert group.instances(A).get(lock_slot()).locked is not None
     group.down = {Z}
+    assert not group.change(add(b"refused"))
+    monkeypatch.undo()
     assert group.change(add(b"next"))
 
 
@@ -120,15 +122,16 @@ def test_a_replayed_lock_brings_back_no_deleted_value() -> None:
     assert not group.holders()
 
 
-@pytest.mark.parametrize("slow_s", [0, 30], ids=["just after the start", "slow catch-up"])
-def test_a_power_cut_amid_a_commit_splits_no_key(slow_s: int) -> None:
+@pytest.mark.parametrize(("has_power_cut", "slow_s"), [(True, 0), (True, 30), (False, 30)])
+def test_an_interrupted_commit_splits_no_key_while_nodes_catch_up(has_power_cut: bool, slow_s: int) -> None:
     """Only A has stored the entry. Z gets it between the votes and the locks of the next client."""
     group = started()
     write = abandoned_write(group)
     group.answer(A, write.commit())
-    group.now_us += 60 * S
+    group.now_us += 60 * S * has_power_cut
     for index in group.nodes:
-        group.reboot(index)
+        if has_power_cut:
+            group.reboot(index)
         group.lies[index] = lambda request, reply: None if isinstance(request, m.ShardSums) else reply
     group.live(slow_s)
     client = group.client("w2")
@@ -145,7 +148,7 @@ def test_a_power_cut_amid_a_commit_splits_no_key(slow_s: int) -> None:
     assert group.change(put(b"later"))
 
 
-def test_a_lock_from_before_a_start_is_overdue_once_its_node_has_caught_up() -> None:
+def test_no_lock_is_overdue_just_after_a_start() -> None:
     group = locked_at_one_node()
     group.down = {Z}
     group.reboot(A)
