@@ -9,7 +9,7 @@ from quorumcache.core.client.outcome import Decided, Found, Unchanged
 from quorumcache.core.model import stamp_time
 from tests.core.node.upkeep.exact.test_blocked_slots import abandoned_write, started
 from tests.core.node.upkeep.exact.test_obsolete_entries import A, B, C, Group, S, Z
-from tests.support.cluster import Client, slot
+from tests.support.cluster import Client, key_of, slot
 from tests.support.exact import GAP_US, LIFE_US, LOCKS, VOTES, Hand, add, ask, delete, lock_slot, plus, put
 
 
@@ -64,9 +64,7 @@ def test_retries_do_not_prolong_an_abandoned_lock(replaces_tombstone: bool) -> N
 
 
 @pytest.mark.parametrize("replaces_tombstone", [False, True])
-def test_a_lock_binds_until_its_node_has_caught_up(
-    monkeypatch: pytest.MonkeyPatch, replaces_tombstone: bool
-) -> None:
+def test_a_lock_binds_until_its_node_has_caught_up(monkeypatch: pytest.MonkeyPatch, replaces_tombstone: bool) -> None:
     group = locked_at_one_node(replaces_tombstone=replaces_tombstone)
     monkeypatch.setattr(group.instances(A), "agreed_us", lambda shard: 0)
     assert group.change(put(b"brief", ttl_us=S), "other")
@@ -94,6 +92,20 @@ def test_only_an_old_lock_yields_and_only_to_a_far_later_header(age_us: int, dis
     group.instances(A).isolation.lacks_room(locked_us + age_us)  # The jump of the clock must not count as an isolation.
     group.now_us = locked_us + age_us
     assert vote_code(group, A, locked_us + distance_us) == code
+
+
+def test_only_peers_see_a_tombstone_whose_successor_has_an_overdue_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = locked_at_one_node(replaces_tombstone=True)
+    monkeypatch.setattr(group.instances(A), "may_forget", lambda slot, now_us: False)  # As beside a live vote.
+
+    def is_shown_to(name: str) -> bool:
+        request = m.ReadFull(1, group.configuration.digest, [lock_slot()])
+        return group.nodes[A].handle(request, group.now_us, key_of(name).public).answers[0].entry is not None
+
+    assert is_shown_to("w1")
+    group.live(6)
+    assert not is_shown_to("w1")
+    assert is_shown_to("node 1")
 
 
 def test_an_old_lock_beside_a_value_is_finished() -> None:
