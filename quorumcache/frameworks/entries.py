@@ -309,7 +309,7 @@ class Entries:
     @as_barrier
     async def add(self, key: bytes, data: bytes, ttl: float) -> bool:
         """Store the value unless the key has one, atomically. Return whether the key had none."""
-        if ttl > 0 and self._operations.is_exact:
+        if ttl > 0 and self._operations.is_exact and len(data) <= self._operations.own_bytes_max:
             return await self.twin.add(key, data, ttl=ttl) is not None
         may_change = ttl > 0 and self._may_change
         if not may_change and await self.twin.exists(key):

@@ -92,7 +92,9 @@ class Outage:
         """Return whether a group answers no read, or only reads of missing keys while one of its nodes is away."""
         nodes, away = self._space.configuration.nodes, self._space.engine.unreachable
         shows_no_value = Found not in map(type, outcomes) and any(nodes[index].name in away for index in members)
-        return (any if shows_no_value else all)(map(self._lacks_quorum, outcomes))
+        # An uncertain miss is not enough here: one node may have evicted that key, and all other calls work.
+        has_failure = any(type(each) is Failed and each.kind == UNAVAILABLE for each in outcomes)
+        return (shows_no_value and has_failure) or all(map(self._lacks_quorum, outcomes))
 
     def _counts_as_miss(self, outcome: Outcome) -> bool:
         return type(outcome) is Missed and not self._space.settings.strict

@@ -1,12 +1,15 @@
 """The numbers of the backends are those of the program's calls, and an outage is found also beside a liar."""
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 
 import pytest
 
 from quorumcache import PrometheusCollector, Unavailable
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.frameworks import django, flask
 from quorumcache.frameworks.clients import close_all
@@ -108,3 +111,20 @@ async def test_one_unreadable_key_is_no_outage(cluster: LocalCluster, monkeypatc
     await cluster.kill(0)
     await until(lambda: bool(client.unreachable))
     assert not await outage._are_silent()
+
+
+async def test_one_uncertain_miss_beside_a_stopped_node_is_no_outage(cluster: LocalCluster) -> None:
+    """A full node may have evicted that key."""
+    client = await cluster.client()
+    await cluster.kill(0)
+    await until(lambda: bool(client.unreachable))
+    is_silent = partial(Outage(client._operations)._is_silent, (0, 1, 2, 3))
+    assert (is_silent([Missed(3), Missed(1)]), is_silent([Missed(3), Failed(UNAVAILABLE, "")])) == (False, True)
+
+
+async def test_a_worker_that_exits_without_closing_reports_its_last_counts(cluster: LocalCluster) -> None:
+    agent = await LocalAgent(cluster).start()
+    text = "import sys, quorumcache; cache = quorumcache.SyncClient(agent=sys.argv[1]); cache.get('a'); cache.get('b')"
+    worker = await asyncio.create_subprocess_exec(sys.executable, "-c", text, agent.path)
+    assert await worker.wait() == 0
+    await until(lambda: lookups(agent.client) == (0, 2))

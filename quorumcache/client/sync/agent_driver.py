@@ -6,11 +6,13 @@ If that socket cannot take the call, it goes to the event loop. So outages and t
 from __future__ import annotations
 
 import asyncio
+import atexit
 import math
 import select
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
+from weakref import WeakSet
 
 from quorumcache.client.sync.runner import DriverKeeper, LimitReached
 from quorumcache.client.sync.wrappers import CoroutineRunner
@@ -30,6 +32,15 @@ from quorumcache.errors import Unavailable
 
 #: If the agent takes longer to greet, the call goes to the event loop.
 _GREETING_US_MAX: Final = 500_000
+_DRIVERS: Final[WeakSet[AgentDriver]] = WeakSet()
+
+
+@atexit.register
+def _send_last_counts() -> None:
+    """Tell the agents the last hits and misses. Few programs close their client, and no backend does."""
+    for driver in list(_DRIVERS):
+        if not driver.is_in_use and not driver.engine.is_copied:
+            driver.send_counts()
 
 
 class AgentKeeper(DriverKeeper):
@@ -70,14 +81,20 @@ class AgentDriver:
         self.is_orderly = True
         self.limit_us = math.inf
         self._agent_socket: BlockingSocket | None = None
+        _DRIVERS.add(self)
 
     def is_ready(self) -> bool:
         return not self.is_retired
 
-    def end_call(self) -> None:
-        if self.is_retired and self.is_orderly and self._agent_socket is not None:
+    def send_counts(self) -> None:
+        """Send the hits and misses that the agent has not heard of, without waiting."""
+        if self.is_orderly and self._agent_socket is not None:
             with suppress(SocketFailed):  # The agent is gone, or does not read.
                 self._agent_socket.send(self.engine.knowledge.counts_frame(is_last=True), now_us())
+
+    def end_call(self) -> None:
+        if self.is_retired:
+            self.send_counts()
         if self.is_retired or not self.is_orderly:
             self._hang_up()
 

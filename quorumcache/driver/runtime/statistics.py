@@ -64,6 +64,7 @@ class CallCounts:
     @property
     def totals(self) -> dict[str, int]:
         """The hits and the misses of all namespaces."""
+        self._follow_fork()
         return {"hits": sum(self.hits.values()), "misses": sum(self.misses.values())}
 
     def add(self, namespace: str, hits_count: int, keys_count: int) -> None:
@@ -73,16 +74,19 @@ class CallCounts:
 
     def take_increases(self, now_us: int, *, is_last: bool = False) -> list[Counter[str]]:
         """Return how each of `tables` has grown since the last report, or an empty list if no report is due."""
-        if self._process != this_process():  # A fork has copied the parent's counts.
-            self._process, self._reported = this_process(), [Counter() for _ in self.tables]
-            for table in self.tables:
-                table.clear()
+        self._follow_fork()
         if now_us < self._report_us and not is_last:
             return []
         self._report_us = now_us + REPORT_US_MIN
         before, self._reported = self._reported, [Counter(table.copy()) for table in self.tables]
         increases = [now - then for now, then in zip(self._reported, before, strict=True)]
         return increases if any(increases) else []
+
+    def _follow_fork(self) -> None:
+        if self._process != this_process():  # A fork has copied the parent's counts.
+            self._process, self._reported = this_process(), [Counter() for _ in self.tables]
+            for table in self.tables:
+                table.clear()
 
 
 @dataclass(slots=True)
