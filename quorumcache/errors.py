@@ -137,7 +137,7 @@ class StoreFailed(QuorumCacheError):
     """The database behind the cache could not be reached or used. A write may or may not have happened.
 
     Check the database. It is safe to write again if the database keeps a version with each key, because an older write
-    then never replaces a newer one (`version_column` in docs/python/database.md).
+    then never replaces a newer one (`version_column` in docs/reference/python-databases.md).
     """
 
 

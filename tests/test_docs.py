@@ -83,7 +83,7 @@ def test_a_method_of_the_client_without_a_task_fails_the_reference(monkeypatch: 
 
 
 def test_each_term_has_one_sentence_and_a_usual_word() -> None:
-    text = text_of("docs/concepts/terms.md") + text_of("docs/internals/glossary.md").split("## Words of the code")[0]
+    text = text_of("docs/internals/glossary.md").split("## Words of the code")[0]
     rows = [[cell.strip() for cell in row.split("|")] for row in re.findall(r"(?m)^\| (?!term )(.*)\|$", text)]
     terms = [term for row in rows for term in row[0].split(", ")]
     assert not {term for term in terms if terms.count(term) > 1}
@@ -116,13 +116,12 @@ def test_the_readme_has_the_figures_of_the_page_on_performance() -> None:
 
     page = "docs/reference/performance.md"
     rates = [[memory, disk, redis, etcd] for memory, redis, _, disk, etcd in rows(page, "Beside Redis")]
-    read, *reads = rates[:5]
-    write, *writes = rates[5:10]
+    read, _, _, reads_of_tasks, _ = rates[:5]
+    write, writes_of_workers, _, _, writes_of_redis_clients = rates[5:10]
     expected = [[rate and 1000 / rate for rate in row] for row in (read, write)]
-    listing, *_, login = rows(page, "Web pages")
-    for _, unscoped, scoped, redis in (listing, login):
-        expected += [[None, unscoped, redis, None], [None, scoped, None, None]]
-    assert rows("README.md", "Speed") == [rounded(row) for row in (*expected, *reads, *writes)]
+    _, login, _, login_with_redis = rows(page, "Web pages")[-1]
+    expected += [[None, login, login_with_redis, None], reads_of_tasks, writes_of_workers, writes_of_redis_clients]
+    assert rows("README.md", "Speed") == [rounded(row) for row in expected]
 
 
 def test_no_two_links_of_the_index_have_the_same_name() -> None:
@@ -199,7 +198,7 @@ def test_the_documented_limits_match_the_code() -> None:
         f"| open promises | {limits.promises_max:,} a node, and {limits.open_max} for each writer in one slot |",
         f"| faulty nodes | f up to {rules.F_MAX} |",
         f"| nodes in a cluster | {rules.NODES_MAX:,} |",
-        f"| shards | [chosen by `init`](../operate/plan.md#settings), {rules.SHARDS_MAX:,} at most |",
+        f"| shards | [chosen by `init`](administration.md#settings-of-a-cluster), {rules.SHARDS_MAX:,} at most |",
     ):
         assert row in page, row
     assert model.KEY_BYTES_MAX == model.FIELD_BYTES_MAX
@@ -217,7 +216,7 @@ def test_the_documented_limits_match_the_code() -> None:
 
 
 def test_the_documented_http_statuses_match_the_code() -> None:
-    rows = re.findall(r"^\| (\d{3}) \| ([^|]+) \|", text_of("docs/gateways/http.md"), re.MULTILINE)
+    rows = re.findall(r"^\| (\d{3}) \| ([^|]+) \|", text_of("docs/reference/http.md"), re.MULTILINE)
     told = {(int(status), name) for status, names in rows for name in re.findall(r"`(\w+)`", names)}
     code = text_of("quorumcache/gateway/http.py") + text_of("quorumcache/gateway/requests.py")
     given = {(int(status), name) for status, name in re.findall(r'(?:error|RefusedRequest)\(\s*(\d{3}), "(\w+)"', code)}

@@ -29,7 +29,11 @@ FURTHER_NAMES = tuple(
 EXPORTED = {f"{module}.{name}" for module in PUBLIC_MODULES for name in import_module(module).__all__}
 GUIDES = [
     *sorted(ROOT.glob("README*.md")),
-    *sorted(page for page in ROOT.glob("docs/*/*.md") if page.parent.name not in ("reference", "internals")),
+    *sorted(
+        page
+        for page in ROOT.glob("docs/*/*.md")
+        if page.parent.name != "internals" and page.name not in (*PYTHON_PAGES, "api.md", "changes.md")
+    ),
 ]
 #: Dotted words in guides that name no Python object: loggers, a file, a host, a command and a style of matplotlib.
 NOT_OBJECTS = {

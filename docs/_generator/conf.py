@@ -17,17 +17,6 @@ from sphinx.application import Sphinx
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 DOCS: Final = ROOT / "docs"
-#: The folders of docs/ in the order of the navigation, and their captions.
-PARTS: Final = {
-    "start": "Start",
-    "concepts": "Concepts",
-    "python": "Python",
-    "gateways": "Gateways",
-    "operate": "Operation",
-    "simulator": "Simulator",
-    "reference": "Reference",
-    "internals": "Internals",
-}
 #: On a phone, a table with three columns or more and a longer row shows each row as a card.
 ROW_LETTERS_MAX: Final = 120
 
@@ -47,15 +36,13 @@ html_theme_options = {"top_of_page_buttons": []}
 html_show_copyright = html_use_index = html_show_sourcelink = html_copy_source = False
 
 
-def pages_in(folder: Path) -> list[Path]:
-    """Return the pages of a folder. The pages in the contents of docs/index.md come first, in that order.
+def parts() -> dict[str, list[Path]]:
+    """Return the navigation: the pages in each row of the contents in docs/index.md, by the row's caption.
 
-    A subfolder counts as one page, its README.md.
+    Sphinx warns of a page that no row names.
     """
-    index = (DOCS / "index.md").read_text(encoding="utf-8").partition("\n## Contents\n")[2]
-    named = [DOCS / target for target in re.findall(r"\]\(([^)#]+)", index)]
-    pages = sorted({*folder.glob("*.md"), *folder.glob("*/README.md")} - {folder / "README.md"})
-    return sorted(pages, key=lambda page: named.index(page) if page in named else len(named))
+    rows = re.findall(r"(?m)^\| ([^|]+) \| (\[.*) \|$", (DOCS / "index.md").read_text(encoding="utf-8"))
+    return {name: [(DOCS / to).resolve() for to in re.findall(r"\]\(([^)#]+)", links)] for name, links in rows}
 
 
 def _toctree(pages: list[Path], caption: str = "") -> str:
@@ -68,12 +55,13 @@ def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
     """Append Sphinx's tables of contents to the index and to each README.md, so that no page has to contain one."""
     page = ROOT / f"{name}.md"
     if name == root_doc:
-        source[0] += "".join(_toctree(pages_in(DOCS / part), caption) for part, caption in PARTS.items())
-        source[0] += _toctree([ROOT / "CHANGELOG.md", ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md"], "Project")
+        source[0] += "".join(_toctree(pages, caption) for caption, pages in parts().items())
     elif page.parent == ROOT and name.startswith("README"):
         app.env.metadata[name].update(orphan="", nosearch="")
     elif page.name == "README.md":
-        source[0] += _toctree(pages_in(page.parent))
+        # The specification and the decisions have their own indexes, outside the manual's navigation.
+        app.env.metadata[name].update(orphan="")
+        source[0] += _toctree(sorted({*page.parent.glob("*.md")} - {page}))
 
 
 def name_folders(app: Sphinx, page: nodes.document) -> None:

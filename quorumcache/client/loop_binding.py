@@ -3,7 +3,7 @@
 Connections and tasks belong to the loop that made them, and a forked child shares its parent's sockets. So such an
 object remembers a `LoopBinding`, and starts afresh if it is called from another process or loop. It refuses to move
 while its earlier loop still runs in this process. The functions here drop the old tasks, and keep a child from closing
-its parent's connections. docs/python/client.md has the rule for users.
+its parent's connections. docs/reference/api.md has the rule for users.
 """
 
 from __future__ import annotations

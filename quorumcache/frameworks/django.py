@@ -58,7 +58,7 @@ def _is_of_session(key: object) -> bool:
 
 
 class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
-    """The methods are those of Django's `BaseCache`. docs/python/frameworks.md has the options."""
+    """The methods are those of Django's `BaseCache`. docs/reference/frameworks.md has the options."""
 
     def __init__(self, location: Any, params: Mapping[str, Any]) -> None:
         BaseCache.__init__(self, params)

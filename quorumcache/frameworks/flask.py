@@ -24,7 +24,7 @@ Timeout = int | timedelta | None
 
 
 class QuorumCache(Backend, BaseCache):
-    """The methods are those of cachelib's `BaseCache`. docs/python/frameworks.md has the options."""
+    """The methods are those of cachelib's `BaseCache`. docs/reference/frameworks.md has the options."""
 
     def __init__(
         self,

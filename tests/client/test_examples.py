@@ -5,8 +5,11 @@ Readers repeat examples, so each runs a second time on the data of the first.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -21,9 +24,17 @@ from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.files.data_keys import write_data_keys
 from quorumcache.files.key_files import write_key_file
 from quorumcache.testing import LocalCluster
+from tests.support.agents import LocalAgent
+from tests.support.user_program import ENVIRONMENT
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-MANUAL, DATABASES = DOCS / "python/client.md", DOCS / "python/database.md"
+MANUAL = DOCS / "python/client.md"
+#: The pages whose examples use the client of the manual's first example. The examples of each heading run alone.
+BY_HEADING = [
+    MANUAL,
+    *(DOCS / f"python/{name}.md" for name in ("counters", "encryption", "loaders", "locks", "typed-values")),
+    *(DOCS / name for name in ("python/verify.md", "python/watching.md", "reference/api.md")),
+]
 START = "start"
 TYPES = {"counters": "counter", "sets": "set", "maps": "map", "siblings": "siblings", "exact": "exact"}
 #: A call in an example, and the comment after it.
@@ -78,6 +89,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A directory with the files that the manual names. Its cluster has a namespace of each type."""
     namespaces = [NamespaceInfo(name, kind) for name, kind in TYPES.items()]
     private = NamespaceInfo("private", encryption="client")
+    namespaces.append(NamespaceInfo("sessions", "exact"))
     cluster = LocalCluster(tls=False, max_skew=0.02, op_time=30.0, grace=0.05, namespaces=[*namespaces, private])
     path = tmp_path_factory.mktemp("manual")
     keys = path / "mycluster" / "keys"
@@ -103,16 +115,20 @@ def directory(files: Path) -> Path:
     return files
 
 
-@pytest.mark.parametrize("heading", dict.fromkeys(heading for heading, code in _lines(MANUAL) if code))
-def test_the_examples_of_the_manual_run(heading: str, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("page", "heading"),
+    list(dict.fromkeys((page, heading) for page in BY_HEADING for heading, code in _lines(page) if code)),
+    ids=lambda value: getattr(value, "stem", None),
+)
+def test_the_examples_of_the_manual_run(page: Path, heading: str, directory: Path, monkeypatch) -> None:
     """The manual's first example creates the client that the others use, so it always runs first."""
     monkeypatch.chdir(directory)
     for _ in range(2):
         scope: dict[str, Any] = {"__name__": "__main__", "check": _check, "raises": _raises}
         exec(compile(_code_of(MANUAL, START), MANUAL, "exec"), scope)
         with closing(scope["cache"]):
-            if heading != START:
-                exec(compile(_with_checks(_code_of(MANUAL, heading)), MANUAL, "exec"), scope)
+            if (page, heading) != (MANUAL, START):
+                exec(compile(_with_checks(_code_of(page, heading)), page, "exec"), scope)
             for value in scope.values():
                 if isinstance(value, SyncClient):
                     value.close()
@@ -141,19 +157,92 @@ def test_the_readme_prints_its_comments(name: str, directory: Path, monkeypatch,
 
 def test_the_examples_of_the_outbox_run(directory: Path, monkeypatch) -> None:
     monkeypatch.chdir(directory)
-    page, scope = DOCS / "python/outbox.md", dict[str, Any]()
+    guide, reference, scope = DOCS / "python/outbox.md", DOCS / "reference/outbox.md", dict[str, Any]()
     # The example of a job queue needs RQ and a Redis server, and never ends.
-    examples = "\n".join("" if heading == "Short-lived jobs" else code for heading, code in _lines(page))
+    examples = "\n".join("" if heading == "Short-lived jobs" else code for heading, code in _lines(reference))
     for runs in (1, 2):
-        exec(compile(examples, page, "exec"), scope)
+        exec(compile(_code_of(guide), guide, "exec"), scope)
+        exec(compile(examples, reference, "exec"), scope)
         with closing(scope["cache"]) as cache:
             assert (cache.counter("visits").value(), cache.siblings("record", merge=max).value()) == (runs, 17)
 
 
-async def test_the_examples_with_a_database_run(client: Client, tmp_path: Path) -> None:
+def test_the_example_of_a_lying_node_runs() -> None:
+    page = DOCS / "python/testing.md"
+    for _ in range(2):
+        exec(compile(_code_of(page, "Let a node lie"), page, "exec"), {"__name__": "__main__"})
+
+
+def _run_python(directory: Path, *arguments: str, **variables: str) -> str:
+    """Return the output of a Python process, which has to succeed. Its only cluster is the one in `variables`."""
+    inherited = {name: value for name, value in ENVIRONMENT.items() if not name.startswith(("QUORUMCACHE_", "PYTEST_"))}
+    ended = subprocess.run(
+        [sys.executable, *arguments], cwd=directory, env=inherited | variables, capture_output=True, text=True
+    )
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return ended.stdout
+
+
+@pytest.mark.thorough
+def test_the_examples_for_pytest_pass(tmp_path: Path) -> None:
+    guide = DOCS / "python/testing.md"
+    (settings,) = re.findall(r"(?s)```ini\n(.*?)```", guide.read_text(encoding="utf-8"))
+    (tmp_path / "pytest.ini").write_text(settings, encoding="utf-8")
+    (tmp_path / "test_guide.py").write_text(_code_of(guide, START), encoding="utf-8")
+    (tmp_path / "test_reference.py").write_text(_code_of(DOCS / "reference/pytest.md"), encoding="utf-8")
+    assert "2 passed" in _run_python(tmp_path, "-m", "pytest", "-q")
+
+
+#: By the page: the code that a site has before the page's examples, and a check that prints True after them.
+SITES = {
+    "frameworks": (
+        "from django.conf import settings\nMIDDLEWARE = []\nsettings.configure()",
+        """
+from django.core.cache import caches
+from django.utils.module_loading import import_string
+import_string(MIDDLEWARE[0])
+flask_cache.set("menu", "soup")
+caches["limits"].set("logins", 1), caches[SESSION_CACHE_ALIAS].set("session", "ada")
+found = cache.get("menu"), flask_cache.get("menu"), caches["limits"].incr("logins"), caches["sessions"].get("session")
+print(found == (["tea", "milk"], "soup", 2, "ada"))
+""",
+    ),
+    "fastapi": (
+        "from fastapi.testclient import TestClient",
+        """
+from quorumcache import SyncClient
+with TestClient(app) as browser:
+    answers = [browser.get("/products/tea").json() for _ in range(2)]
+print([*answers, SyncClient(serializer="json").get("product:tea")] == [{"name": "tea"}] * 3)
+""",
+    ),
+}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", SITES)
+def test_the_examples_for_web_frameworks_run(name: str, directory: Path) -> None:
+    before, check = SITES[name]
+    # Django reads `CACHES` from the settings, and not from the program's variables.
+    examples = _code_of(DOCS / f"python/{name}.md").replace("\nCACHES = ", "\nCACHES = settings.CACHES = ")
+    cluster = str(directory / "mycluster")
+    assert _run_python(directory, "-c", f"{before}\n{examples}\n{check}", QUORUMCACHE_CLUSTER=cluster) == "True\n"
+
+
+async def test_the_example_of_the_agent_runs() -> None:
+    async with LocalCluster(tls=False, op_time=30.0) as cluster:
+        agent, scope = await LocalAgent(cluster).start(), dict[str, Any]()
+        code = _code_of(DOCS / "python/agent.md").replace("/run/quorumcache/agent.sock", str(agent.path))
+        await asyncio.to_thread(exec, code, scope)
+        await asyncio.to_thread(scope["cache"].close)
+        assert await (await cluster.client()).counter("visits").value() == 1
+
+
+@pytest.mark.parametrize("name", ["python/database.md", "reference/sql-databases.md"])
+async def test_the_examples_with_a_database_run(name: str, client: Client, tmp_path: Path) -> None:
     """Each async function of the page is an example. Its parameters say what it needs."""
     scope: dict[str, Any] = {"__name__": "examples"}
-    exec(compile(_code_of(DATABASES), DATABASES, "exec"), scope)
+    exec(compile(_code_of(DOCS / name), DOCS / name, "exec"), scope)
     examples = [value for value in scope.values() if inspect.iscoroutinefunction(value)]
     assert examples
     offered = {"client": client, "path": tmp_path}

@@ -1,4 +1,4 @@
-"""The promises of a scope (docs/python/scopes.md). The async tests also run through an agent."""
+"""The promises of a scope (docs/reference/guarantees.md). The async tests also run through an agent."""
 
 from __future__ import annotations
 

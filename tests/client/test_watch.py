@@ -1,4 +1,4 @@
-"""Watches over real sockets, with a lying node, as applications use them (docs/python/client.md, "Watching")."""
+"""Watches over real sockets, with a lying node, as applications use them (docs/python/watching.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Listings of real clusters keep the promises of docs/python/client.md, "Listing"."""
+"""Listings of real clusters keep the promises of docs/reference/api.md, "Listings"."""
 
 import asyncio
 

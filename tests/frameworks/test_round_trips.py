@@ -16,7 +16,7 @@ from bench.pages import SITES, play
 from quorumcache import SyncClient
 from quorumcache.frameworks.django import QuorumCache
 
-DOCS = Path(__file__).parents[2] / "docs" / "python"
+PAGE = Path(__file__).parents[2] / "docs/reference/round-trips.md"
 ROUND_TRIP_MS = 20
 #: By the first cell of a row: a call, which may use the key `old`, and the key `new` that has no value.
 Calls = dict[str, Callable[[Any, str, str], object]]
@@ -68,9 +68,9 @@ OTHERS: Calls = {
 }
 
 
-def _table(page: str, heading: str) -> dict[str, list[int]]:
+def _table(heading: str) -> dict[str, list[int]]:
     """Return the numbers in each row of the tables under a heading."""
-    section = (DOCS / page).read_text().partition(f"# {heading}\n")[2].partition("\n#")[0]
+    section = PAGE.read_text().partition(f"# {heading}\n")[2].partition("\n#")[0]
     rows = re.findall(r"^\| (.+?) \|((?: \d+ \|)+)$", section, re.MULTILINE)
     return {name: [int(cell) for cell in re.findall(r"\d+", cells)] for name, cells in rows}
 
@@ -117,7 +117,7 @@ def _measure(calls: Calls, opens: list[Callable[[], Any]], prepare: Callable[[An
 
 def test_the_calls_of_django_take_the_round_trips_in_the_manual() -> None:
     opens = [lambda name=name: QuorumCache("", {"OPTIONS": {"namespace": name}}) for name in ("default", "exact")]
-    assert _measure(DJANGO, opens, lambda cache, key: cache.set(key, 1)) == _table("frameworks.md", "Round trips")
+    assert _measure(DJANGO, opens, lambda cache, key: cache.set(key, 1)) == _table("Django and Flask")
 
 
 def test_the_calls_of_the_client_take_the_round_trips_in_the_manual() -> None:
@@ -129,7 +129,7 @@ def test_the_calls_of_the_client_take_the_round_trips_in_the_manual() -> None:
 
     opens = [lambda name=name: SyncClient(namespace=name, serializer="json") for name in ("default", "exact")]
     figures = _measure(CLIENT, opens, lambda cache, key: cache.set(key, 1)) | _measure(OTHERS, opens[:1], prepare)
-    assert figures == _table("client.md", "Round trips")
+    assert figures == _table("The Python client")
 
 
 @pytest.mark.parametrize(

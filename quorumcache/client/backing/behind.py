@@ -1,6 +1,6 @@
 """Write-behind: a write is acknowledged when it is in a durable queue of this process, and reaches the database later.
 
-docs/python/database.md lists its guarantees.
+docs/reference/sql-databases.md lists its guarantees.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Read-through and write-through: the database has the data, and the cache has copies.
 
-docs/python/database.md lists the guarantees.
+docs/reference/sql-databases.md lists the guarantees.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Stores and the database classes in forked processes, in the next event loop, and at exit (docs/python/client.md)."""
+"""Stores and the database classes in forked processes, in the next event loop, and at exit (docs/reference/api.md)."""
 
 from __future__ import annotations
 

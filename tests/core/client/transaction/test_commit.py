@@ -74,7 +74,7 @@ def test_marks_keep_to_the_limits_of_the_namespace() -> None:
     spaces = (NamespaceInfo("locks", "exact", value_bytes_max=2000, ttl_s_max=2),)
     cluster = Cluster(configuration=replace(exact_configuration(), namespaces=spaces))
     client = cluster.client()
-    size = (2000 - 200 - len(A + B)) // 2  # As docs/python/transactions.md says.
+    size = (2000 - 200 - len(A + B)) // 2  # As docs/reference/limits.md says.
 
     def write(size: int) -> object:
         writes = dict.fromkeys([A, B], Replacement(PUT, bytes(size), cluster.now_us + 1_000_000))
