@@ -137,7 +137,8 @@ class BadSetting(Misuse):
 class SimConfig:
     """The description of a run, for `run`, `check`, `sweep` and `Lab`. The seed draws settings that are None.
 
-    docs/simulator/description.md explains the settings that all four share, and `python -m sim run --help` the others.
+    docs/reference/simulator-description.md explains the settings that all four share, and
+    `python -m sim run --help` the others.
     """
 
     nodes: int = 4

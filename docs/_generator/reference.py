@@ -356,7 +356,7 @@ def _meaning(parameter: Any) -> str:
 
 
 def _redis_commands() -> Iterator[str]:
-    yield "The gateway knows these commands. [Redis commands](../gateways/redis-commands.md) says how they differ."
+    yield "The gateway knows these commands. [Redis commands](redis-commands.md) says how they differ."
     ordered = sorted(COMMANDS.values(), key=lambda command: (command.group, command.name))
     for group, commands in groupby(ordered, key=lambda command: command.group):
         yield f"## {group.capitalize()}"

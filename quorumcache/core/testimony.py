@@ -1,6 +1,6 @@
 """Testimonies: signed reports in which a node or a client says which nodes it caught lying.
 
-A signature shows who made a claim, and not that the claim is true. docs/operate/monitoring.md says when claims count.
+A signature shows who made a claim, and not that the claim is true. docs/reference/node-states.md says when it counts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The times of an orderly stop, which are the same for all servers (docs/operate/servers.md).
+"""The times of an orderly stop, which are the same for all servers (docs/reference/servers.md).
 
 A server's `drain` takes no new work, and waits until all begun work is answered. Its `stop` then ends everything.
 """

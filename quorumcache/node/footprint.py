@@ -14,7 +14,7 @@ FACTOR: Final = 1.25
 
 
 def process_mib(memory_mib: int) -> int:
-    """Return the memory to reserve for a node with this `--memory-mib`. docs/operate/plan.md has the conditions."""
+    """Return the memory to reserve for a node with this `--memory-mib`. See docs/reference/storage.md."""
     return BASE_MIB + round(FACTOR * memory_mib)
 
 

@@ -1,7 +1,7 @@
 """Locks a node's data directory, records how the node ended, and sets damaged files aside.
 
 `state.json`, the *run marker*, says whether the node is running or has stopped cleanly. It also has the machine's boot
-id and the node's `--durability` (docs/operate/storage.md). It is synced before anything that depends on it.
+id and the node's `--durability` (docs/reference/storage.md). It is synced before anything that depends on it.
 """
 
 from __future__ import annotations

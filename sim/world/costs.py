@@ -48,7 +48,7 @@ class Costs:
         return Costs(**{name: value * factor for name, value in asdict(self).items()})
 
 
-#: docs/simulator/sizing.md names the machine.
+#: docs/reference/simulator-sizing.md names the machine.
 _REFERENCE: Final = Costs(
     sign_us=35.5,
     verify_us=94.3,

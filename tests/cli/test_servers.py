@@ -1,4 +1,4 @@
-"""One list of duties for all five servers, as real processes (docs/operate/servers.md)."""
+"""One list of duties for all five servers, as real processes (docs/reference/servers.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each key whose value a program asks for counts once, as a hit or a miss (docs/operate/monitoring.md)."""
+"""Each key whose value a program asks for counts once, as a hit or a miss (docs/reference/metrics.md)."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""The HTTP gateway answers as docs/gateways/http.md says, and each error has its own status."""
+"""The HTTP gateway answers as docs/reference/http.md says, and each error has its own status."""
 
 import io
 from collections.abc import AsyncIterator

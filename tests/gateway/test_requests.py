@@ -1,6 +1,6 @@
 """The HTTP gateway handles unusual, invalid and incomplete requests as real programs send them.
 
-See docs/gateways/http.md.
+See docs/reference/http.md.
 """
 
 from __future__ import annotations

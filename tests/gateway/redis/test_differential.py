@@ -1,6 +1,6 @@
 """Random commands get the same replies from the gateway as from a real Redis server, with the same RESP types.
 
-`comparable` removes the differences that docs/gateways/redis-commands.md lists. It also says how to run all seeds.
+`comparable` removes the differences that docs/reference/redis-commands.md lists. It also says how to run all seeds.
 """
 
 from __future__ import annotations

@@ -45,26 +45,26 @@ def test_variants(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.thorough
 def test_timelines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    played = run_page("simulator/timelines.md", tmp_path, monkeypatch)["played"]
+    played = run_page("reference/simulator-timelines.md", tmp_path, monkeypatch)["played"]
     assert list(played.faults["kind"]) == ["cut", "cut", "lie"]
 
 
 @pytest.mark.thorough
 def test_sizing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    few, many = run_page("simulator/sizing.md", tmp_path, monkeypatch)["table"]["value"]
+    few, many = run_page("reference/simulator-sizing.md", tmp_path, monkeypatch)["table"]["value"]
     assert few < many
 
 
 @pytest.mark.thorough
 def test_description(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert run_page("simulator/description.md", tmp_path, monkeypatch)["run"].value == 3
+    assert run_page("reference/simulator-description.md", tmp_path, monkeypatch)["run"].value == 3
 
 
 @pytest.mark.thorough
 def test_replay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    run_page("simulator/replay.md", tmp_path, monkeypatch)
+    run_page("reference/simulator-replay.md", tmp_path, monkeypatch)
     assert main(["replay", "table.csv"]) == 0
-    assert capsys.readouterr().out in (DOCS / "simulator/replay.md").read_text(encoding="utf-8")
+    assert capsys.readouterr().out in (DOCS / "reference/simulator-replay.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.thorough

@@ -103,7 +103,7 @@ def test_runs_with_each_kind_of_key_and_attack_have_a_page(feature: str) -> None
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("page", ["simulator/figures.md", "simulator/notebooks.md"])
+@pytest.mark.parametrize("page", ["reference/simulator-figures.md", "simulator/notebooks.md"])
 def test_the_examples_of_the_manual_run(page: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     examples = re.findall(r"(?ms)^```python\n(.*?)^```$", (DOCS / page).read_text(encoding="utf-8"))
     assert examples

@@ -1,4 +1,4 @@
-"""docs/gateways/redis-commands.md agrees with the table of commands, and with the commands of a real Redis server."""
+"""docs/reference/redis-commands.md agrees with the table of commands, and with the commands of a real Redis server."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from quorumcache.gateway.redis.execution.table import COMMANDS
 from sim.product.grammar import TEMPLATES
 from tests.support.real_redis import SERVER, Connection, real_redis
 
-PAGE = Path(__file__).parents[4] / "docs" / "gateways/redis-commands.md"
+PAGE = Path(__file__).parents[4] / "docs" / "reference/redis-commands.md"
 
 
 def listed(heading: str) -> list[bytes]:
