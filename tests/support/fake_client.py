@@ -159,6 +159,9 @@ class FakeOperations:
     def cluster_us(self) -> int:
         return self._client.cache.clock_us
 
+    def count_hits(self, hits_count: int, keys_count: int = 1) -> None:
+        """Count nothing. tests/client/test_hit_ratio.py uses real clients."""
+
     def expires_at(self, ttl: float | None) -> int:
         return 0
 
