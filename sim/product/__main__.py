@@ -7,7 +7,7 @@ import re
 import sys
 from collections import Counter
 from functools import partial
-from typing import get_type_hints
+from typing import Any, get_type_hints
 
 from sim.campaign import Verdicts
 from sim.jobs import add_seed, mapped, seed_of
@@ -16,7 +16,8 @@ from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.plan import PLAN_CHOICES, Plan
 from sim.product.report import Result
 from sim.product.runner import run_seed
-from sim.product.workloads import WORKLOADS
+from sim.product.whole.aims import ACTIONS, AIMS
+from sim.product.workloads import WORKLOADS, workload_of
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -24,7 +25,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     if options.command == "run":
         show = print if options.trace else None
-        result = run_seed(seed_of(options), options.workload, mutant=options.mutant, show=show, **dict(options.set))
+        result = _run(seed_of(options), options, mutant=options.mutant, show=show)
         _print_violations(result)
         _print_summary([result])
         print(f"digest: {result.digest}")
@@ -34,13 +35,22 @@ def main(arguments: list[str] | None = None) -> int:
         caught = list(mapped(partial(_hunt, seeds=seeds), options.names or PRODUCT_MUTANTS, options.jobs))
         return int(not all(caught))
     results: list[Result] = []
-    for result in mapped(partial(run_seed, workload=options.workload, **dict(options.set)), seeds, options.jobs):
+    for result in mapped(partial(_run, options=options), seeds, options.jobs):
         results.append(result)
         _print_violations(result)
         if sys.stderr.isatty():
             print(f"{len(results)} of {len(seeds)} done", end="\r", file=sys.stderr)
     _print_summary(results)
+    is_general = not (options.aim or options.workload or options.set)
+    if is_general and (left := ACTIONS.keys() - set[str]().union(*(result.actions for result in results))):
+        print(f"actions that have not succeeded in these seeds: {', '.join(sorted(left))}")
     return int(any(result.violations for result in results))
+
+
+def _run(seed: int, options: argparse.Namespace, **more: Any) -> Result:
+    workload = options.workload or workload_of(seed, options.aim)
+    aimed = AIMS[options.aim] if options.aim and (options.workload or workload == "whole") else {}
+    return run_seed(seed, workload, **more, **aimed | dict(options.set))
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -59,6 +69,10 @@ def _parser() -> argparse.ArgumentParser:
         command.add_argument("--jobs", type=_count, default=1, help="how many processes (default: 1)")
     for command in (seeds, run):
         command.add_argument("--workload", choices=WORKLOADS, default="", help="default: the seed chooses")
+        aims = f"{', '.join(name for name in AIMS if name not in ACTIONS)}, or an action such as exact.cas"
+        command.add_argument(
+            "--aim", choices=AIMS, default="", metavar="NAME", help=f"the subject of most calls: {aims}"
+        )
         command.add_argument(
             "--set",
             type=_setting,
@@ -74,9 +88,9 @@ def _setting(text: str) -> tuple[str, object]:
     name, _, value = text.partition("=")
     if name not in (types := get_type_hints(Plan)):
         raise argparse.ArgumentTypeError(f"there is no setting {name!r}: choose from {', '.join(types)}")
-    if name in PLAN_CHOICES:
-        if value not in PLAN_CHOICES[name]:
-            raise argparse.ArgumentTypeError(f"{name} is one of {', '.join(PLAN_CHOICES[name])}")
+    if choices := (PLAN_CHOICES | {"action": tuple(AIMS.keys() & ACTIONS.keys())}).get(name):
+        if value not in choices:
+            raise argparse.ArgumentTypeError(f"{name} is one of {', '.join(sorted(choices))}")
         return name, value
     if not re.fullmatch(r"\d+" if types[name] is int else r"\d+(\.\d+)?", value):
         raise argparse.ArgumentTypeError(f"{name} is a {'whole ' * (types[name] is int)}number without a sign")

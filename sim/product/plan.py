@@ -20,7 +20,9 @@ CROWD_CALLS: Final = ("get", "set", "incr", "counter", "member", "field", "trans
 #: A quiet client has the crowd's key, and a quiet writer has its own. Distant clients stay below the capacity.
 PEAK_VARIANTS: Final = ("crowd", "quiet", "quiet-writer", "slow-node", "lying-node", "distant", "distant-node")
 #: The subjects of most calls in the workload `whole`, and the commands of its administrator.
-FOCUSES: Final = ("plain", "exact", "large", "loaders", "collections", "locks")
+FOCUSES: Final = ("plain", "exact", "large", "loaders", "collections", "locks", "near", "listings", "watches")
+#: Seeds take turns, so that a few of them reach each feature. The larger features come twice.
+_FOCUS_ROTATION: Final = (*FOCUSES, "exact", "collections")
 ADMIN_COMMANDS: Final = ("nothing", "settings", "nodes", "rotation", "revocation", "rights", "namespaces", "backup")
 #: The calls of the workload `day`, and the recipes of the manual.
 _IN_TURNS: Final = ("changes", "calculations", "expiries", "transactions", "locks", "mixed")
@@ -96,6 +98,10 @@ class Plan:
     #: For the workload `whole`: one of FOCUSES, and one of ADMIN_COMMANDS.
     focus: str = "plain"
     admin_command: str = "nothing"
+    #: For `whole`: the action that gets half of the calls. Without one, the seed chooses an action of `focus`.
+    action: str = ""
+    #: For `whole`: the chance that an operation fails by itself, for the kinds of operations that the seed chooses.
+    failure_chance: float = 0
     #: For `whole`: the nodes are kept full of values that they may evict, in this many KiB. With 0, they have room.
     ballast_kib: int = 0
     #: Nodes keep ended exact entries for an absent peer until they are this full. With 0, they never do.
@@ -161,7 +167,8 @@ def plan_of(seed: int) -> Plan:
         peak_factor=draw.choice((3, 10)),
         peak_variant=draw.choice(PEAK_VARIANTS),
         distance_us=draw.choice((40_000, 150_000)),
-        focus=draw.choice((*FOCUSES, "exact", "collections", "collections", "collections")),
+        focus=_FOCUS_ROTATION[seed % len(_FOCUS_ROTATION)],
+        failure_chance=draw.choice((0, 0, 0, 0.02, 0.05, 0.05, 0.1, 0.1, 0.2, 0.2)),
         admin_command=draw.choice((*ADMIN_COMMANDS, "nothing", "nothing")),
         roomy_percent=draw.choice((50, 0)),
         ballast_kib=random.Random(f"{seed} ballast").choice((0, 0, 0, 0, 0, 2048)),

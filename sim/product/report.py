@@ -37,6 +37,8 @@ class Result:
     left_out: dict[str, set[str]] = field(default_factory=dict)
     #: How often things happened, such as "kills" or "calls".
     counts: Counter[str] = field(default_factory=Counter)
+    #: The actions of `whole` that have succeeded.
+    actions: set[str] = field(default_factory=set)
     #: A hash of all events with their times. Equal seeds have equal digests.
     digest: str = ""
     #: The settings that replaced those of the seed.

@@ -36,6 +36,11 @@ class Action(NamedTuple):
     spaces: tuple[str, ...]
     weight: float
 
+    @property
+    def name(self) -> str:
+        """Its module and function, such as "exact.cas"."""
+        return f"{self.act.__module__.rpartition('.')[2]}.{self.act.__name__.strip('_')}"
+
 
 class Actions(list[Action]):
     """The actions of one module."""

@@ -95,7 +95,7 @@ class Administrator:
             await self._change(amend.rotate_key, "leaked", FastKey("rotated").public)
             self._records.writers.append("rotated")
         await self._expect("leaked", "locks", lambda client: client.set("late", b""), _DENIED)
-        if self._stage.plan.focus == "collections":
+        if self._users.spaces[0] in _WRITES:
             await self._leave_amid_deletions()
 
     async def _leave_amid_deletions(self) -> None:
@@ -131,7 +131,7 @@ class Administrator:
     async def revocation(self) -> None:
         """Let a guest fill keys of its own, and revoke it. Others can then write these keys as if new."""
         records = self._records
-        if self._stage.plan.focus == "collections":
+        if self._users.spaces[0] in _WRITES:
             await self._revoke_amid_shared_writes()
         await self._change(amend.add_writer, "guest", FastKey("guest").public)
         guest = Program(records, "guest")

@@ -21,6 +21,7 @@ from sim.mutants.base import Patches
 from sim.product.whole.action_run import SMALL_BYTES_MAX
 from sim.product.world.nodes import NodeProgram
 from sim.product.world.stage import Stage
+from sim.world import self_check
 from sim.world.small_limits import small_limits
 
 #: A run has a random half of these.
@@ -52,6 +53,8 @@ def draw_limits(stage: Stage) -> None:
     patches.set(long_string, "SHORT_BYTES_MAX", SMALL_BYTES_MAX)
     patches.set(sweeper, "STAGING_S_MAX", 2.0)
     patches.set(sweeper, "PAGE_SWEEP_S", 3 * stage.plan.sweep_s)
+    # The check of a node's whole state would take a fifth of a run. Each single change is checked anyway.
+    patches.set(self_check, "ITEMS_PER_CHANGE", draw.choice((2, 2, 2, self_check.ITEMS_PER_CHANGE)))
     patches.set(FieldType, "waste_min", draw.choice((1, 2)))
     patches.set(increments, "_USE_US_MAX", draw.choice((1, 300_000, increments._USE_US_MAX)))
     for module, values in _FURTHER:

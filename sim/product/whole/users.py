@@ -8,16 +8,16 @@ from typing import Final
 
 from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
 from sim.product.plan import log_uniform
-from sim.product.whole import collections, duties, edges, exact, listings, loaders, locks, near, values
-from sim.product.whole.action_run import Act, ActionRun
+from sim.product.whole import collections, values
+from sim.product.whole.action_run import Act, Action, ActionRun
+from sim.product.whole.aims import ACTIONS
 from sim.product.whole.hazards import Hazards
 from sim.product.whole.model import Span
 from sim.product.whole.program import Program
 from sim.product.whole.records import VALUES, Family, Key, Records
 from sim.product.world.stage import HEALING_S_MAX, Died
 
-_PARTS: Final = (values, near, exact, collections, loaders, listings, locks, edges, duties)
-_ACTIONS: Final = [x for part in _PARTS for x in part.ACTIONS]
+_ACTIONS: Final = {each.act: each for each in ACTIONS.values()}
 _PROGRAMS: Final = 3
 #: After the time of so many messages without a reply, a user makes the next call.
 _PATIENCE: Final = 60
@@ -36,16 +36,18 @@ def _may_commit_late(key: Key) -> bool:
 
 
 class Users:
-    """The users of `spaces`. Each run has its own favourite actions, and leaves some out (swarm testing)."""
+    """The users of `spaces`. `aimed` gets half of the calls. Each run also has its own favourites (swarm testing)."""
 
-    def __init__(self, records: Records, spaces: Sequence[str]) -> None:
+    def __init__(self, records: Records, spaces: Sequence[str], aimed: Action) -> None:
         self.records = records
         self.spaces = spaces
         self._stage = records.stage
         self._draw = draw = records.stage.world.random("users")
-        self._weights = {each.act: each.weight * draw.choice((0.01, 1, 1, 4)) for each in _ACTIONS}
-        if self._stage.plan.focus == "loaders":
-            self._weights |= {loaders.load: 30, loaders.invalidate: 10}
+        self._aimed = aimed.act
+        self._weights = {
+            act: each.weight * (4 if act.__module__ == aimed.act.__module__ else draw.choice((0.01, 1, 1, 4)))
+            for act, each in _ACTIONS.items()
+        }
         self._danger = draw.choice((0.02, 0.1, 0.25))
         self._hazards = Hazards(records.cluster)
         self._patience_s = _PATIENCE * max(self._stage.plan.latency_us, 1000) / 1e6
@@ -59,10 +61,11 @@ class Users:
         Races need related calls. So often all users share a program, or a few actions.
         """
         draw, space = self._draw, self._draw.choice(self.spaces)
-        acts = [each.act for each in _ACTIONS if space in each.spaces and each.weight]
+        acts = [act for act in self._acts_of(space) if self._weights[act]]
         if draw.random() < 0.6:
             (first,) = self._some(acts, 1)
-            acts = [first, *self._some([each for each in acts if each.__module__ == first.__module__], 4)]
+            related = self._some([each for each in acts if each.__module__ == first.__module__], 4)
+            acts = [first, *related, *[self._aimed] * (self._aimed in acts)]
         if on_new_keys:
             self.records.new_family(space)
         shared = self._pick() if draw.random() < 0.25 else None
@@ -78,7 +81,7 @@ class Users:
 
     async def tour(self, space: str) -> None:
         """Run each action of `space` alone, until it succeeds."""
-        acts = [each.act for each in _ACTIONS if space in each.spaces]
+        acts = self._acts_of(space)
         for act in self._draw.sample(acts, len(acts)):
             await self.insist(act, self.records.family(space))
         await self._inspect(self.records.current[space], is_thorough=False)
@@ -166,8 +169,12 @@ class Users:
                 self._calls += calls
                 await asyncio.wait(calls, timeout=self._patience_s)
 
+    def _acts_of(self, space: str) -> list[Act]:
+        return [act for act, each in _ACTIONS.items() if space in each.spaces]
+
     def _some(self, acts: Sequence[Act], count: int) -> list[Act]:
-        return self._draw.choices(acts, [self._weights[each] for each in acts], k=count)
+        chosen = self._draw.choices(acts, [self._weights[each] for each in acts], k=count)
+        return [self._aimed if self._aimed in acts and self._draw.random() < 0.45 else each for each in chosen]
 
     def _new_run(self, act: Act, program: Program, family: Family) -> ActionRun:
         family.calls_count += 1
@@ -197,6 +204,8 @@ class Users:
         finally:
             run.span.end_us = run.now_us + overhang_us
         report.result.counts["replies"] += 1
+        if act in _ACTIONS:
+            report.result.actions.add(_ACTIONS[act].name)
         return True
 
     def _may_raise(self, program: Program, error: Exception) -> bool:

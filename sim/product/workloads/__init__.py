@@ -113,9 +113,15 @@ _REST: Final = [
     name for name, run in WORKLOADS.items() if run is not whole.run and name not in _COSTLY + _OF_CORE + ONLY_BY_NAME
 ]
 _ROTATION: Final = [*(*_OF_CORE, *_REST) * 4, *_COSTLY]
+#: The workloads that take turns with `whole` under an aim, because they reach more of that feature.
+_BESIDE_WHOLE: Final = {
+    "collections": ("wear", "members", "windows"),
+    "loaders": ("hits",),
+}
 
 
-def workload_of(seed: int) -> str:
-    """Return the name of the workload that a seed runs by default."""
+def workload_of(seed: int, aim: str = "") -> str:
+    """Return the name of the workload that a seed runs by default, or with one of `AIMS` in whole/aims.py."""
     index, rest = divmod(seed, _OTHER_EVERY)
-    return _ROTATION[index % len(_ROTATION)] if rest == _OTHER_EVERY - 1 else "whole"
+    others = _BESIDE_WHOLE.get(aim, ("whole",)) if aim else _ROTATION
+    return others[index % len(others)] if rest == _OTHER_EVERY - 1 else "whole"

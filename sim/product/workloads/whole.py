@@ -16,7 +16,9 @@ from quorumcache.errors import Unavailable
 from quorumcache.redis_store.listings import stored_keys
 from sim.product.whole.action_run import ActionRun
 from sim.product.whole.administration import Administrator
+from sim.product.whole.aims import aim_of
 from sim.product.whole.ballast import Ballast
+from sim.product.whole.failures import fail_operations
 from sim.product.whole.limits import draw_limits
 from sim.product.whole.records import COLLECTIONS, MORE_SPACES, VALUES, Records
 from sim.product.whole.users import Users
@@ -25,15 +27,6 @@ from sim.product.whole.watches import Watcher
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import Stage
 
-#: The namespaces for each of `FOCUSES` in plan.py. A run takes one of them, and any other.
-_SPACES: Final = {
-    "plain": ("default", "default", "secret"),
-    "exact": ("exact",),
-    "large": VALUES,
-    "loaders": VALUES,
-    "collections": COLLECTIONS,
-    "locks": ("locks",),
-}
 #: Idle nodes cost as much as calls do, so a run is short and dense.
 _LOAD_S: Final = 3.0
 
@@ -57,8 +50,9 @@ async def _sweep(run: ActionRun) -> None:
 async def run(stage: Stage, *, has_agents: bool = False) -> None:
     """Check all results against the model, during the faults and after them."""
     draw_limits(stage)
+    fail_operations(stage)
     draw, plan = stage.world.random("workload"), stage.plan
-    main, other = draw.choice(_SPACES[plan.focus]), draw.choice((*VALUES, "exact", *COLLECTIONS))
+    (aimed, main), other = aim_of(plan, draw), draw.choice((*VALUES, "exact", *COLLECTIONS))
     ballast = None
     if plan.ballast_kib:
         is_exact = main in ("exact", "locks")
@@ -66,8 +60,10 @@ async def run(stage: Stage, *, has_agents: bool = False) -> None:
         await ballast.fill()
     records = Records(ballast.cluster if ballast else Cluster(stage, more=MORE_SPACES))
     records.has_agents = has_agents
-    users = Users(records, (main, other) if main == "locks" else (main, main, other))
-    watchers = [Watcher(records, space) for space in (main, other) if space != "locks" and draw.random() < 0.3]
+    users = Users(records, (main, other) if main == "locks" else (main, main, other), aimed)
+    watched = [x for x in (main, other) if x != "locks" and (plan.focus == "watches" or draw.random() < 0.2)]
+    watchers = [Watcher(records, space) for space in watched]
+    stage.report.event(f"the run aims at {aimed.name} in {main}")
 
     async def use() -> None:
         while stage.is_faulty:

@@ -1,0 +1,51 @@
+"""All actions, and the features at which a seed can aim. Without an aim, few calls would meet any one feature."""
+
+from __future__ import annotations
+
+import random
+from types import ModuleType
+from typing import Any, Final, NamedTuple
+
+from sim.product.plan import Plan
+from sim.product.whole import collections, duties, edges, exact, listings, loaders, locks, near, values
+from sim.product.whole.action_run import Action
+from sim.product.whole.records import COLLECTIONS, VALUES
+
+
+class Feature(NamedTuple):
+    """The module with its actions, and the namespaces in which it matters."""
+
+    part: ModuleType
+    spaces: tuple[str, ...] = VALUES
+
+
+#: One for each of `FOCUSES` in plan.py.
+FEATURES: Final = {
+    "plain": Feature(values, ("default", "default", "secret")),
+    "exact": Feature(exact, ("exact",)),
+    "large": Feature(values),
+    "loaders": Feature(loaders),
+    "collections": Feature(collections, COLLECTIONS),
+    "locks": Feature(locks, ("locks",)),
+    "near": Feature(near),
+    "listings": Feature(listings, (*VALUES, *COLLECTIONS)),
+    "watches": Feature(values, (*VALUES, *COLLECTIONS)),
+}
+_PARTS: Final = dict.fromkeys((*(each.part for each in FEATURES.values()), edges, duties))
+ACTIONS: Final[dict[str, Action]] = {each.name: each for part in _PARTS for each in part.ACTIONS}
+#: Each argument of `--aim`, with the settings that it stands for.
+AIMS: Final[dict[str, dict[str, Any]]] = {
+    **{name: {"focus": name} for name in FEATURES},
+    **{name: {"action": name} for name, action in ACTIONS.items() if action.weight},
+}
+
+
+def aim_of(plan: Plan, draw: random.Random) -> tuple[Action, str]:
+    """Return the action that gets half of the calls of a run, and its namespace."""
+    if plan.action:
+        return ACTIONS[plan.action], draw.choice(ACTIONS[plan.action].spaces)
+    feature = FEATURES[plan.focus]
+    space = draw.choice(feature.spaces)
+    fitting = [each for each in ACTIONS.values() if space in each.spaces]
+    own = [each for each in fitting if each in feature.part.ACTIONS] or fitting
+    return draw.choices(own, [each.weight for each in own])[0], space
