@@ -7,7 +7,8 @@ Its value ends with a *label*, by which `clear` knows the locks of one cache.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final, TypeVar
 
 from quorumcache.client import Client
@@ -18,6 +19,7 @@ from quorumcache.driver.listing import Pages, read_heads
 from quorumcache.driver.namespace import scoped
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outcomes import check_written
+from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.frameworks.claims import name_for
 
 T = TypeVar("T")
@@ -63,7 +65,8 @@ class LockKeys:
         looking = asyncio.ensure_future(_held(exact, [exact.slot(self.name_of(key)) for key in keys], b""))
         try:
             result = await work()
-            return result, await _delete(exact, await looking)
+            with _after_deletion():
+                return result, await _delete(exact, await looking)
         finally:
             if not looking.cancel() and not looking.cancelled():
                 looking.exception()  # If `work` has failed too, its error is enough.
@@ -75,9 +78,10 @@ class LockKeys:
 
     async def free_found(self, driver: Operations, slots: Sequence[bytes], reads: Sequence[Outcome]) -> bool:
         """Delete the locks that `reads` have found in `slots`, on the given driver. Return whether there was one."""
-        if self._exact is None or not (held := _with_label(self._exact, slots, reads, b"")):
-            return False
-        return await _delete(self._exact.on_driver_of(driver), held)
+        with _after_deletion():
+            if self._exact is None or not (held := _with_label(self._exact, slots, reads, b"")):
+                return False
+            return await _delete(self._exact.on_driver_of(driver), held)
 
     async def free_all(self, prefix: bytes) -> None:
         """Delete the locks of the cache whose keys begin with `prefix`."""
@@ -91,6 +95,17 @@ class LockKeys:
             return None
         may, namespace = exact.configuration.rights_table.may, exact.namespace.encode()
         return exact if all(may(exact.writer or b"", role, namespace, _LOCK_PREFIX) for role in roles) else None
+
+
+@contextmanager
+def _after_deletion() -> Iterator[None]:
+    """Keep an error of the block from promising that nothing was written."""
+    try:
+        yield
+    except Unavailable as error:
+        raise OutcomeUnknown(
+            "the value is deleted, but too few nodes answered to free a lock of that name: delete the key again"
+        ) from error
 
 
 async def _held(exact: Operations, slots: list[bytes], label: bytes) -> list[bytes]:

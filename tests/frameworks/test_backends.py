@@ -20,7 +20,7 @@ from redis.exceptions import LockError, LockNotOwnedError
 from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.driver.listing import scan
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.errors import LockLost, Misuse, Unavailable
+from quorumcache.errors import LockLost, Misuse, OutcomeUnknown, Unavailable
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.django import QuorumCache
 from quorumcache.testing import LocalCluster
@@ -324,6 +324,23 @@ async def test_a_lock_is_a_key_and_raises_the_errors_of_redis(options: dict[str,
         assert isinstance(pickle.loads(pickle.dumps(lost.value)), LockLost)
 
     await asyncio.to_thread(work)
+
+
+@pytest.mark.parametrize("way", [_blocking, lambda cache: cache], ids=["blocking", "async"])
+async def test_a_delete_that_cannot_free_the_lock_does_not_claim_that_nothing_was_written(
+    options: dict[str, Any], way: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(*_arguments: object) -> bool:
+        raise Unavailable("2 of 4 nodes answered in time")
+
+    backend = QuorumCache("", {"OPTIONS": options})
+    cache = way(backend)
+    await cache.aset("job", 1)
+    assert await asyncio.to_thread(backend.lock("job", timeout=600).acquire)
+    monkeypatch.setattr("quorumcache.frameworks.lock_keys._delete", refuse)
+    with pytest.raises(OutcomeUnknown, match="the value is deleted"):
+        await cache.adelete("job")
+    assert await cache.aget("job") is None
 
 
 async def test_nx_expire_and_persist(options: dict[str, Any]) -> None:
