@@ -16,7 +16,7 @@ from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.plan import PLAN_CHOICES, Plan
 from sim.product.report import Result
 from sim.product.runner import run_seed
-from sim.product.whole.aims import ACTIONS, AIMS
+from sim.product.whole.aims import ACTIONS, AIMS, HAS_FRAMEWORKS
 from sim.product.workloads import WORKLOADS, workload_of
 
 
@@ -41,6 +41,8 @@ def main(arguments: list[str] | None = None) -> int:
         if sys.stderr.isatty():
             print(f"{len(results)} of {len(seeds)} done", end="\r", file=sys.stderr)
     _print_summary(results)
+    if not HAS_FRAMEWORKS:
+        print("The backends were left out. To run them, install the extras django and flask.")
     is_general = not (options.aim or options.workload or options.set)
     if is_general and (left := ACTIONS.keys() - set[str]().union(*(result.actions for result in results))):
         print(f"actions that have not succeeded in these seeds: {', '.join(sorted(left))}")

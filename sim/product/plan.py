@@ -20,9 +20,12 @@ CROWD_CALLS: Final = ("get", "set", "incr", "counter", "member", "field", "trans
 #: A quiet client has the crowd's key, and a quiet writer has its own. Distant clients stay below the capacity.
 PEAK_VARIANTS: Final = ("crowd", "quiet", "quiet-writer", "slow-node", "lying-node", "distant", "distant-node")
 #: The subjects of most calls in the workload `whole`, and the commands of its administrator.
-FOCUSES: Final = ("plain", "exact", "large", "loaders", "collections", "locks", "near", "listings", "watches")
+FOCUSES: Final = (
+    *("plain", "exact", "scopes", "collections", "backends", "loaders", "redis", "locks"),
+    *("large", "outbox", "near", "listings", "watches", "http"),
+)
 #: Seeds take turns, so that a few of them reach each feature. The larger features come twice.
-_FOCUS_ROTATION: Final = (*FOCUSES, "exact", "collections")
+_FOCUS_ROTATION: Final = (*FOCUSES, *FOCUSES[1:8])
 ADMIN_COMMANDS: Final = ("nothing", "settings", "nodes", "rotation", "revocation", "rights", "namespaces", "backup")
 #: The calls of the workload `day`, and the recipes of the manual.
 _IN_TURNS: Final = ("changes", "calculations", "expiries", "transactions", "locks", "mixed")
@@ -44,6 +47,8 @@ PLAN_CHOICES: Final = {
     "crowd_call": CROWD_CALLS,
     "peak_variant": PEAK_VARIANTS,
     "focus": FOCUSES,
+    "route": ("direct", "agent"),
+    "driver": ("asyncio", "blocking", "both"),
     "admin_command": ADMIN_COMMANDS,
     "activity": ACTIVITIES,
     "recipe": RECIPES,
@@ -100,6 +105,9 @@ class Plan:
     admin_command: str = "nothing"
     #: For `whole`: the action that gets half of the calls. Without one, the seed chooses an action of `focus`.
     action: str = ""
+    #: For `whole`: whether programs are workers of an agent, and whether tasks or threads make their calls.
+    route: str = "direct"
+    driver: str = "asyncio"
     #: For `whole`: the chance that an operation fails by itself, for the kinds of operations that the seed chooses.
     failure_chance: float = 0
     #: For `whole`: the nodes are kept full of values that they may evict, in this many KiB. With 0, they have room.
@@ -171,6 +179,8 @@ def plan_of(seed: int) -> Plan:
         failure_chance=draw.choice((0, 0, 0, 0.02, 0.05, 0.05, 0.1, 0.1, 0.2, 0.2)),
         admin_command=draw.choice((*ADMIN_COMMANDS, "nothing", "nothing")),
         roomy_percent=draw.choice((50, 0)),
+        route=random.Random(f"{seed} route").choice(("direct", "direct", "direct", "agent")),
+        driver=random.Random(f"{seed} driver").choice(("asyncio", "asyncio", "blocking", "both")),
         ballast_kib=random.Random(f"{seed} ballast").choice((0, 0, 0, 0, 0, 2048)),
     )
     return _with_day(replace(plan, node_fault_s=3) if plan.long_chance else plan, draw)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import logging
 from collections.abc import Awaitable, Callable
@@ -20,6 +19,7 @@ from sim.product.workloads import PARTS_OF_WHOLE, WITH_REAL_LIMITS, WORKLOADS, w
 from sim.product.world.environment import lower_limits, replace_machine
 from sim.product.world.gateways import simulate_gateways
 from sim.product.world.operator import Operator
+from sim.product.world.process import running
 from sim.product.world.stage import HEALING_S_MAX, Stage
 from sim.world.clock import START_US, World
 from sim.world.self_check import SelfCheck
@@ -105,7 +105,8 @@ class _Log(logging.Handler):
         self._report = report
 
     def emit(self, record: logging.LogRecord) -> None:
-        text = f"{getattr(asyncio._get_running_loop(), 'name', '')} logs: {record.getMessage()}"
+        text = f"{getattr(running(), 'name', '')} logs: {record.getMessage()}"
+        getattr(running(), "warnings", []).append(text)
         if record.exc_info and record.levelno >= logging.ERROR:
             self._report.bug(text, record.exc_info[1])
         else:

@@ -73,8 +73,6 @@ PRODUCT_MUTANTS.update(
     | scope_mutants.catalogue.mutants
     | verify_mutants.catalogue.mutants
 )
-#: Calls overlap often, and few processes die with a claim that stops the others.
-_MANY_RACES: Final[dict[str, Any]] = {"think_s": 0.4, "stop_chance": 0.15, "latency_us": 4000, "node_fault_s": 0}
 
 
 async def _succeed(*_arguments: object) -> bool:
@@ -354,12 +352,12 @@ def _large_value_swept_early(patches: Patches) -> None:
     patches.set(large_sweep, "_may_be_staging", lambda *_: False)
 
 
-@_mutant("frameworks: `touch` takes no lock", workload="backends", **_MANY_RACES)
+@_mutant("frameworks: `touch` takes no lock", workload="backends")
 def _backend_touches_without_lock(patches: Patches) -> None:
     patches.set(Entries, "touch", lambda self, key, ttl: self.twin.touch(key, ttl))
 
 
-@_mutant("frameworks: a loader's result is stored without the lock", workload="backends", **_MANY_RACES)
+@_mutant("frameworks: a loader's result is stored without the lock", workload="backends")
 def _backend_loads_without_lock(patches: Patches) -> None:
     patches.set(Entries, "_store_loaded", lambda self, lease, values: lease.store(values))
 
@@ -369,7 +367,7 @@ def _backend_locks_one_process(patches: Patches) -> None:
     patches.wrap(claims, "name_for", lambda name_for: lambda *given: name_for(*given) + current().name.encode())
 
 
-@_mutant("frameworks: a claim is taken over before its holder has written", workload="backends", **_MANY_RACES)
+@_mutant("frameworks: a claim is taken over before its holder has written", workload="backends")
 def _backend_takes_any_claim(patches: Patches) -> None:
     patches.set(claims, "_is_outdated", lambda held, seen: True)
 

@@ -25,7 +25,7 @@ from quorumcache.frameworks.claims import Claim
 from sim.mutants.base import Catalogue, Patches
 
 catalogue = Catalogue()
-add = partial(catalogue.add, workload="scopes", stop_chance=0.15, think_s=0.4)
+add = partial(catalogue.add, workload="scopes")
 
 
 @add("scopes 1: a copy counts although the nodes have not confirmed it")
@@ -81,7 +81,7 @@ def _release_does_not_wait(patches: Patches) -> None:
     patches.set(locks, "settle", lambda operations: asyncio.sleep(0))
 
 
-@add("scopes 3: a new epoch is no barrier")
+@add("scopes 3: a new epoch is no barrier", admin_command="revocation")
 def _scope_ignores_epoch(patches: Patches) -> None:
     def make(check: Any) -> Any:
         return lambda self, origin, engine, *_: check(self, origin._replace(configuration=engine.configuration), engine)

@@ -7,11 +7,13 @@ a new `ActionRun`. That object chooses the keys, values and times to live. It al
 
 from __future__ import annotations
 
+import asyncio
+import copy
 import math
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from quorumcache.client import Client
 from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError, Unavailable
@@ -27,14 +29,18 @@ SMALL_BYTES_MAX: Final = 96
 _REFUSALS: Final = (Unavailable, PermissionDenied, Misuse)
 
 Act = Callable[["ActionRun"], Awaitable[None]]
+#: "any" is a thread or a task, as the program prefers. For "site", that task is in another loop than the client.
+#: An action that is "outside" of all programs talks to a gateway.
+Place = Literal["any", "site", "task", "thread", "outside"]
 
 
 class Action(NamedTuple):
-    """A way to use keys of `spaces`."""
+    """A way to use keys of `spaces`. `place` says where it runs."""
 
     act: Act
     spaces: tuple[str, ...]
     weight: float
+    place: Place = "any"
 
     @property
     def name(self) -> str:
@@ -45,11 +51,11 @@ class Action(NamedTuple):
 class Actions(list[Action]):
     """The actions of one module."""
 
-    def on(self, *spaces: str, weight: float = 1) -> Callable[[Act], Act]:
+    def on(self, *spaces: str, weight: float = 1, place: Place = "any") -> Callable[[Act], Act]:
         """Return a decorator that adds an action."""
 
         def add(act: Act) -> Act:
-            self.append(Action(act, spaces, weight))
+            self.append(Action(act, spaces, weight, place))
             return act
 
         return add
@@ -75,6 +81,8 @@ class ActionRun:
         self.copied: Span | None = None
         #: True if nothing fails, and no other action runs.
         self.is_calm = False
+        #: The steps after which those of this run come.
+        self.follows: Sequence[Step] = ()
         self._writes: list[Step] = []
         self._title = f"{program.process.name} {title} in {family.space}"
 
@@ -97,6 +105,14 @@ class ActionRun:
     def is_unknown(self) -> bool:
         """Whether one of the action's writes has no known outcome."""
         return any(step.effects and not step.is_certain for step in self._writes)
+
+    @contextmanager
+    def part(self) -> Iterator[ActionRun]:
+        """Yield a run with a span of its own, for one of several calls. After an error, its write may come any time."""
+        part = copy.copy(self)
+        part.span = Span(self.now_us)
+        yield part
+        part.span.end_us = self.now_us
 
     # --- arguments ---
 
@@ -138,6 +154,28 @@ class ActionRun:
         """The meaning of `ttl=None`."""
         return Life(self.span, self.program.ttl_s) if self.program.ttl_s else FOR_EVER
 
+    @contextmanager
+    def any_ending(self) -> Iterator[Callable[[], None]]:
+        """Yield a function to call last in an inner block. It may end that block by an exception, which stops here."""
+        kind = self.draw.choice((ValueError, asyncio.CancelledError, GeneratorExit, SystemExit))
+        raised: list[BaseException] = []
+
+        def end() -> None:
+            if self.flip(0.3):
+                self.tell(f"the block ends by {kind.__name__}")
+                raised.append(kind())
+                raise raised[0]
+
+        try:
+            yield end
+        except kind as error:
+            if isinstance(error, SystemExit) and error.__cause__:
+                raise error.__cause__ from None  # It stands for the failure of a write.
+            if error not in raised:
+                raise
+        else:
+            self.expect(not raised, f"a block swallows {kind.__name__}")
+
     # --- steps ---
 
     def tell(self, text: str) -> str:
@@ -153,6 +191,7 @@ class ActionRun:
         """Note a read that ends now. Without a `condition`, `result` is the key's content."""
         text = self.tell(f"{key.name} gives {result!r:.200} since {self.span}")
         step = Step(text, self.copied or self.so_far, {key.name: condition or has(result)}, {}, clock=self.so_far)
+        step.follows = self.follows
         key.steps.append(step)
         return step
 
@@ -160,12 +199,12 @@ class ActionRun:
         """Note a result of `ttl`."""
         self.saw(key, left_s, self.has_left(left_s))
 
-    def has_left(self, left_s: float | None) -> Condition:
+    def has_left(self, left_s: float | None, asked: Span | None = None) -> Condition:
         """Return the condition for a result of `ttl`."""
-        asked = self.so_far
+        span = asked or self.so_far
         if left_s is None:
             return has(MISSING)
-        return lambda value: value is not None and value.life.may_have_left(left_s, asked)
+        return lambda value: value is not None and value.life.may_have_left(left_s, span)
 
     def saw_existence(self, key: Key, exists: bool) -> Step:
         """Note that a key exists, or does not."""
@@ -174,7 +213,7 @@ class ActionRun:
     def may(self, key: Key, text: str, effect: Effect, names: tuple[Any, ...] = (), *, is_news: bool = False) -> Step:
         """Note a write that may happen at any time from the action's start on."""
         text = self.tell(f"{key.name} {text}")
-        step = Step(text, Span(self.span.start_us), {}, {key.name: effect}, is_certain=False)
+        step = Step(text, Span(self.span.start_us), {}, {key.name: effect}, is_certain=False, follows=self.follows)
         key.steps.append(step)
         self._writes.append(step)
         key.writes.append(Write(step, names, is_news))

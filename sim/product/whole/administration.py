@@ -17,11 +17,11 @@ from quorumcache.ops.backup import back_up
 from quorumcache.ops.backup_file import create_backup, open_backup
 from quorumcache.ops.restore import Restorer
 from quorumcache.testing.behaviours import Behaviour
-from sim.product.whole import collections, values
+from sim.product.whole import collections, scopes, values
 from sim.product.whole.action_run import ActionRun
 from sim.product.whole.model import Effect, Span
 from sim.product.whole.program import Program
-from sim.product.whole.records import MORE_SPACES, Family
+from sim.product.whole.records import MORE_SPACES, VALUES, Family
 from sim.product.whole.users import Users
 from sim.product.world.cluster import DATA_KEYS, Cluster
 from sim.product.world.environment import FastKey
@@ -141,6 +141,11 @@ class Administrator:
             await self._users.insist(_WRITES.get(family.space, values.set_value), family, program=guest)
         guest.process.kill()
         run = ActionRun(records, guest, Family("all namespaces", 0), "revocation")
+        if self._stage.plan.focus == "scopes" and families[0].space in VALUES:
+            reading = self._users.attempt(
+                scopes.outlast_revocation, families[0], families[0].keys[0], Program(records, "app")
+            )
+            self._stage.spawn(reading)
         with run.writing({key: run.may(key, "is revoked", _revoked(each)) for each in families for key in each.keys}):
             await self._change(amend.revoke_writer, "guest")
         await self._stage.healed()

@@ -3,13 +3,33 @@
 from __future__ import annotations
 
 import random
+from importlib import import_module
+from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from sim.product.plan import Plan
-from sim.product.whole import collections, duties, edges, exact, listings, loaders, locks, near, values
+from sim.product.whole import (
+    collections,
+    duties,
+    edges,
+    exact,
+    http,
+    listings,
+    loaders,
+    locks,
+    near,
+    outbox,
+    redis,
+    scopes,
+    values,
+)
 from sim.product.whole.action_run import Action
-from sim.product.whole.records import COLLECTIONS, VALUES
+from sim.product.whole.records import COLLECTIONS, NAMED, VALUES
+
+#: Without these packages, their backends have no actions.
+HAS_FRAMEWORKS: Final = all(map(find_spec, ("django", "flask_caching")))
+backends = import_module("sim.product.whole.backends") if HAS_FRAMEWORKS else scopes
 
 
 class Feature(NamedTuple):
@@ -30,12 +50,20 @@ FEATURES: Final = {
     "near": Feature(near),
     "listings": Feature(listings, (*VALUES, *COLLECTIONS)),
     "watches": Feature(values, (*VALUES, *COLLECTIONS)),
+    "scopes": Feature(scopes),
+    "backends": Feature(backends, ("default", "default", "exact", "exact", "secret", "locks")),
+    "outbox": Feature(outbox, ("counters", *NAMED)),
+    "redis": Feature(redis, ("exact", "exact", "exact", "exact", "default", *NAMED)),
+    "http": Feature(http, ("default", "exact", "counters")),
 }
 _PARTS: Final = dict.fromkeys((*(each.part for each in FEATURES.values()), edges, duties))
 ACTIONS: Final[dict[str, Action]] = {each.name: each for part in _PARTS for each in part.ACTIONS}
 #: Each argument of `--aim`, with the settings that it stands for.
 AIMS: Final[dict[str, dict[str, Any]]] = {
     **{name: {"focus": name} for name in FEATURES},
+    "agent": {"route": "agent"},
+    "admin": {},
+    "blocking": {"driver": "blocking"},
     **{name: {"action": name} for name, action in ACTIONS.items() if action.weight},
 }
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
@@ -10,20 +9,22 @@ from quorumcache.client.collections.counter import AMOUNT_MAX
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import Life, Span, Step, Value
 from sim.product.whole.records import COLLECTIONS, NAMED, Key
+from sim.product.world.blocking import is_in_thread, sleep
 
 ACTIONS: Final = Actions()
 _NAMES: Final = ("x", "xy", "", "\udcff", "n1", "n2", "n3", "n4")
 #: A writer that shares keys with the others until it is revoked. The model tells its fields by their names.
 PARTNER: Final = "partner"
-_HANDLES: Final = {"counters": "counter", "sets": "set_", "maps": "map_", "siblings": "siblings"}
+HANDLES: Final = {"counters": "counter", "sets": "set_", "maps": "map_", "siblings": "siblings"}
 
 
 def _handle(run: ActionRun, ttl: object = None) -> Any:
-    client = run.client if run.flip(0.8) else run.program.within("default")
-    return getattr(client, _HANDLES[run.family.space])(run.either(run.key.name), ttl=ttl)
+    client = run.client if run.flip(0.8) else run.client.within("default")
+    return getattr(client, HANDLES[run.family.space])(run.either(run.key.name), ttl=ttl)
 
 
-def _names(run: ActionRun, count: int | None = None) -> list[str]:
+def some_names(run: ActionRun, count: int | None = None) -> list[str]:
+    """Return names of fields."""
     names = run.draw.sample(_NAMES, count or run.draw.choice((0, 1, 1, 1, 1, 2, 2, 3)))
     return [PARTNER + name for name in names] if run.program.writer == PARTNER else names
 
@@ -36,7 +37,7 @@ def _without(value: Value, names: Collection[Any], *more: tuple[Any, Any]) -> Va
     return value._replace(content=tuple(sorted([*(each for each in value.content if each[0] not in names), *more])))
 
 
-def _put(run: ActionRun, name: Any, content: Any, life: Life, replaced: Collection[Any] = ()) -> Step:
+def put_field(run: ActionRun, name: Any, content: Any, life: Life, replaced: Collection[Any] = ()) -> Step:
     """Note the write of a field. It may create the key first, and is repeated if the key ends meanwhile (§6)."""
     key, names = run.key, (name, *replaced)
 
@@ -79,7 +80,7 @@ def saw_field(run: ActionRun, key: Key, name: Any, content: object) -> Step:
     return run.saw(key, {name: content}, lambda value: bool(_fields(value).get(name, MISSING) == content))
 
 
-def _saw_all(run: ActionRun, key: Key, result: Any) -> None:
+def saw_all(run: ActionRun, key: Key, result: Any) -> None:
     """Note the read of a whole key: a sum, a dict, or names."""
     if isinstance(result, int):
         result = _amounts_in(run, key, result)
@@ -120,7 +121,7 @@ async def read(run: ActionRun) -> None:
     if found is MISSING and not run.copied:
         run.saw(run.key, MISSING)
     else:
-        _saw_all(run, run.key, () if found is MISSING else found)
+        saw_all(run, run.key, () if found is MISSING else found)
 
 
 @ACTIONS.on(*COLLECTIONS, weight=1.5)
@@ -160,7 +161,7 @@ async def count(run: ActionRun) -> None:
         await handle.add(0)
         return
     run.key.known.append(amount := run.draw.choice((size, -size)))
-    with run.writing(_put(run, amount, True, life)):
+    with run.writing(put_field(run, amount, True, life)):
         await (handle.add if run.flip() else handle.increment)(amount)
 
 
@@ -168,13 +169,13 @@ async def count(run: ActionRun) -> None:
 async def _counter_values(run: ActionRun) -> None:
     found = await run.client.counter_values(key.name for key in run.keys * 2)
     for key in run.keys:
-        _saw_all(run, key, found[key.name])
+        saw_all(run, key, found[key.name])
 
 
 @ACTIONS.on(*NAMED, weight=8)
 async def add(run: ActionRun) -> None:
     """Add members to a set, or names to a map."""
-    await _add(run, _names(run))
+    await _add(run, some_names(run))
 
 
 async def _add(run: ActionRun, chosen: list[str]) -> None:
@@ -182,7 +183,7 @@ async def _add(run: ActionRun, chosen: list[str]) -> None:
     handle, names = _handle(run, given), {run.either(name): name for name in chosen}
     items = {each: is_set or run.content() for each in names}
     ttl = run.draw.choice((None, None, "1d"))  # The workload `members` lets such times pass.
-    with run.writing({each: _put(run, name, items[each], life) for each, name in names.items()}):
+    with run.writing({each: put_field(run, name, items[each], life) for each, name in names.items()}):
         if is_set:
             await handle.add(*items, *items, ttl=ttl)
         elif len(items) == 1:
@@ -191,12 +192,14 @@ async def _add(run: ActionRun, chosen: list[str]) -> None:
             await handle.set_many(items, ttl=ttl)
 
 
+def removal(run: ActionRun, name: str) -> Step:
+    """Note the removal of a field."""
+    return run.may(run.key, f"[{name!r}] is removed", lambda old: old and _without(old, [name]), (name,))
+
+
 @ACTIONS.on(*NAMED, weight=4)
 async def _remove(run: ActionRun) -> None:
-    def removal(name: str) -> Step:
-        return run.may(run.key, f"[{name!r}] is removed", lambda old: old and _without(old, [name]), (name,))
-
-    with run.writing(steps := {run.either(name): removal(name) for name in _names(run)}):
+    with run.writing(steps := {run.either(name): removal(run, name) for name in some_names(run)}):
         await _handle(run).remove(*steps)
 
 
@@ -216,7 +219,7 @@ async def _size(run: ActionRun) -> None:
 @ACTIONS.on(*NAMED)
 async def _scan(run: ActionRun) -> None:
     if run.flip():
-        await _add(run, _names(run, 3))  # Few keys have enough names for a second page.
+        await _add(run, some_names(run, 3))  # Few keys have enough names for a second page.
     handle, limit = _handle(run), run.draw.choice((1, 1, 2, 1000))
     cursor, found, began_us = None, dict[str, object](), run.now_us
     while True:
@@ -232,7 +235,7 @@ async def _scan(run: ActionRun) -> None:
 
 @ACTIONS.on("maps", weight=3)
 async def _get(run: ActionRun) -> None:
-    handle, names = _handle(run), _names(run)
+    handle, names = _handle(run), some_names(run)
     found = {names[0]: await handle.get(names[0], MISSING)} if len(names) == 1 else await handle.get_many(names)
     for name in names:
         saw_field(run, run.key, name, found.get(name, MISSING))
@@ -240,14 +243,15 @@ async def _get(run: ActionRun) -> None:
 
 @ACTIONS.on("maps")
 async def _list_names(run: ActionRun) -> None:
-    _saw_all(run, run.key, names := await _handle(run).names())
+    handle = _handle(run)
+    saw_all(run, run.key, names := await (handle.keys if is_in_thread() and run.flip() else handle.names)())
     run.expect(names == sorted(names), f"{names} are not sorted")
 
 
 @ACTIONS.on("siblings", weight=3)
 async def _read_context(run: ActionRun) -> None:
     found = await _handle(run).read(skip_unreadable=run.flip())
-    _saw_all(run, run.key, found.values)
+    saw_all(run, run.key, found.values)
     times = [each.time_us for each in found.values.siblings]
     run.expect(times == sorted(times), "the oldest sibling is not the first")
     run.key.known.append(found)
@@ -258,7 +262,7 @@ async def write_sibling(run: ActionRun) -> None:
     """Write a sibling, perhaps with the context of any program's earlier read."""
     (given, life), (replaced, context) = run.ttl(), run.draw.choice([((), None), *run.key.known[-2:]])
     content = b"<%d>" % next(run.records.numbers)
-    with run.writing(_put(run, content, True, life, replaced)):
+    with run.writing(put_field(run, content, True, life, replaced)):
         await _handle(run, given).write(content, context)
 
 
@@ -276,15 +280,15 @@ class _Merger:
 
     def dumps(self, value: list[bytes]) -> bytes:
         run, content = self._run, b"<%d>" % next(self._run.records.numbers)
-        _saw_all(run, run.key, value)
-        self.steps[None] = _put(run, content, True, run.default_life, value)
+        saw_all(run, run.key, value)
+        self.steps[None] = put_field(run, content, True, run.default_life, value)
         return content
 
 
 @ACTIONS.on("siblings", weight=4)
 async def _merge(run: ActionRun) -> None:
     async def join(values: list[list[bytes]]) -> list[bytes]:
-        await asyncio.sleep(run.draw.uniform(0, 0.02))
+        await sleep(run.draw.uniform(0, 0.02))
         return [each for value in values for each in value]
 
     merger = _Merger(run)
@@ -299,4 +303,4 @@ async def _merge(run: ActionRun) -> None:
             found, must_write = await handle.value([]), False
     run.expect(found == merger.read and must_write == bool(merger.steps), f"{merger.read} are not merged: {found}")
     if not must_write:
-        _saw_all(run, run.key, found)
+        saw_all(run, run.key, found)

@@ -14,6 +14,7 @@ from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import Life, Span
 from sim.product.whole.records import VALUES
 from sim.product.whole.values import put
+from sim.product.world.blocking import sleep
 
 ACTIONS: Final = Actions()
 _TTL_S: Final = 0.3
@@ -24,7 +25,7 @@ def _demand(is_done: object, text: str) -> None:
         raise Unavailable(text)
 
 
-@ACTIONS.on(*VALUES, weight=0)
+@ACTIONS.on(*VALUES, weight=0, place="task")
 async def _load_once(run: ActionRun) -> None:
     content, loads = b"<%d>" % next(run.records.numbers), list[int]()
 
@@ -44,7 +45,7 @@ async def _load_once(run: ActionRun) -> None:
     await asyncio.gather(get(), get())
     await get()
     _demand(len(loads) == 1, "the result is not kept")
-    await asyncio.sleep(_TTL_S)
+    await sleep(_TTL_S)
     await get()
     _demand(len(loads) == 2, "an expired value is not loaded again")
 
@@ -72,7 +73,7 @@ async def _report_without_gap(run: ActionRun) -> None:
 async def _renew_and_release(run: ActionRun) -> None:
     try:
         async with run.client.lock("renewed", _TTL_S, renew=True):
-            await asyncio.sleep(3 * _TTL_S)
+            await sleep(3 * _TTL_S)
     except LockLost:
         _demand(False, "the lock is not renewed")
     await run.client.lock("renewed", _TTL_S, wait=0).acquire()

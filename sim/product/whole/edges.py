@@ -38,7 +38,7 @@ async def _check_arguments(run: ActionRun) -> None:
         run.expect(False, f"it accepts {text}")
 
 
-@ACTIONS.on("default", weight=0.2)
+@ACTIONS.on("default", weight=0.2, place="task")
 async def _visit(run: ActionRun) -> None:
     """Connect, store an object under the longest key, and close."""
     serializer, key = run.draw.choice(list(_SAMPLES)), str(next(run.records.numbers)).ljust(_KEY_BYTES_MAX)

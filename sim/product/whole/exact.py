@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from contextlib import suppress
 from typing import Final
@@ -12,6 +11,7 @@ from quorumcache.errors import InvalidValue
 from sim.product.whole.action_run import MISSING, ActionRun, Actions, has
 from sim.product.whole.model import Condition, Effect, Life, Step, Value
 from sim.product.whole.records import Key, Write
+from sim.product.world.blocking import sleep
 
 ACTIONS: Final = Actions()
 _AMOUNTS: Final = (1, 1, 7, -3, 0, 1 << 64)
@@ -25,18 +25,21 @@ def _data(value: Value | None) -> bytes:
     return (value and value.content) or b""
 
 
-def _number(value: Value | None) -> int | None:
+def number_in(value: Value | None) -> int | None:
+    """Return the integer that a key has, or None."""
     if value is None:
         return 0
     return int(value.content) if re.fullmatch(rb"-?\d+", _data(value)) else None
 
 
-def _adding(by: int, life: Life) -> Effect:
-    return lambda old: old if (n := _number(old)) is None else Value(b"%d" % (n + by), old.life if old else life)
+def adding(by: int, life: Life) -> Effect:
+    """Return the effect of `incr`. Only a new key gets `life`."""
+    return lambda old: old if (n := number_in(old)) is None else Value(b"%d" % (n + by), old.life if old else life)
 
 
 @ACTIONS.on("exact", weight=4)
-async def _cas(run: ActionRun) -> None:
+async def cas(run: ActionRun) -> None:
+    """Replace a value that the key has had lately."""
     key, content, (ttl, life) = run.key, run.content(), run.ttl()
     expected = run.draw.choice([MISSING, *(each for each in key.known[-2:] if each is not None)])
     fits, text = has(expected), f"from {expected!r:.40} to {content!r:.40} for {life.ttl_s}"
@@ -56,21 +59,23 @@ async def _cas(run: ActionRun) -> None:
 
 
 @ACTIONS.on("exact", weight=4)
-async def _incr(run: ActionRun) -> None:
+async def incr(run: ActionRun) -> None:
+    """Add to a number."""
     by, (ttl, life) = run.draw.choice(_AMOUNTS), run.ttl()
     run.key = run.draw.choice((run.key, run.family.keys[-1]))  # Few calls put text into that key.
     try:
-        with run.writing(step := run.may(run.key, f"+ {by} for {life.ttl_s}", _adding(by, life))):
+        with run.writing(step := run.may(run.key, f"+ {by} for {life.ttl_s}", adding(by, life))):
             total = await run.client.incr(run.key.name, by, ttl=ttl)
     except InvalidValue:
-        run.saw(run.key, "no integer", lambda value: _number(value) is None)
+        run.saw(run.key, "no integer", lambda value: number_in(value) is None)
     else:
-        run.found(step, total, lambda old: _number(old) == total - by)
+        run.found(step, total, lambda old: number_in(old) == total - by)
         run.key.known.append(b"%d" % total)
 
 
 @ACTIONS.on("exact", weight=1.5)
-async def _append(run: ActionRun) -> None:
+async def append(run: ActionRun) -> None:
+    """Append bytes."""
     data = run.content() + b"." if run.flip(0.9) else b""
 
     def effect(old: Value | None) -> Value:
@@ -92,7 +97,7 @@ async def _update(run: ActionRun) -> None:
         return content + b"/" + (b"none" if old is None else old[:8])
 
     async def slowly(old: bytes | None) -> bytes:
-        await asyncio.sleep(run.draw.uniform(0, 0.02))
+        await sleep(run.draw.uniform(0, 0.02))
         return function(old)
 
     def effect(old: Value | None) -> Value | None:
@@ -120,7 +125,7 @@ class _Attempt:
         for call in run.draw.choices(calls, k=run.draw.randint(1, 5)):
             await call(run.draw.choice(run.family.keys))
         if run.flip(0.3):
-            await asyncio.sleep(run.draw.uniform(0, 0.1))
+            await sleep(run.draw.uniform(0, 0.1))
         if run.flip(0.05):
             raise _ChangedMind
         self._step.effects = self._effects
@@ -148,10 +153,10 @@ class _Attempt:
         try:
             total = await self._transaction.incr(key.name, by, ttl=ttl)
         except InvalidValue:
-            self._saw(key, "no integer", lambda old: _number(old) is None)
+            self._saw(key, "no integer", lambda old: number_in(old) is None)
         else:
-            self._saw(key, total - by, lambda old: _number(old) == total - by)
-            self._wrote(key, f"+ {by} for {life.ttl_s}", _adding(by, life))
+            self._saw(key, total - by, lambda old: number_in(old) == total - by)
+            self._wrote(key, f"+ {by} for {life.ttl_s}", adding(by, life))
 
     async def _ttl(self, key: Key) -> None:
         left_s = await self._transaction.ttl(key.name)
@@ -174,7 +179,8 @@ class _Attempt:
 
 
 @ACTIONS.on("exact", weight=7)
-async def _transact(run: ActionRun) -> None:
+async def transact(run: ActionRun) -> None:
+    """Run a transaction, as a function or as a block."""
     attempts: list[Transaction] = []
 
     async def attempt(transaction: Transaction) -> Transaction:
@@ -182,10 +188,14 @@ async def _transact(run: ActionRun) -> None:
         await _Attempt(run, step, transaction).run()
         return transaction
 
-    with suppress(_ChangedMind), run.writing(step := run.may(run.key, "and others", lambda old: old)):
+    step = run.may(run.key, "and others", lambda old: old)
+    with suppress(_ChangedMind), run.any_ending() as end, run.writing(step):
         if run.flip():
             last: Transaction = await run.client.transact(attempt, wait=run.draw.choice((0, 1)))
             run.expect(last is attempts[-1], "the result is not that of the last attempt")
         else:
             async with run.client.transaction() as transaction:
                 await attempt(transaction)
+                effects, step.effects = step.effects, {}
+                end()
+                step.effects = effects

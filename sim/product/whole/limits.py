@@ -15,7 +15,7 @@ from quorumcache.driver import listing
 from quorumcache.driver.exact import compare_and_set, update
 from quorumcache.driver.runtime import connection, increments, window
 from quorumcache.ops import restore
-from quorumcache.redis_store.executor import sweeper
+from quorumcache.redis_store.executor import commits, sweeper
 from quorumcache.redis_store.structures import long_string
 from sim.mutants.base import Patches
 from sim.product.whole.action_run import SMALL_BYTES_MAX
@@ -51,13 +51,15 @@ def draw_limits(stage: Stage) -> None:
     limits.callback(patches.undo)
     patches.set(long_string, "STRING_PAGE_BYTES", 64)
     patches.set(long_string, "SHORT_BYTES_MAX", SMALL_BYTES_MAX)
-    patches.set(sweeper, "STAGING_S_MAX", 2.0)
+    patches.set(long_string, "PATCHES_BYTES_MAX", draw.choice((1, 40)))
+    for module in (sweeper, commits):
+        patches.set(module, "STAGING_S_MAX", 2.0)
     patches.set(sweeper, "PAGE_SWEEP_S", 3 * stage.plan.sweep_s)
     # The check of a node's whole state would take a fifth of a run. Each single change is checked anyway.
     patches.set(self_check, "ITEMS_PER_CHANGE", draw.choice((2, 2, 2, self_check.ITEMS_PER_CHANGE)))
     patches.set(FieldType, "waste_min", draw.choice((1, 2)))
     patches.set(increments, "_USE_US_MAX", draw.choice((1, 300_000, increments._USE_US_MAX)))
-    for module, values in _FURTHER:
+    for owner, values in _FURTHER:
         if draw.random() < 0.5:
             for name, value in values.items():
-                patches.set(module, name, value)
+                patches.set(owner, name, value)

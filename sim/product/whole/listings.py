@@ -40,6 +40,7 @@ async def _list(run: ActionRun) -> None:
             found += page.keys
             if (cursor := page.cursor) is None:
                 break
+    found = [name for name in found if not run.records.is_of_gateway(name)]
     keys = _matching(run, pattern or prefix + "*")
     run.expect(len(found) == sum(key.name in found for key in keys), f"{pattern or prefix!r} gives {found}")
     for key in keys:
@@ -61,7 +62,7 @@ async def deleting(run: ActionRun, keys: Sequence[Key], call: Callable[[], Await
 
 @ACTIONS.on(*VALUES, *COLLECTIONS, weight=0.3)
 async def _delete_listed(run: ActionRun) -> None:
-    if run.is_calm and run.flip(0.3):
+    if run.is_calm and run.records.gateways is None and run.flip(0.3):
         await deleting(run, _matching(run, "*"), run.client.clear)
     elif run.flip():
         await deleting(

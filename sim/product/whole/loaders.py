@@ -15,6 +15,7 @@ from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import FOR_EVER, Life, Span, Step
 from sim.product.whole.records import VALUES
 from sim.product.whole.values import put
+from sim.product.world.blocking import is_in_thread, sleep
 
 ACTIONS: Final = Actions()
 
@@ -29,6 +30,8 @@ class _Ownership:
     def __init__(self, run: ActionRun, options: dict[str, Any]) -> None:
         self._run, self._is_background = run, options["background"]
         self._timeout_s = options["background_timeout"] or options["timeout"] or math.inf
+        if is_in_thread():
+            self._timeout_s = math.inf  # Nothing can stop a thread.
         self._is_running = self._has_left = False
         #: The client's number of hidden errors at the moment when the loader failed.
         self._hidden_count: int | None = None
@@ -41,7 +44,7 @@ class _Ownership:
         except Abandoned:
             run.expect(False, "a waiter fails because another caller has left")
             raise
-        except (Exception, asyncio.CancelledError):
+        except (Exception, asyncio.CancelledError, KeyboardInterrupt):
             self._leave()
             raise
         self._leave()
@@ -53,13 +56,13 @@ class _Ownership:
         run.expect(self._is_background or not self._has_left, "a loader begins after its caller has left")
         self._is_running, work_s = True, log_uniform(run.draw, 0.003, 0.3 if run.flip(0.8) else 2)
         try:
-            await asyncio.sleep(work_s)
+            await sleep(work_s)
             if work_s > self._timeout_s:
                 for _ in range(3):  # After a pause, both timers are due, and a cancellation takes loop iterations.
-                    await asyncio.sleep(0.001)
+                    await sleep(0.001)
                 run.expect(False, "a loader runs beyond its timeout")
         except asyncio.CancelledError:
-            await asyncio.sleep(0.002)  # It rolls its transaction back.
+            await sleep(0.002)  # It rolls its transaction back.
             raise
         finally:
             self._is_running = False
@@ -145,7 +148,7 @@ def _ended_before(step: Step, span: Span) -> bool:
 @ACTIONS.on(*VALUES)
 async def invalidate(run: ActionRun) -> None:
     """Let a cached function forget one result."""
-    function, rest = _cached(run, lambda: asyncio.sleep(0)), run.key.name.removeprefix(run.family.prefix)
+    function, rest = _cached(run, lambda: sleep(0)), run.key.name.removeprefix(run.family.prefix)
     run.expect(function.key_of(rest) in (run.key.name, run.key.name.encode()), f"the key is {function.key_of(rest)}")
     with run.writing(put(run, run.key, MISSING)):
         await function.invalidate(rest)
@@ -155,4 +158,4 @@ async def invalidate(run: ActionRun) -> None:
 async def _clear(run: ActionRun) -> None:
     ending = run.draw.choice(("", "a", "a", "b"))
     keys = [key for key in run.family.keys if key.name.endswith(ending)]
-    await listings.deleting(run, keys, _cached(run, lambda: asyncio.sleep(0), ending).clear)
+    await listings.deleting(run, keys, _cached(run, lambda: sleep(0), ending).clear)

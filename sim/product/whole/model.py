@@ -62,9 +62,10 @@ class Life(NamedTuple):
         """Whether it may end during a run."""
         return self.ttl_s < 1000
 
-    def may_have_left(self, left_s: float, asked: Span) -> bool:
-        """Return whether `left_s` is a right answer of `ttl`."""
-        return asked.start_us + left_s * 1e6 <= self.latest_us and asked.end_us + left_s * 1e6 >= self.earliest_us
+    def may_have_left(self, left_s: float, asked: Span, rounded_s: float = 0) -> bool:
+        """Return whether `left_s` is a right answer of `ttl`, which may have added up to `rounded_s`."""
+        is_short_enough = asked.start_us + (left_s - rounded_s) * 1e6 <= self.latest_us
+        return is_short_enough and asked.end_us + left_s * 1e6 >= self.earliest_us
 
 
 FOR_EVER: Final = Life(Span(START_US), math.inf)
@@ -98,11 +99,15 @@ class Step:
     #: A step that `is_leased` never follows a step that `overwrites` and that began later.
     is_leased: bool = False
     overwrites: bool = False
+    #: It comes after those of these steps that are certain, as a program's calls do that did not wait for each other.
+    follows: Sequence[Step] = ()
+    #: It does not count unless this step is certain.
+    needs: Step | None = None
 
 
 def unexplained(steps: Sequence[Step]) -> str | None:
     """Return "" if an order explains `steps`, or else the problem. Return None if the search takes too long."""
-    return _Search(steps).run()
+    return _Search([x for x in steps if x.needs is None or x.needs.is_certain]).run()
 
 
 class _Point(NamedTuple):
@@ -134,6 +139,8 @@ class _Search:
         self._rivals = cache(
             lambda at: [i for i in range(at, len(certain)) if certain[i].span.start_us <= certain[at].span.end_us]
         )
+        bits = {step: 1 << i for i, step in enumerate(certain)}
+        self._earlier = [sum({bits.get(each, 0) for each in step.follows}) for step in certain]
         self._seen: dict[tuple[int, _State], list[int]] = {}
 
     def run(self) -> str | None:
@@ -148,7 +155,8 @@ class _Search:
                 return ""
             furthest = point if point.first > furthest.first else furthest
             done, used, state = point
-            ready = [(1 << i, self._certain[i]) for i in reversed(self._rivals(point.first)) if not done >> i & 1]
+            rivals = [i for i in reversed(self._rivals(point.first)) if not self._earlier[i] & ~done]
+            ready = [(1 << i, self._certain[i]) for i in rivals if not done >> i & 1]
             if reads := sum(bit for bit, step in ready if not step.effects and self._after(step, state, NEVER)):
                 following = [_Point(done | reads, used, state)]  # A read that fits now gains nothing by waiting.
             else:

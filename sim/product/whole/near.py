@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -11,6 +10,7 @@ from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import Span
 from sim.product.whole.records import VALUES, Key
 from sim.product.whole.values import put
+from sim.product.world.blocking import is_in_thread, sleep
 
 ACTIONS: Final = Actions()
 
@@ -30,7 +30,7 @@ def _near(run: ActionRun) -> _Near:
         cache = run.client.near(staleness=staleness_s, entries_max=most, bytes_max=run.draw.choice((1000, 1 << 20)))
         return _Near(cache, staleness_s, most)
 
-    return run.program.kept(("near", run.family.space), make)
+    return run.program.kept(("near", run.family.space, is_in_thread()), make)
 
 
 @ACTIONS.on(*VALUES, weight=7)
@@ -61,7 +61,7 @@ async def _near_write(run: ActionRun) -> None:
             await (cache.set_many(items, ttl=given) if is_bulk else cache.set(name, items[name], ttl=given))
     near.forgotten_us |= dict.fromkeys(keys, run.now_us + 1)
     if run.flip():
-        await asyncio.sleep(run.draw.uniform(0.001, 0.02))
+        await sleep(run.draw.uniform(0.001, 0.02))
         await _near_get(run)
 
 

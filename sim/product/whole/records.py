@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Final, NamedTuple
 
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.driver.values.arguments import key_bytes
+from quorumcache.redis_store.records import HIDDEN
 from sim.product.checkers.history import NEVER
 from sim.product.whole.model import Life, Span, Step, unexplained
 from sim.product.world.agents import SimulatedAgent
 from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Gateways
 
 #: The namespaces in addition to those of every `Cluster`.
 MORE_SPACES: Final = (
@@ -23,6 +27,8 @@ MORE_SPACES: Final = (
 VALUES: Final = ("default", "exact", "secret")
 NAMED: Final = ("sets", "maps")
 COLLECTIONS: Final = ("counters", *NAMED, "siblings")
+#: Each key of the model begins with this.
+KEY_START: Final = "k"
 #: One key is the prefix of another, and one is not ASCII.
 _ENDINGS: Final = ("a", "ab", "é")
 #: A family rests after so many calls, or with so many writes that have not ended. Both make the search longer.
@@ -54,6 +60,10 @@ class Key:
     lives: list[Life] = field(default_factory=list)
     #: The fields that a writer has written which is then revoked.
     of_partner: set[Any] = field(default_factory=set)
+    #: The deletions by backends that have returned True.
+    redeemed: list[Step] = field(default_factory=list)
+    #: The deferred writes of the last holder of the key's lock, and the time until which it was promised the lock.
+    guarded: tuple[list[Step], int] = ([], 0)
 
     def note_life(self, life: Life) -> None:
         """Note a time to live that the key may get."""
@@ -66,7 +76,7 @@ class Family:
 
     def __init__(self, space: str, number: int) -> None:
         self.space = space
-        self.prefix = f"{number}:"
+        self.prefix = f"{KEY_START}{number}:"
         self.calls_count = 0
         shared = list[Step]()
         self.keys = [Key(space, self.prefix + each, shared if space == "exact" else []) for each in _ENDINGS]
@@ -92,14 +102,20 @@ class Records:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        #: Whether programs with a key are workers, and the agent of each key.
-        self.has_agents = False
+        #: The agent of each key.
         self.agents: dict[str, SimulatedAgent] = {}
         self.stage = cluster.stage
         self.draw = draw = self.stage.world.random("actions")
         self.numbers = count(1)
         self.families: list[Family] = []
-        self.claims: list[Claim] = []
+        #: By the name of a lock.
+        self.claims: defaultdict[str, list[Claim]] = defaultdict(list)
+        #: A second cluster, which has no faults and is not modelled.
+        self.apart: Cluster | None = None
+        #: They start with the first command.
+        self.gateways: Gateways | None = None
+        #: Whether backends change plain keys (see backends.py).
+        self.has_claims = False
         #: The names of the keys with which programs may write.
         self.writers = ["app", "leaked"]
         #: The chances that a value needs pages, and that a time to live ends within the run.
@@ -115,6 +131,8 @@ class Records:
 
     def new_family(self, space: str) -> None:
         """Let the users of `space` go on to keys that do not exist yet."""
+        if space in self.current:
+            self.check(self.current[space])  # A run that has found a bug need not go on.
         self.current[space] = Family(space, next(self.numbers))
         self.families.append(self.current[space])
 
@@ -122,13 +140,17 @@ class Records:
         """Return all keys of a namespace so far."""
         return [key for family in self.families if family.space == space for key in family.keys]
 
+    def is_of_gateway(self, name: str | bytes) -> bool:
+        """Return whether a key is one of a gateway's own records. Python lists and watches these too."""
+        return self.gateways is not None and key_bytes(name).startswith(HIDDEN)
+
     def expect(self, is_right: object, text: str, checker: str = "results") -> None:
         """Give a verdict. `text` describes the violation."""
         self.stage.report.verdict(checker, "" if is_right else text)
 
-    def check(self) -> None:
-        """Give the verdicts on all steps."""
-        for steps in {id(key.steps): key.steps for family in self.families for key in family.keys}.values():
+    def check(self, *families: Family) -> None:
+        """Give the verdicts on the steps so far: those of `families`, or else all."""
+        for steps in {id(key.steps): key.steps for family in families or self.families for key in family.keys}.values():
             if (problem := unexplained(steps)) is None:
                 self.stage.report.result.undecided.add("model")
             else:

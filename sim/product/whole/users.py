@@ -8,7 +8,7 @@ from typing import Final
 
 from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
 from sim.product.plan import log_uniform
-from sim.product.whole import collections, values
+from sim.product.whole import collections, exact, loaders, outbox, redis, values
 from sim.product.whole.action_run import Act, Action, ActionRun
 from sim.product.whole.aims import ACTIONS
 from sim.product.whole.hazards import Hazards
@@ -18,6 +18,11 @@ from sim.product.whole.records import VALUES, Family, Key, Records
 from sim.product.world.stage import HEALING_S_MAX, Died
 
 _ACTIONS: Final = {each.act: each for each in ACTIONS.values()}
+#: These could undo the change of a backend in a plain namespace.
+_WITHOUT_CLAIM: Final = (values.touch, loaders.load)
+#: A loader may get too little time on purpose. A single attempt may conflict with the release of the last transaction.
+_MAY_FAIL: Final = (loaders.load, exact.transact)
+_CALM_CALLS: Final = 16
 _PROGRAMS: Final = 3
 #: After the time of so many messages without a reply, a user makes the next call.
 _PATIENCE: Final = 60
@@ -51,7 +56,12 @@ class Users:
         self._danger = draw.choice((0.02, 0.1, 0.25))
         self._hazards = Hazards(records.cluster)
         self._patience_s = _PATIENCE * max(self._stage.plan.latency_us, 1000) / 1e6
-        self._reader = Program(records, None)
+        self._reader, self._nobody = Program(records, None), Program(records, None)
+        #: Most runs leave out the gateways and outboxes, whose background work costs more than their calls.
+        self._left_out = [x.act for part in (redis, outbox) if draw.random() < 0.85 for x in part.ACTIONS]
+        self._left_out = [act for act in self._left_out if act.__module__ != aimed.act.__module__]
+        may_claim = aimed.act not in _WITHOUT_CLAIM
+        records.has_claims = aimed.name.startswith("backends") or (may_claim and draw.random() < 0.15)
         self._programs = [self._start() for _ in range(_PROGRAMS)]
         self._calls: list[asyncio.Task[object]] = []
 
@@ -72,6 +82,16 @@ class Users:
         await asyncio.gather(*(self._use(space, acts, shared) for _ in range(3)))
         if draw.random() < 0.5:
             await self._inspect(self.records.current[space], is_thorough=False)
+
+    async def use_calmly(self, space: str) -> None:
+        """Make one call after the other before any fault. Each has to succeed, and its keys are read at once."""
+        acts = [act for act in self._acts_of(space) if self._weights[act]]
+        for act in self._some(acts, _CALM_CALLS):
+            run = self._new_run(act, self._draw.choice(self._programs[:2]), self.records.family(space))
+            run.is_calm = True
+            is_useful = await self._perform(act, run) or act in _MAY_FAIL
+            self.records.expect(is_useful, f"{_ACTIONS[act].name} fails without any fault", "usefulness")
+            await self._inspect(run.family, is_thorough=False, only=[run.key, *run.keys[:1]])
 
     async def finish(self) -> None:
         """Wait for all calls. Raises TimeoutError."""
@@ -139,12 +159,14 @@ class Users:
             self._calls += calls
             await asyncio.wait(calls, timeout=self._patience_s)
             if draw.random() < 0.02:
-                program.process.create_task(program.close())
+                program.begin(draw.choice((program.close, program.terminate)))
 
     async def _call(self, act: Act, program: Program, family: Family) -> None:
         """Run an action. After a failure, look at what it has left, and let its program go on with the same key."""
-        limit_s = log_uniform(self._draw, 0.0001, 0.05) if self._draw.random() < self._danger / 4 else None
+        limit_s = log_uniform(self._draw, 0.0001, 0.05) if self._draw.random() < self._danger / 4 else 0
         if await self._perform(act, first := self._new_run(act, program, family), limit_s):
+            if self._stage.is_faulty and self._draw.random() < self._danger / 10:
+                self._stage.kill(program.process)  # As by `os._exit` after a job, while its client still tidies up.
             return
         if first.is_unknown:
             await self._inspect(family, is_thorough=True)
@@ -153,12 +175,12 @@ class Users:
             second.key = first.key
             await self._perform(act, second)
 
-    async def _inspect(self, family: Family, *, is_thorough: bool) -> None:
+    async def _inspect(self, family: Family, *, is_thorough: bool, only: Sequence[Key] = ()) -> None:
         """Read keys before the next write hides a bug. The reader has no key, so it ends no transaction."""
         read, ttl = _reads_of(family.space)
         for act in (read, read) if is_thorough else (read, ttl):
             calls = []
-            for key in family.keys:
+            for key in dict.fromkeys(only or family.keys):
                 if key.writes:
                     run = ActionRun(
                         self.records, self._pick() if _may_commit_late(key) else self._reader, family, "inspection"
@@ -170,7 +192,8 @@ class Users:
                 await asyncio.wait(calls, timeout=self._patience_s)
 
     def _acts_of(self, space: str) -> list[Act]:
-        return [act for act, each in _ACTIONS.items() if space in each.spaces]
+        left_out = [*self._left_out, *(_WITHOUT_CLAIM if self.records.has_claims and space != "exact" else ())]
+        return [act for act, each in _ACTIONS.items() if space in each.spaces and act not in left_out]
 
     def _some(self, acts: Sequence[Act], count: int) -> list[Act]:
         chosen = self._draw.choices(acts, [self._weights[each] for each in acts], k=count)
@@ -178,24 +201,28 @@ class Users:
 
     def _new_run(self, act: Act, program: Program, family: Family) -> ActionRun:
         family.calls_count += 1
-        return ActionRun(self.records, program, family, act.__name__.strip("_"))
+        is_outside = act in _ACTIONS and _ACTIONS[act].place == "outside"
+        return ActionRun(self.records, self._nobody if is_outside else program, family, act.__name__.strip("_"))
 
-    async def _perform(self, act: Act, run: ActionRun, limit_s: float | None = None) -> bool:
+    async def _perform(self, act: Act, run: ActionRun, limit_s: float = 0) -> bool:
         """Run an action, and cancel it after `limit_s`. Return whether it succeeded."""
 
         async def work() -> None:
             run.span.start_us = run.now_us
-            async with asyncio.timeout(limit_s):
-                await act(run)
+            await act(run)
 
-        report = self._stage.report
+        report, program = self._stage.report, run.program
+        place = _ACTIONS[act].place if act in _ACTIONS else "task"
+        loop = program.site if place == "site" else program.process
+        is_thread = place == "thread" or (program.is_blocking and place != "task")
         report.result.counts["calls"] += 1
         overhang_us = 0
         try:
-            await self._stage.run_in(run.program.process, work)
+            await (work() if place == "outside" else program.run(work, None if is_thread else loop, limit_s))
         except Exception as error:  # noqa: BLE001 - any other error is a violation
             text = run.tell(f"the call of {run.span} on {run.key.name} fails: {error!r}")
-            if not (self._may_raise(run.program, error) or (limit_s and isinstance(error, TimeoutError))):
+            was_stopped = isinstance(error, TimeoutError) and (limit_s or program.is_closed)
+            if not (was_stopped or self._may_raise(program, error)):
                 report.bug(text, error)
             if isinstance(error, OutcomeUnknown | TimeoutError):
                 # The write goes on, perhaps behind another one. Its time to live counts from its last attempt.
@@ -223,5 +250,5 @@ class Users:
     def _start(self) -> Program:
         program = Program(self.records, self._draw.choice(self.records.writers))
         if self._draw.random() < 0.4:
-            program.process.create_task(program.enter())
+            program.begin(program.enter)
         return program

@@ -122,7 +122,8 @@ async def _delete_many(run: ActionRun) -> None:
 
 
 @ACTIONS.on(*VALUES, weight=1.5)
-async def _touch(run: ActionRun) -> None:
+async def touch(run: ActionRun) -> None:
+    """Give a key a new time to live."""
     given, life = run.ttl()
     with run.writing(step := run.may(run.key, f"lives for {life.ttl_s}", lambda old: old and old._replace(life=life))):
         existed = await run.client.touch(run.key.name, given)

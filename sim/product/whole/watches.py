@@ -93,6 +93,8 @@ class Watcher:
             run.tell("a gap")
             self._gap_us = run.now_us
             return
+        if self._records.is_of_gateway(change.key):
+            return
         text = run.tell(f"{change.key!s} [{change.field!r}] of {change.time_us}, deleted {change.deleted}")
         key = next((key for key in self._keys() if key.name == change.key), None)
         # A change of any exact key may have ended a map or set that a gateway had moved there.

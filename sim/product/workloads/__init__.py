@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from sim.product.workloads import (
     agents,
-    backends,
     backups,
     behind,
     cheat,
@@ -30,13 +29,10 @@ from sim.product.workloads import (
     members,
     outbox,
     peaks,
-    plain,
     queues,
     recipes,
     revocation,
     roots,
-    scopes,
-    skew,
     strings,
     takeover,
     wear,
@@ -51,6 +47,11 @@ PARTS_OF_WHOLE: Final[dict[str, dict[str, Any]]] = {
     "cached": {"focus": "loaders"},
     "large": {"focus": "large"},
     "lasting": {"focus": "collections"},
+    "scopes": {"focus": "scopes"},
+    "backends": {"action": "backends.incr"},
+    "plain": {"action": "redis.field"},
+    "skew": {"action": "redis.transaction"},
+    "workers": {"route": "agent"},
     "removal": {"admin_command": "namespaces"},
 }
 WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
@@ -66,13 +67,9 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "behind": behind.run,
     "leak": leak.run,
     "commands": commands.run,
-    "plain": plain.run,
     "strings": strings.run,
-    "skew": skew.run,
     "expiries": expiries.run,
     "journal": journal.run,
-    "backends": backends.run,
-    "scopes": scopes.run,
     "former": former.run,
     "leaver": leaver.run,
     "interrupted": interrupted.run,
@@ -91,7 +88,6 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "recipes": recipes.run,
     "hits": hits.run,
     "agents": agents.run,
-    "workers": partial(whole.run, has_agents=True),
     "whole": whole.run,
     **dict.fromkeys(PARTS_OF_WHOLE, whole.run),
 }
@@ -100,7 +96,7 @@ WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes", "hits")
 #: No seed chooses these workloads.
 ONLY_BY_NAME: Final = (
     *WITHOUT_FAULTS,
-    *("faulty-day", "agents", "workers", "outbox", "in-use", "redis-in-use", "interrupted", "scopes"),
+    *("faulty-day", "agents", "outbox", "in-use", "redis-in-use", "interrupted"),
 )
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks", "faulty-day", *WITHOUT_FAULTS)
@@ -108,7 +104,7 @@ WITH_REAL_LIMITS: Final = ("peaks", "faulty-day", *WITHOUT_FAULTS)
 _OTHER_EVERY: Final = 5
 _COSTLY: Final = ("full", "peaks")
 #: These reach rules of the core that `whole` rarely does.
-_OF_CORE: Final = ("wear", "former", "skew", "wear", "disks", "wear")
+_OF_CORE: Final = ("wear", "former", "wear", "disks", "wear")
 _REST: Final = [
     name for name, run in WORKLOADS.items() if run is not whole.run and name not in _COSTLY + _OF_CORE + ONLY_BY_NAME
 ]
@@ -117,11 +113,17 @@ _ROTATION: Final = [*(*_OF_CORE, *_REST) * 4, *_COSTLY]
 _BESIDE_WHOLE: Final = {
     "collections": ("wear", "members", "windows"),
     "loaders": ("hits",),
+    "outbox": ("outbox",),
+    "redis": ("collections", "commands", "queues", "maps", "strings", "lifetimes", "journal", "expiries"),
+    "admin": ("backups", "revocation", "leak", "cheat", "leaver", "interrupted", "former"),
+    "agent": ("agents", "workers-day"),
 }
 
 
 def workload_of(seed: int, aim: str = "") -> str:
     """Return the name of the workload that a seed runs by default, or with one of `AIMS` in whole/aims.py."""
     index, rest = divmod(seed, _OTHER_EVERY)
-    others = _BESIDE_WHOLE.get(aim, ("whole",)) if aim else _ROTATION
-    return others[index % len(others)] if rest == _OTHER_EVERY - 1 else "whole"
+    if aim:
+        others = _BESIDE_WHOLE.get(aim, ("whole",))
+        return others[seed // 2 % len(others)] if seed % 2 else "whole"
+    return _ROTATION[index % len(_ROTATION)] if rest == _OTHER_EVERY - 1 else "whole"

@@ -24,7 +24,10 @@ from sim.product.whole.records import COLLECTIONS, MORE_SPACES, VALUES, Records
 from sim.product.whole.users import Users
 from sim.product.whole.values import set_value
 from sim.product.whole.watches import Watcher
+from sim.product.world.blocking import simulate_threads
 from sim.product.world.cluster import Cluster
+from sim.product.world.outbox_files import simulate_outboxes
+from sim.product.world.process import current
 from sim.product.world.stage import Stage
 
 #: Idle nodes cost as much as calls do, so a run is short and dense.
@@ -47,10 +50,12 @@ async def _sweep(run: ActionRun) -> None:
     run.records.stage.report.verdict("pages-freed")
 
 
-async def run(stage: Stage, *, has_agents: bool = False) -> None:
+async def run(stage: Stage) -> None:
     """Check all results against the model, during the faults and after them."""
     draw_limits(stage)
     fail_operations(stage)
+    simulate_threads(stage)
+    simulate_outboxes(stage.patches, lambda: current().on_death)
     draw, plan = stage.world.random("workload"), stage.plan
     (aimed, main), other = aim_of(plan, draw), draw.choice((*VALUES, "exact", *COLLECTIONS))
     ballast = None
@@ -59,7 +64,8 @@ async def run(stage: Stage, *, has_agents: bool = False) -> None:
         ballast, other = Ballast(stage, fills_nodes=is_exact), "exact" if is_exact else other
         await ballast.fill()
     records = Records(ballast.cluster if ballast else Cluster(stage, more=MORE_SPACES))
-    records.has_agents = has_agents
+    if aimed.name.startswith(("scopes", "backends")) and draw.random() < 0.2:
+        records.apart = Cluster(stage, "apart")
     users = Users(records, (main, other) if main == "locks" else (main, main, other), aimed)
     watched = [x for x in (main, other) if x != "locks" and (plan.focus == "watches" or draw.random() < 0.2)]
     watchers = [Watcher(records, space) for space in watched]
@@ -74,6 +80,8 @@ async def run(stage: Stage, *, has_agents: bool = False) -> None:
         await asyncio.sleep(draw.uniform(0.2, 0.8) * _LOAD_S)
         await getattr(Administrator(users), plan.admin_command)()
 
+    await users.use_calmly(main)
+    records.check()
     stage.hasten(plan.load_s / _LOAD_S)
     stage.start_faults()
     records.cluster.start_faults()

@@ -64,6 +64,34 @@ class _Pipe(asyncio.Transport):
         """Do nothing, because a pipe is never full."""
 
 
+class _BlockingSocket(asyncio.Protocol):
+    """The socket on which a worker's thread waits."""
+
+    def __init__(self) -> None:
+        self._data = b""
+
+    @property
+    def is_readable(self) -> bool:
+        return bool(self._data) or self._pipe.is_closing()
+
+    def connection_made(self, transport: Any) -> None:
+        self._pipe: _Pipe = transport
+        self.close, self.fileno = transport.abort, int
+
+    def data_received(self, data: bytes) -> None:
+        self._data += data
+
+    def send(self, data: memoryview, _flags: int) -> int:
+        if self._pipe.is_closing():
+            raise BrokenPipeError(errno.EPIPE, "Broken pipe")
+        self._pipe.write(bytes(data))
+        return len(data)
+
+    def recv(self, _size: int) -> bytes:
+        data, self._data = self._data, b""
+        return data
+
+
 class SimulatedAgent(AgentAddress):
     """An agent that starts again after each death. Workers take this object as their `agent`."""
 
@@ -85,7 +113,14 @@ class SimulatedAgent(AgentAddress):
     def description(self) -> Description:
         return self._description
 
+    def open(self) -> Any:
+        self._join(socket := _BlockingSocket())
+        return socket
+
     async def connect(self, protocol: asyncio.Protocol) -> None:
+        self._join(protocol)
+
+    def _join(self, protocol: asyncio.Protocol) -> None:
         if self._agent is None or self.process.is_dead:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
         ours, theirs = _Pipe(current()), _Pipe(self.process)

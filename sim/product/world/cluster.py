@@ -115,10 +115,11 @@ class Cluster:
         data_keys = DATA_KEYS if encrypts else None
         return self.adopt(Client(self.signed, key=FastKey(writer), namespace=namespace, data_keys=data_keys))
 
-    def adopt(self, client: Client) -> Client:
-        """Return `client`, which then ends with the running process."""
+    def adopt(self, client: Client, process: Process | None = None) -> Client:
+        """Return `client`, which then ends with `process`, or else with the running one."""
         connection = client._operations.connection
-        current().on_end.append(lambda: connection.engine.abandon() if connection.engine.has_begun else None)
+        process = process or current()
+        process.on_end.append(lambda: connection.engine.abandon() if connection.engine.has_begun else None)
         return client
 
     async def change(self, amend: Callable[[Configuration], Configuration]) -> None:

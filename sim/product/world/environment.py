@@ -7,7 +7,6 @@ reaches code that otherwise needs much data or time.
 
 from __future__ import annotations
 
-import asyncio
 import os
 import random
 import secrets
@@ -29,7 +28,7 @@ from quorumcache.wire import keys
 from sim.mutants.base import Patches
 from sim.product.plan import STAGING_S, Plan
 from sim.product.world.network import Network
-from sim.product.world.process import Process
+from sim.product.world.process import Process, running
 from sim.world.clock import START_US, World
 from sim.world.crypto import Ledger
 
@@ -107,24 +106,24 @@ def replace_machine(patches: Patches, world: World, network: Network, draw: rand
 
 
 def _process_id() -> int:
-    process = asyncio._get_running_loop()
+    process = running()
     return process.number if isinstance(process, Process) else 0
 
 
 def _clocks(world: World) -> _Module:
     def wall_ns() -> int:
-        process = asyncio._get_running_loop()
+        process = running()
         return (world.now_us + (process.offset_us + process.ahead_us if isinstance(process, Process) else 0)) * 1000
 
     def monotonic_us() -> int:
-        process = asyncio._get_running_loop()
+        process = running()
         return world.now_us - START_US + (process.ahead_us if isinstance(process, Process) else 0)
 
     def monotonic_ns(_clock: int = 0) -> int:
         return monotonic_us() * 1000
 
     def working_ns() -> int:
-        process = asyncio._get_running_loop()
+        process = running()
         return (world.now_us - START_US + (process.spent_us if isinstance(process, Process) else 0)) * 1000
 
     def monotonic_s() -> float:

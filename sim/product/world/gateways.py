@@ -57,6 +57,8 @@ class Gateway:
         self.writer = writer
         self.process = self.stage.process(name)
         self.server: server.RedisGateway | None = None
+        #: When it got SIGTERM, or 0.
+        self.terminated_us = 0
         self.process.create_task(self._start(cluster, settings))
 
     async def _start(self, cluster: Cluster, settings: Settings) -> None:
@@ -71,6 +73,15 @@ class Gateway:
         await gateway.start()
         self.server = gateway
 
+    def terminate(self) -> None:
+        """Stop in order, as after SIGTERM. Call this in the gateway's process."""
+        if (gateway := self.server) is not None:
+            self.stage.report.event(f"{self.process.name} gets SIGTERM", "orderly stops")
+            self.server, self.terminated_us = None, self.stage.world.now_us
+            self.process.create_task(gateway.drain()).add_done_callback(
+                lambda _: self.process.call_later(0.01, self.process.kill)
+            )
+
     async def call(self, commands: Sequence[Words], *later: Sequence[Words]) -> list[Any]:
         """Send commands over a new connection, and return their replies. Raises Died.
 
@@ -78,7 +89,8 @@ class Gateway:
         """
 
         async def converse() -> list[Any]:
-            assert self.server is not None
+            if self.server is None:
+                raise Died
             connection, transport = RedisConnection(self.server), _Transport(self.process, len(commands))
             connection.connection_made(transport)
             await asyncio.sleep(0)
@@ -177,6 +189,12 @@ class _Transport(asyncio.Transport):
             self.replies.set_exception(Died())
 
     abort = close
+
+    def can_write_eof(self) -> bool:
+        return False
+
+    def resume_reading(self) -> None:
+        """Do nothing: the user sends at once."""
 
     def is_closing(self) -> bool:
         return self.replies.done()

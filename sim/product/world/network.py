@@ -175,5 +175,5 @@ class Socket:
     def exception(self) -> None:
         return None
 
-    def get_extra_info(self, _name: str) -> None:
-        return None
+    def get_extra_info(self, name: str) -> tuple[str, int] | None:
+        return (self.peer.process.name, 1) if name == "peername" else None

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import math
+import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
@@ -27,6 +28,8 @@ _CANCELLATIONS_MAX: Final = 100
 #: Steps of a process: any callback of its loop, or a step of a task above `net/`.
 CALLBACK: Final[str] = "callback"
 AWAIT: Final[str] = "await"
+#: In a thread of a simulated process, its attribute `process` is that one.
+THIS_THREAD: Final = threading.local()
 
 
 class Task(asyncio.Task[T]):
@@ -69,6 +72,8 @@ class Process(asyncio.AbstractEventLoop):
         self.on_death: list[Callable[[], None]] = []
         #: Called after the run, to release whatever the process holds outside the simulation.
         self.on_end: list[Callable[[], None]] = []
+        #: The warnings that the product has logged in this process.
+        self.warnings: list[str] = []
         self._on_error = on_error
         self._ready: deque[asyncio.Handle] = deque()
         self._is_scheduled = False
@@ -131,7 +136,7 @@ class Process(asyncio.AbstractEventLoop):
                 for _ in range(len(self._ready)):
                     if not (handle := self._ready.popleft()).cancelled():
                         handle._run()
-                if all(task.done() for task in self._tasks):
+                if not self._ready and all(task.done() for task in self._tasks):
                     break
         finally:
             asyncio._set_running_loop(outer)
@@ -243,8 +248,13 @@ class Process(asyncio.AbstractEventLoop):
             asyncio._set_running_loop(None)
 
 
+def running() -> object:
+    """Return the running event loop, or the process of the calling thread, or None."""
+    return asyncio._get_running_loop() or getattr(THIS_THREAD, "process", None)
+
+
 def current() -> Process:
     """Return the process whose code is running."""
-    loop = asyncio.get_running_loop()
+    loop = running()
     assert isinstance(loop, Process)
     return loop

@@ -20,7 +20,7 @@ from tests.sim.likely_seeds import LISTINGS
 from tests.sim.product.scripted import SCRIPTED
 
 CHECKERS = {
-    "whole": {"model", "results"},
+    "whole": {"model", "results", "usefulness"},
     "collections": {"linearizable", "pages-whole", "pages-freed"},
     "lifetimes": {"linearizable", "pages-whole", "pages-freed"},
     "queues": {"jobs", "linearizable"},
@@ -30,18 +30,14 @@ CHECKERS = {
     "full": {"eviction"},
     "in-use": {"in-use", "ready"},
     "redis-in-use": {"in-use", "ready"},
-    "skew": {"serializable"},
     "expiries": {"expiries", "pages-whole"},
     "locks": {"locks"},
-    "backends": {"backends"},
-    "scopes": {"scopes", "scope-hits"},
     "large": {"model", "pages-freed"},
     "behind": {"write-behind"},
     "outbox": {"outbox"},
     "leak": {"leaked-key", "pages-whole"},
     "commands": {"linearizable", "listings"},
     "journal": {"journal", "pages-whole", "pages-freed"},
-    "plain": {"plain-keys"},
     "former": {"former-keys"},
     "leaver": {"held-back-ends"},
     "interrupted": {"no-blocked-key", "revocation"},

@@ -1,0 +1,84 @@
+"""Requests to an HTTP gateway, which uses the program's client. They skip aiohttp's server."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from types import SimpleNamespace
+from typing import Any, Final
+from urllib.parse import quote
+
+from multidict import CIMultiDict
+from yarl import URL
+
+from quorumcache.client.collections.counter import AMOUNT_MAX
+from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavailable
+from quorumcache.gateway.http import HttpGateway
+from sim.product.whole import collections
+from sim.product.whole.action_run import MISSING, ActionRun, Actions
+from sim.product.whole.model import Life
+from sim.product.whole.records import VALUES
+from sim.product.whole.values import put
+
+ACTIONS: Final = Actions()
+_ERRORS: Final = {400: Misuse, 403: PermissionDenied, 503: Unavailable, 504: OutcomeUnknown}
+
+
+async def _ask(run: ActionRun, method: str, query: str = "", body: bytes = b"", once: str = "") -> Any:
+    """Return the body of the answer, or MISSING. Raises the error that its status stands for."""
+
+    async def parts() -> AsyncIterator[bytes]:
+        yield body
+
+    client = run.program.within("default")
+    gateway = run.program.kept("http", lambda: HttpGateway(client, host="127.0.0.1", port=0))
+    path = f"/v1/{run.family.space}/{quote(run.key.name)}?{query}"
+    request: Any = SimpleNamespace(method=method, host="localhost", raw_path=path, rel_url=URL(path, encoded=True))
+    request.match_info, request.headers = (
+        {"namespace": run.family.space},
+        CIMultiDict({"Idempotency-Key": once} if once else {}),
+    )
+    request.content, request.content_length, request.body_exists = SimpleNamespace(iter_any=parts), len(body), True
+    answer: Any = await gateway._guard(request, gateway._key)
+    if answer.status >= 400 and answer.status != 404:
+        raise _ERRORS.get(answer.status, AssertionError)(answer.text)
+    return MISSING if answer.status == 404 else answer.body
+
+
+def _ttl(run: ActionRun) -> tuple[str, Life]:
+    life = run.ttl()[1]
+    return (f"ttl={life.ttl_s}", life) if life.ttl_s < 10_000 else ("", run.default_life)
+
+
+@ACTIONS.on(*VALUES, place="task")
+async def _value(run: ActionRun) -> None:
+    if run.flip(0.4):
+        found = await _ask(run, "GET")
+        run.saw(
+            run.key,
+            found,
+            lambda value: found == (MISSING if value is None or value.content is None else value.content),
+        )
+    elif run.flip(0.2):
+        with run.writing(put(run, run.key, MISSING)):
+            await _ask(run, "DELETE")
+    else:
+        content, (query, life) = run.content(), _ttl(run)
+        with run.writing(put(run, run.key, content, life)):
+            await _ask(run, "PUT", query, content)
+
+
+@ACTIONS.on("counters", place="task")
+async def _count_once(run: ActionRun) -> None:
+    """A request with an Idempotency-Key counts once, however often it is sent."""
+    if (amount := 1 << len(run.key.known)) <= AMOUNT_MAX // 2:
+        run.key.known.append(amount)
+        (query, life), once = _ttl(run), f"{run.key.name} {amount}"
+        with run.writing(collections.put_field(run, amount, True, life)):
+            with suppress(Unavailable, OutcomeUnknown):
+                await _ask(run, "PATCH", query, b"%d" % amount, once)
+            await _ask(run, "PATCH", query, b"%d" % amount, once)
+    with run.part() as reading:
+        found = await _ask(reading, "GET")
+        collections.saw_all(reading, run.key, 0 if found is MISSING else json.loads(found)["value"])

@@ -1,0 +1,190 @@
+"""Redis commands on the keys that Python programs use too: alone, in pipelines, and in transactions.
+
+Database 0 has the exact namespace, and database 1 the plain one with the maps and sets.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from quorumcache.errors import OutcomeUnknown, Unavailable
+from quorumcache.redis_store.database import DatabaseNames
+from sim.product.whole import collections
+from sim.product.whole.action_run import MISSING, ActionRun, Actions
+from sim.product.whole.model import FOR_EVER, Effect, Life, Step, Value
+from sim.product.whole.records import NAMED, Key, Write
+from sim.product.whole.values import may_have_pages
+from sim.product.world.gateways import Error, Gateways, Words, words
+from sim.product.world.stage import Died
+
+ACTIONS: Final = Actions()
+_DATABASES: Final = {0: DatabaseNames("exact"), 1: DatabaseNames("default", "maps", "sets")}
+
+
+class _Command(NamedTuple):
+    """`fits` says whether a reply is right for the key's state before the command."""
+
+    key: Key
+    words: Words
+    fits: Callable[[Any, Value | None], bool]
+    effect: Effect | None = None
+
+
+async def _send(run: ActionRun, first: Sequence[Words], *later: Sequence[Words]) -> list[Any]:
+    """Return the replies of any gateway. That may get SIGTERM meanwhile, and still has to answer."""
+    records, stage = run.records, run.records.stage
+    records.gateways = records.gateways or Gateways(records.cluster, ("app", "app"), databases=_DATABASES)
+    gateway = await records.gateways.pick()
+    if stage.is_faulty and run.flip(0.04):
+        gateway.process.call_later(run.draw.uniform(0.0001, 8 * stage.plan.latency_us / 1e6), gateway.terminate)
+    began_us = run.now_us
+    try:
+        return (await gateway.call([words("SELECT", int(run.family.space != "exact")), *first], *later))[1:]
+    except Died:
+        has_arrived = began_us + 100 <= gateway.terminated_us and not gateway.process.paused_until_us
+        run.expect(later or gateway.process.is_dead or not has_arrived, f"an orderly stop drops the reply to {first}")
+        raise
+
+
+def _checked(reply: Any) -> Any:
+    if isinstance(reply, Error) and reply.startswith(("UNAVAILABLE", "OUTCOMEUNKNOWN")):
+        raise (Unavailable if reply.startswith("UNAVAILABLE") else OutcomeUnknown)(reply)
+    return reply
+
+
+def _data(value: Value | None) -> bytes:
+    return (value and value.content) or b""
+
+
+def _is_shown(reply: Any, value: Value | None) -> bool:
+    return bool(reply == (value and _data(value)))
+
+
+def _command(run: ActionRun, key: Key) -> _Command:
+    name, content, ttl_s = key.name, run.content(), run.ttl()[1].ttl_s
+    life = FOR_EVER if ttl_s == math.inf else Life(run.span, ttl_s)
+    expiry, new = () if life is FOR_EVER else ("PX", round(ttl_s * 1000)), Value(content, life)
+    at, by = run.draw.choice((0, 3, 60, 100)), run.draw.choice((1, -7))
+
+    def kept(old: Value | None, data: bytes) -> Value:
+        return Value(data, old.life if old else FOR_EVER)
+
+    def patched(old: Value | None) -> Value:
+        return kept(old, _data(old)[:at].ljust(at, b"\0") + b"<>" + _data(old)[at + 2 :])
+
+    def total(old: Value | None) -> int | None:
+        is_number = old is None or re.fullmatch(rb"0|-?[1-9]\d{0,17}", _data(old))
+        return int(_data(old) or 0) + by if is_number else None
+
+    def counted(old: Value | None) -> Value | None:
+        return old if (number := total(old)) is None else kept(old, b"%d" % number)
+
+    def has_left(reply: Any, old: Value | None) -> bool:
+        return run.has_left({-2: None, -1: math.inf}.get(reply, reply / 1000), run.span)(old)
+
+    def is_read(reply: Any, old: Value | None) -> bool:
+        if isinstance(reply, Error):  # A plain database refuses to read large values.
+            return key.space != "exact" and "above 1 MiB" in reply and may_have_pages(old and old.content)
+        return _is_shown(reply[0] if isinstance(reply, tuple) else reply, old)
+
+    plain: list[tuple[Any, ...]] = [
+        (("GET", name), is_read),
+        (("MGET", name), is_read),
+        (("SET", name, content, *expiry), lambda reply, old: reply == b"OK", lambda old: new),
+        (("SET", name, content, *expiry), lambda reply, old: reply == b"OK", lambda old: new),
+        (("DEL", name), lambda reply, old: key.space != "exact" or reply == bool(old), lambda old: None),
+        (("PTTL", name), has_left),
+    ]
+    atomic: list[tuple[Any, ...]] = [
+        (("SET", name, content, "NX", *expiry), lambda reply, old: bool(reply) != bool(old), lambda old: old or new),
+        (("SET", name, content, "KEEPTTL", "GET"), _is_shown, lambda old: kept(old, content)),
+        (("GETDEL", name), _is_shown, lambda old: None),
+        (("APPEND", name, b"<>"), lambda n, old: n == len(_data(old)) + 2, lambda old: kept(old, _data(old) + b"<>")),
+        (("SETRANGE", name, at, b"<>"), lambda reply, old: reply == len(patched(old).content), patched),
+        (("INCRBY", name, by), lambda reply, old: (None if isinstance(reply, Error) else reply) == total(old), counted),
+        (("GETEX", name, *(expiry or ["PERSIST"])), _is_shown, lambda old: old and old._replace(life=life)),
+    ]
+    given, *rest = run.draw.choice(plain + atomic * (key.space == "exact"))
+    return _Command(key, words(*given), *rest)
+
+
+def _step(run: ActionRun, commands: Sequence[_Command], replies: list[Any]) -> Step:
+    """Note commands that take effect at one moment. Their replies count as soon as they are in `replies`."""
+
+    def play(name: str, value: Value | None) -> tuple[bool, Value | None]:
+        fits = True
+        for at, each in enumerate(commands):
+            if each.key.name == name:
+                fits &= not replies or each.fits(replies[at], value)
+                value = each.effect(value) if each.effect else value
+        return fits, value
+
+    step = run.may(commands[0].key, f"gets {[each.words for each in commands]!r:.300}", lambda old: old)
+    step.conditions = {each.key.name: lambda old, name=each.key.name: play(name, old)[0] for each in commands}  # type: ignore[misc]
+    step.effects = {x.key.name: lambda old, name=x.key.name: play(name, old)[1] for x in commands if x.effect}  # type: ignore[misc]
+    step.overwrites = all(each.words[0] in (b"SET", b"DEL") and b"NX" not in each.words for each in commands)
+    for each in commands[1:]:
+        each.key.writes.append(Write(step))
+    return step
+
+
+@ACTIONS.on("default", "exact", weight=6, place="outside")
+async def _pipeline(run: ActionRun) -> None:
+    commands = [_command(run, run.draw.choice((run.key, *run.keys))) for _ in range(run.draw.choice((1, 1, 2, 4)))]
+    answers: list[list[Any]] = [[] for _ in commands]
+    steps = [_step(run, [each], answer) for each, answer in zip(commands, answers, strict=True)]
+    replies, errors = await _send(run, [each.words for each in commands]), list[Exception]()
+    run.tell(f"the replies are {replies!r:.300}")
+    for at, step in enumerate(steps):
+        step.follows = [x for x, each in zip(steps[:at], commands, strict=False) if each.key is commands[at].key]
+        try:
+            with run.writing(step):
+                answers[at].append(_checked(replies[at]))
+        except (Unavailable, OutcomeUnknown) as error:
+            errors.append(error)
+    if errors:
+        raise max(errors, key=lambda error: isinstance(error, OutcomeUnknown))
+
+
+@ACTIONS.on("exact", weight=5, place="outside")
+async def _transaction(run: ActionRun) -> None:
+    """With WATCH, the values that were read before MULTI still hold at EXEC."""
+
+    def holds(reply: Any, value: Value | None) -> bool:
+        """WATCH of a missing key does not notice that it came and went (docs/gateways/redis.md)."""
+        return value is None or _is_shown(reply, value)
+
+    watched = [_Command(key, words("GET", key.name), holds) for key in run.keys if run.flip(0.7)]
+    commands = [_command(run, run.draw.choice(run.family.keys)) for _ in range(run.draw.choice((1, 1, 2, 3)))]
+    block, answers = [words("MULTI"), *(each.words for each in commands), words("EXEC")], list[Any]()
+    with run.writing(_step(run, watched + commands, answers)):
+        if watched:
+            watch = words("WATCH", *(each.key.name for each in watched))
+            replies = await _send(run, [watch], [words("MGET", *watch[1:])], block)
+        else:
+            replies = await _send(run, block)
+        run.tell(f"the replies are {replies!r:.300}")
+        if _checked(replies[-1]) is None:
+            raise Unavailable("a watched key has changed")
+        answers += [*(replies[1] if watched else ()), *replies[-1]]
+
+
+@ACTIONS.on(*NAMED, weight=4, place="outside")
+async def _field(run: ActionRun) -> None:
+    (name,), key, is_set = collections.some_names(run, 1), run.key, run.family.space == "sets"
+    put, remove, get = ("SADD", "SREM", "SISMEMBER") if is_set else ("HSET", "HDEL", "HGET")
+    field, content = name.encode(errors="surrogateescape"), [] if is_set else [run.content()]
+    if run.flip(0.4):
+        found = _checked((await _send(run, [words(get, key.name, field)]))[0])
+        collections.saw_field(
+            run, key, name, (bool(found) or MISSING) if is_set else MISSING if found is None else found
+        )
+    elif run.flip(0.7):
+        with run.writing(collections.put_field(run, name, is_set or content[0], FOR_EVER)):
+            _checked((await _send(run, [words(put, key.name, field, *content)]))[0])
+    else:
+        with run.writing(collections.removal(run, name)):
+            _checked((await _send(run, [words(remove, key.name, field)]))[0])
