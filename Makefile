@@ -118,12 +118,15 @@ notebooks: $(READY)  ## Execute the notebooks: they fail if their text is no lon
 notebooks-save: $(READY)  ## Execute the notebooks and save them with their outputs.
 	$(PY) notebooks/save.py $(ARGS)
 
-sim: $(READY)  ## Run seeds of both simulators; make sim ARGS="--help" for more.
+sim: $(READY)  ## Run seeds of both simulators. make sim AIM=locks aims at one feature, and ARGS="--help" shows more.
+ifdef AIM
+	$(PY) -m sim.product seeds --aim $(AIM) $(ARGS)
+else
 	$(PY) -m sim $(or $(ARGS),seeds --count 300 --jobs 2)
-	$(if $(ARGS),,$(PY) -m sim.product seeds --count 100)
+	$(if $(ARGS),,$(PY) -m sim.product seeds --count 150 --jobs 2)
 	$(if $(ARGS),,$(PY) -m sim.product seeds --workload day --count 30)
-	$(if $(ARGS),,$(PY) -m sim.product seeds --workload recipes --count 10)
-	$(if $(ARGS),,for each in hits agents workers workers-day faulty-day outbox in-use redis-in-use interrupted; do $(PY) -m sim.product seeds --workload $$each --count 10 || exit; done)
+	$(if $(ARGS),,for each in recipes hits agents workers-day faulty-day outbox in-use redis-in-use interrupted; do $(PY) -m sim.product seeds --workload $$each --count 10 || exit; done)
+endif
 
 likely-seeds: $(READY)  ## Find again the seeds that the tests try first for each mutant.
 	$(PY) -m tests.sim.likely_seeds --jobs 2 $(ARGS)
