@@ -367,7 +367,7 @@ def _backend_locks_one_process(patches: Patches) -> None:
     patches.wrap(claims, "name_for", lambda name_for: lambda *given: name_for(*given) + current().name.encode())
 
 
-@_mutant("frameworks: a claim is taken over before its holder has written", workload="backends")
+@_mutant("frameworks: a claim is taken over before its holder has written", workload="backends", latency_us=4000)
 def _backend_takes_any_claim(patches: Patches) -> None:
     patches.set(claims, "_is_outdated", lambda held, seen: True)
 
@@ -383,7 +383,9 @@ def _expecting_only_written(commit: Any) -> Any:
     )
 
 
-@_mutant("18, rule 1: a Python transaction forgets the keys that it only read", workload="skew")
+@_mutant(
+    "18, rule 1: a Python transaction forgets the keys that it only read", workload="whole", action="exact.transact"
+)
 def _python_forgets_read_keys(patches: Patches) -> None:
     patches.wrap(transaction, "commit", _expecting_only_written)
 

@@ -40,7 +40,7 @@ async def _near_get(run: ActionRun) -> None:
     if run.flip():
         found = await near.cache.get_many(key.name for key in run.keys)
         keys = run.keys
-    elif run.flip() and (entry := near.cache.peek(name)):
+    elif entry := near.cache.peek(name):
         found = {name: near.cache.value_of(entry, MISSING)}
     else:
         found = {name: await near.cache.get(name, MISSING)}
@@ -70,7 +70,7 @@ async def _near_forget(run: ActionRun) -> None:
     near = _near(run)
     if run.flip():
         near.cache.forget(run.key.name)
-    elif run.is_calm:
+    elif run.is_calm and run.flip():
         await near.cache.close()
     else:
         near.cache.clear()

@@ -160,7 +160,7 @@ async def _transaction(run: ActionRun) -> None:
     watched = [_Command(key, words("GET", key.name), holds) for key in run.keys if run.flip(0.7)]
     commands = [_command(run, run.draw.choice(run.family.keys)) for _ in range(run.draw.choice((1, 1, 2, 3)))]
     block, answers = [words("MULTI"), *(each.words for each in commands), words("EXEC")], list[Any]()
-    with run.writing(_step(run, watched + commands, answers)):
+    with run.writing(step := _step(run, watched + commands, answers)):
         if watched:
             watch = words("WATCH", *(each.key.name for each in watched))
             replies = await _send(run, [watch], [words("MGET", *watch[1:])], block)
@@ -168,8 +168,9 @@ async def _transaction(run: ActionRun) -> None:
             replies = await _send(run, block)
         run.tell(f"the replies are {replies!r:.300}")
         if _checked(replies[-1]) is None:
-            raise Unavailable("a watched key has changed")
-        answers += [*(replies[1] if watched else ()), *replies[-1]]
+            step.effects = {}  # A watched key has changed.
+        else:
+            answers += [*(replies[1] if watched else ()), *replies[-1]]
 
 
 @ACTIONS.on(*NAMED, weight=4, place="outside")

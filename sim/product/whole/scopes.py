@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from quorumcache.driver.namespace.scope import SCOPE
-from quorumcache.errors import LockLost, QuorumCacheError, Unavailable
+from quorumcache.errors import LockLost, QuorumCacheError
 from quorumcache.frameworks.asgi import ScopeMiddleware
 from sim.product.whole import exact, values
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
@@ -216,4 +216,5 @@ async def _page_in_one_round_trip(run: ActionRun) -> None:
             first_us = run.now_us
             if [await run.client.get(name) for name in names] == [b"part"] * len(names) and run.now_us == first_us:
                 return
-    raise Unavailable("20 requests for one page have all needed several round trips")
+        await sleep(0.05)
+    run.records.expect(False, "20 requests for one page have all needed several round trips", "usefulness")

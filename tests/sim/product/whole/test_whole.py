@@ -40,6 +40,14 @@ BLOCKING = (
     *(x for name, x in vars(handles).items() if re.match("Sync(?!Handle)", name)),
 )
 BACKENDS = (Backend, django.QuorumCache, flask.QuorumCache)
+WITH_MANY_OPTIONS = (
+    "loaders.load",
+    "edges.visit",
+    "near.near_get",
+    "backends.read",
+    "backends.write",
+    "collections.merge",
+)
 SECOND = 1_000_000
 #: Only the workload `outbox` has dead letters and bounds.
 ELSEWHERE = {"Client.outbox(max_age)", "Client.outbox(bytes_max)"}
@@ -80,20 +88,30 @@ def test_each_public_method_and_option_has_an_action(monkeypatch: pytest.MonkeyP
             if not name.startswith("_"):
                 spy_on(owner, name, unused, monkeypatch)
     unused -= ELSEWHERE | NO_CALL
-    tour = Users.tour
 
     async def long_tour(users: Users, _main: str) -> None:
-        """Try all actions in new programs, again and again. Otherwise a rare argument could take a hundred seeds."""
-        users._left_out = []
-        for space in ("exact", *COLLECTIONS, "locks", "exact", "default") * 3:
+        """Try the actions again and again in new programs. Otherwise a rare argument could take a hundred seeds."""
+        for space in ("exact", *COLLECTIONS, "locks", "default") * 3:
+            for program in users._programs:
+                program.begin(program.close)
             users._programs = [users._start() for _ in users._programs]
-            await tour(users, space)
+            for name, action in ACTIONS.items():
+                is_wanted = (
+                    action.weight and space in action.spaces and (space != "default" or "exact" not in action.spaces)
+                )
+                for _ in range(4 if name in WITH_MANY_OPTIONS else 1):
+                    if is_wanted and unused and not name.startswith("redis"):
+                        await users.insist(action.act, users.records.family(space))
+        if users.records.stage.plan.focus == "watches":
+            await tour(users, "default")
 
+    tour = Users.tour
     monkeypatch.setattr(Users, "tour", long_tour)
     monkeypatch.setattr(Users, "rush", lambda users: asyncio.sleep(1))
     calm = {"long_chance": 0, "node_fault_s": 0, "admin_command": "nothing", "ballast_kib": 0}
     for seed in range(30):
-        result = run_seed(seed, "whole", focus="watches", driver="both", route=("direct", "agent")[seed % 2], **calm)
+        focus, route = "exact" if seed % 4 else "watches", "agent" if seed % 4 == 1 else "direct"
+        result = run_seed(seed, "whole", focus=focus, driver="both", route=route, **calm)
         assert not result.violations
         if not unused:
             return
