@@ -1,4 +1,4 @@
-"""Two writers share keys of all types. One cheats, and is thrown out as docs/operate/leaked-key.md describes."""
+"""Two writers share keys of all types. One cheats, and is thrown out as docs/reference/revocation.md describes."""
 
 from __future__ import annotations
 
