@@ -89,6 +89,8 @@ class TypedSerializer:
         written = self._encode(value)  # In this form, equal numbers have the same text.
         for are_all_probed in (False, True):
             new, found = tree_of(written), Found()
+            if are_all_probed:  # The first pass has removed former names, without which the type may read nothing.
+                forms = [each._replace(stored=tree_of(each.source)) for each in forms]
             try:
                 for each in forms:
                     self._drop_former_names(each, are_all_probed)
