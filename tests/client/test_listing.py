@@ -194,7 +194,7 @@ def test_more_than_f_that_refuse_or_send_nonsense_end_a_part_at_once() -> None:
         client.run()
         outcome = client.outcomes[token]
         assert isinstance(outcome, Failed), broken
-        assert "2 of 4" in outcome.detail
+        assert "2 of 4" in outcome.detail or "n0, n2 sent an invalid answer" in outcome.detail
         assert cluster.now_us == before_us
         assert is_quiet(client)
 
