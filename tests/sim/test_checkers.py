@@ -328,7 +328,11 @@ def keyed_view(bases: list[bytes], liars: int = 1) -> View:
             down=False,
             node=SimpleNamespace(
                 slots=SimpleNamespace(
-                    keys={KEY: SimpleNamespace(generation=generation_of(raw), base=SimpleNamespace(header=raw))},
+                    keys={
+                        KEY: SimpleNamespace(
+                            generation=generation_of(raw), base=SimpleNamespace(header=raw), is_deleted=False
+                        )
+                    },
                     shard=lambda slot: SimpleNamespace(floor_us=0),
                 )
             ),
