@@ -7,6 +7,7 @@ while the simulation waits for it. This module replaces all on which they can bl
 from __future__ import annotations
 
 import asyncio
+import inspect
 import math
 import select
 from collections import deque
@@ -126,6 +127,14 @@ class _LoopThread(loop_thread.LoopThread):
         super().__init__()
         self._own = loop_thread._Own()
         self._own.loop, self._own.thread = current(), SimpleNamespace(join=bool)
+
+    def _loop_for(self, own: loop_thread._Own, coroutine: Coroutine[Any, Any, Any]) -> asyncio.AbstractEventLoop:
+        def close_if_unstarted() -> None:
+            if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+                coroutine.close()  # Its process was killed. Python would warn that nobody has awaited it.
+
+        current().on_end.append(close_if_unstarted)
+        return super()._loop_for(own, coroutine)
 
 
 class _Queue(deque[object]):
