@@ -304,8 +304,9 @@ async def _two_aliases(run: ActionRun) -> None:
     for content in contents[: 1 if is_apart else 2]:
         steps.append(step := put(run, run.key, content, life))
         step.follows = steps[:-1]
-    with cache.scope(defer_writes=True):
+    with cache.scope(defer_writes=True):  # After an error, either write may have happened.
         cache._entries.client.set(name, contents[0])
         other.client.set(name, contents[1])
     with run.writing(dict(enumerate(steps))):
-        run.expect(not is_apart or other.client.get(name) == contents[1], "the other cluster lacks its write")
+        pass
+    run.expect(not is_apart or other.client.get(name) == contents[1], "the other cluster lacks its write")
