@@ -15,6 +15,7 @@ from redis.asyncio import Redis
 from quorumcache.client import Client
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.execution.table import COMMANDS
+from quorumcache.redis_store.database import DatabaseNames
 from tests.support.redis_gateway import Raw, refused, serving, words
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -360,9 +361,21 @@ async def test_lines_as_people_type_them(raw: Any) -> None:
     await connection.ask(b'PING\r\nset line "a b"\nGET line\r\n', b"+PONG\r\n+OK\r\n$3\r\na b\r\n")
 
 
-async def test_a_database_of_strings_only(client: Client) -> None:
-    from quorumcache.redis_store.database import DatabaseNames
+@pytest.mark.parametrize("command", [("DEL", "gone"), ("EXPIRE", "gone", 0)], ids=["DEL", "EXPIRE"])
+async def test_a_deletion_in_a_plain_database_reaches_a_key_that_seems_missing(client: Client, command: Any) -> None:
+    """A key is missing while its loader runs, and so is one that too few nodes confirm."""
 
+    async def load() -> str:
+        assert await r.execute_command(*command) == 0
+        return "outdated"
+
+    async with serving(client, databases={0: DatabaseNames("default")}) as gateway, Redis(port=gateway.port) as r:
+        plain = client.namespace("default", serializer="str")
+        assert await plain.get_or_set("gone", load, 60) == "outdated"
+        assert await plain.get("gone") is None
+
+
+async def test_a_database_of_strings_only(client: Client) -> None:
     async with serving(client, databases={0: DatabaseNames("default")}) as gateway, Redis(port=gateway.port) as r:
         await r.set("k", "v")
         assert (await r.get("k"), await r.type("k"), await r.keys("k")) == (b"v", b"string", [b"k"])

@@ -20,10 +20,17 @@ from quorumcache.redis_store.database import (
 
 
 def delete_keys(database: Database, keys: Sequence[bytes]) -> Steps:
-    """Delete keys. Return how many existed when they were read."""
+    """Delete keys. Return how many existed when they were read.
+
+    A key that seems missing gets a tombstone too. The miss may be uncertain, or a loader may be running for the key.
+    """
     wanted = list(dict.fromkeys(keys))
     seen = yield from database.look_up(wanted)
-    places = [place for each in seen for place in each.slots]
+    places = [
+        place
+        for key, each in zip(wanted, seen, strict=True)
+        for place in each.slots or [(database.strings, database.string_slot(key))]
+    ]
     outcomes = []
     if database.adopts and (hidden := [(space, slot) for space, slot in places if space is not database.strings]):
         # Fields go first, because they would reappear if only their root went.
@@ -68,15 +75,15 @@ def expire(call: CommandCall) -> Steps:
     _, key, word, *options = call.arguments
     database, name, now_ms = call.database, call.command.name, call.database.now_ms
     conditions, at_ms = conditions_of(options), deadline_ms(name, word, now_ms)
+    if at_ms <= now_ms and not conditions:
+        return (yield from delete_keys(database, [key]))
     (seen,) = yield from database.look_up([key])
     if seen.kind is None:
         return 0
-    if seen.kind == STRING and (conditions or at_ms > now_ms):
+    if seen.kind == STRING:
         raise needs_exact(f"{name.upper()} {'with a condition' if conditions else 'of an existing string'}")
     if conditions:
         raise needs_exact_fields(f"{name.upper()} of a hash or set with a condition")
-    if at_ms <= now_ms:
-        return (yield from delete_keys(database, [key]))
     database.check_expiry(expiry := expiry_of(at_ms, now_ms, since_epoch=DEADLINES[name][1]))
     places = [(space, slot) for space, slot in seen.slots if space is not database.strings]
     # Nodes accept a new expiry time only for a hash or set that still exists, so no compare-and-set is needed.
