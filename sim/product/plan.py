@@ -26,6 +26,11 @@ FOCUSES: Final = (
 )
 #: Seeds take turns, so that a few of them reach each feature. The larger features come twice.
 _FOCUS_ROTATION: Final = (*FOCUSES, *FOCUSES[1:8])
+#: The faults of duels, each with its usual weight.
+MISHAPS: Final = {"none": 2, "delay": 2, "cut": 1, "kill": 1, "cancel": 1, "failure": 4, "epoch": 1, "lag": 2}
+#: In `whole`: the share of the seeds that play duels, and how many each plays.
+_DUELS_SHARE: Final = 0.6
+_DUELS_COUNT: Final = 60
 ADMIN_COMMANDS: Final = ("nothing", "settings", "nodes", "rotation", "revocation", "rights", "namespaces", "backup")
 #: The calls of the workload `day`, and the recipes of the manual.
 _IN_TURNS: Final = ("changes", "calculations", "expiries", "transactions", "locks", "mixed")
@@ -50,6 +55,7 @@ PLAN_CHOICES: Final = {
     "route": ("direct", "agent"),
     "driver": ("asyncio", "blocking", "both"),
     "admin_command": ADMIN_COMMANDS,
+    "mishap": tuple(MISHAPS),
     "activity": ACTIVITIES,
     "recipe": RECIPES,
     "impatience": IMPATIENCES,
@@ -108,6 +114,11 @@ class Plan:
     #: For `whole`: whether programs are workers of an agent, and whether tasks or threads make their calls.
     route: str = "direct"
     driver: str = "asyncio"
+    #: For `whole`: so many duels take the place of the general faults, unless there is ballast or an `admin_command`.
+    duels_count: int = 0
+    #: For duels: the share that ignore `focus` and `action`, and the one of MISHAPS that is the most frequent.
+    stray_share: float = 0.5
+    mishap: str = ""
     #: For `whole`: the chance that an operation fails by itself, for the kinds of operations that the seed chooses.
     failure_chance: float = 0
     #: For `whole`: the nodes are kept full of values that they may evict, in this many KiB. With 0, they have room.
@@ -183,6 +194,8 @@ def plan_of(seed: int) -> Plan:
         driver=random.Random(f"{seed} driver").choice(("asyncio", "asyncio", "blocking", "both")),
         ballast_kib=random.Random(f"{seed} ballast").choice((0, 0, 0, 0, 0, 2048)),
     )
+    if random.Random(f"{seed} duels").random() < _DUELS_SHARE:
+        plan = replace(plan, duels_count=_DUELS_COUNT, admin_command="nothing", ballast_kib=0)
     return _with_day(replace(plan, node_fault_s=3) if plan.long_chance else plan, draw)
 
 

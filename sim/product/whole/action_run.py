@@ -20,6 +20,7 @@ from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError, Unava
 from sim.product.whole.model import FOR_EVER, Condition, Effect, Life, Span, Step
 from sim.product.whole.program import Program
 from sim.product.whole.records import Family, Key, Records, Write
+from sim.product.world.blocking import sleep
 
 #: The result of a read that finds nothing. None is a value, because a loader may return it.
 MISSING: Final[Any] = "missing"
@@ -83,6 +84,8 @@ class ActionRun:
         self.is_calm = False
         #: The steps after which those of this run come.
         self.follows: Sequence[Step] = ()
+        #: If this is set, the user's own code in the call waits for it.
+        self.until: asyncio.Event | None = None
         self._writes: list[Step] = []
         self._title = f"{program.process.name} {title} in {family.space}"
 
@@ -114,6 +117,12 @@ class ActionRun:
         yield part
         part.span.end_us = self.now_us
 
+    async def work(self, duration_s: float) -> None:
+        """Take the time of the user's own code, such as a loader."""
+        await sleep(0 if self.until else duration_s)
+        while self.until and not self.until.is_set():  # The event belongs to another process.
+            await sleep(max(self.records.stage.plan.latency_us, (self.now_us - self.span.start_us) / 4) / 1e6)
+
     # --- arguments ---
 
     def flip(self, chance: float = 0.5) -> bool:
@@ -139,7 +148,7 @@ class ActionRun:
         draw = self.draw
         if self.flip(self.records.expiry_chance):
             ttl_ms = draw.choice((1, 60, 150, 400, 1500))
-        elif self.flip(0.4):
+        elif self.flip(self.records.long_life_chance):
             ttl_ms = draw.randint(10, 99) * 100_000
         elif self.flip(0.2):
             return math.inf, FOR_EVER

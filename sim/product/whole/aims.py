@@ -60,11 +60,11 @@ _PARTS: Final = dict.fromkeys((*(each.part for each in FEATURES.values()), edges
 ACTIONS: Final[dict[str, Action]] = {each.name: each for part in _PARTS for each in part.ACTIONS}
 #: Each argument of `--aim`, with the settings that it stands for.
 AIMS: Final[dict[str, dict[str, Any]]] = {
-    **{name: {"focus": name} for name in FEATURES},
+    **{name: {"focus": name, "stray_share": 0.1} for name in FEATURES},
     "agent": {"route": "agent"},
-    "admin": {},
+    "admin": {"mishap": "epoch"},
     "blocking": {"driver": "blocking"},
-    **{name: {"action": name} for name, action in ACTIONS.items() if action.weight},
+    **{name: {"action": name, "stray_share": 0.1} for name, action in ACTIONS.items() if action.weight},
 }
 
 

@@ -26,7 +26,7 @@ from sim.product.whole.model import FOR_EVER, Condition, Life, Span, Value
 from sim.product.whole.records import KEY_START, VALUES, Key
 from sim.product.whole.scopes import Request
 from sim.product.whole.values import put
-from sim.product.world.blocking import finish, is_in_thread, sleep
+from sim.product.world.blocking import finish, is_in_thread
 
 ACTIONS: Final = Actions()
 _DEFAULT_S: Final = 3000
@@ -204,7 +204,7 @@ async def _get_or_set(run: ActionRun) -> None:
 
     async def load() -> bytes:
         content, running = run.content(), Span(run.now_us)
-        await sleep(run.draw.uniform(0, 15) * run.records.stage.plan.latency_us / 1e6)
+        await run.work(run.draw.uniform(0, 15) * run.records.stage.plan.latency_us / 1e6)
         loaded.append((content, running))
         step = put(run, run.key, content, life if life is FOR_EVER else Life(Span(run.now_us), life.ttl_s))
         step.span.start_us, step.is_leased = running.start_us, True
@@ -265,7 +265,8 @@ async def _lock(run: ActionRun) -> None:
 @ACTIONS.on(*VALUES, weight=2, place="thread")
 async def _request(run: ActionRun) -> None:
     """Serve a request through the middleware of Django or Flask, or in a backend's own scope."""
-    cache, request = _backend(run, django.QuorumCache), Request(run)
+    cache = _backend(run, django.QuorumCache)
+    request = Request(run, AsAsync(cache))
 
     async def in_django(body: Callable[[], Any]) -> None:
         middleware = django.DeferringScopeMiddleware if request.defers else django.ScopeMiddleware
@@ -308,5 +309,5 @@ async def _two_aliases(run: ActionRun) -> None:
         cache._entries.client.set(name, contents[0])
         other.client.set(name, contents[1])
     with run.writing(dict(enumerate(steps))):
-        pass
+        run.tell("the scope has ended")
     run.expect(not is_apart or other.client.get(name) == contents[1], "the other cluster lacks its write")

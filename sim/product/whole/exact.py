@@ -124,8 +124,8 @@ class _Attempt:
         calls = (self._get, self._get_many, self._set, self._set, self._set, self._delete, self._incr, self._ttl)
         for call in run.draw.choices(calls, k=run.draw.randint(1, 5)):
             await call(run.draw.choice(run.family.keys))
-        if run.flip(0.3):
-            await sleep(run.draw.uniform(0, 0.1))
+        if run.flip(0.3) or run.until:
+            await run.work(run.draw.uniform(0, 0.1))
         if run.flip(0.05):
             raise _ChangedMind
         self._step.effects = self._effects

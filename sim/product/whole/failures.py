@@ -8,6 +8,9 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any, Final
 
+from quorumcache.core.client.exact.draft import Swap
+from quorumcache.core.client.exact.queue import ExactQueue
+from quorumcache.core.client.operation import Operation
 from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Committed, Decided, Failed, Missed, Outcome, Written
 from quorumcache.driver.runtime import requests as r
 from quorumcache.driver.runtime.engine import Engine
@@ -23,32 +26,56 @@ _OUTCOMES: Final[dict[type, tuple[Outcome, ...]]] = {
     **dict.fromkeys((r.ReadCopy, r.ConfirmCopies, r.ReadVersions, r.ListKeys), (_REFUSED,)),
     **dict.fromkeys((r.WriteSlot, r.ChangeSlot, r.CommitWrites), (_REFUSED, _LOST)),
 }
+_WRITES: Final = (r.WriteSlot, r.ChangeSlot, r.CommitWrites, Swap)
+_READS: Final = tuple(kind for kind in _OUTCOMES if kind not in _WRITES)
+_REPLIES: Final = (Written, Decided, Committed)
 
 
-def fail_operations(stage: Stage) -> None:
-    """While the stage is faulty, fail some kinds of operations with the plan's chance, and the others never."""
-    draw = stage.world.random("failures")
-    chances = defaultdict[object, float](lambda: draw.choice((0, stage.plan.failure_chance)))
+class Failures:
+    """While the stage is faulty, fails some kinds of operations with the plan's chance, and the others never."""
 
-    def fails(kind: type) -> bool:
-        if is_failing := stage.is_faulty and draw.random() < chances[kind]:
+    def __init__(self, stage: Stage) -> None:
+        self._countdown, self._counted = 0, tuple[type, ...]()
+        self._stage = stage
+        self._draw = draw = stage.world.random("failures")
+        self._may_fail = defaultdict[type, bool](lambda: draw.random() < 0.5)
+
+        def submit(engine: Engine, request: r.Request, token: Token = NOBODY) -> None:
+            if type(request) in _OUTCOMES and self._fails(type(request)):
+                engine._core.done.append((token, draw.choice(_OUTCOMES[type(request)])))
+            else:
+                real_submit(engine, request, token)
+
+        def collect(engine: Engine) -> None:
+            """Lose the reply to a write that has happened."""
+            done: list[tuple[Any, Outcome]] = engine._core.done
+            for at, (token, outcome) in enumerate(done):
+                if isinstance(outcome, _REPLIES) and self._fails(type(outcome)):
+                    done[at] = token, _LOST
+            real_collect(engine)
+
+        def flush(queue: ExactQueue, now_us: int) -> list[Operation]:
+            """Refuse single swaps among the steps of a transaction."""
+            for slot, change, token in list(queue._ready):
+                if type(change) is Swap and self._fails(Swap):
+                    queue._ready.remove((slot, change, token))
+                    queue._finish(slot, [token], _REFUSED)
+            return real_flush(queue, now_us)
+
+        real_submit, real_collect, real_flush = Engine.submit, Engine.collect, ExactQueue.flush
+        stage.patches.set(Engine, "submit", submit)
+        stage.patches.set(Engine, "collect", collect)
+        stage.patches.set(ExactQueue, "flush", flush)
+
+    def plan_one(self, *, is_wanted: bool) -> None:
+        """Let one of the next operations fail, or none."""
+        self._countdown = self._draw.choice((1, 1, 2, 2, 3, 4, 6))
+        self._counted = self._draw.choice((_READS, _WRITES, _WRITES, _REPLIES)) if is_wanted else ()
+
+    def _fails(self, kind: type) -> bool:
+        stage = self._stage
+        self._countdown -= kind in self._counted
+        is_unlucky = self._may_fail[kind] and self._draw.random() < stage.plan.failure_chance
+        if is_failing := stage.is_faulty and (is_unlucky or (kind in self._counted and not self._countdown)):
             stage.report.event(f"{kind.__name__} fails in {current().name}", "failed operations")
         return is_failing
-
-    def submit(engine: Engine, request: r.Request, token: Token = NOBODY) -> None:
-        if type(request) in _OUTCOMES and fails(type(request)):
-            engine._core.done.append((token, draw.choice(_OUTCOMES[type(request)])))
-        else:
-            real_submit(engine, request, token)
-
-    def collect(engine: Engine) -> None:
-        """Lose the reply to a write that has happened."""
-        done: list[tuple[Any, Outcome]] = engine._core.done
-        for at, (token, outcome) in enumerate(done):
-            if isinstance(outcome, Written | Decided | Committed) and fails(type(outcome)):
-                done[at] = token, _LOST
-        real_collect(engine)
-
-    real_submit, real_collect = Engine.submit, Engine.collect
-    stage.patches.set(Engine, "submit", submit)
-    stage.patches.set(Engine, "collect", collect)

@@ -22,7 +22,8 @@ def _matching(run: ActionRun, pattern: str) -> list[Key]:
 
 
 @ACTIONS.on(*VALUES, *COLLECTIONS)
-async def _list(run: ActionRun) -> None:
+async def list_keys(run: ActionRun) -> None:
+    """List keys by a prefix or a pattern, at once or in pages."""
     pattern = _pattern(run) if run.flip(0.3) else None
     prefix = "" if pattern else run.draw.choice(("", run.family.prefix, run.key.name))
     if run.flip():

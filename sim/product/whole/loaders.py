@@ -56,8 +56,8 @@ class _Ownership:
         run.expect(self._is_background or not self._has_left, "a loader begins after its caller has left")
         self._is_running, work_s = True, log_uniform(run.draw, 0.003, 0.3 if run.flip(0.8) else 2)
         try:
-            await sleep(work_s)
-            if work_s > self._timeout_s:
+            await run.work(work_s)
+            if work_s > self._timeout_s and not run.until:
                 for _ in range(3):  # After a pause, both timers are due, and a cancellation takes loop iterations.
                     await sleep(0.001)
                 run.expect(False, "a loader runs beyond its timeout")

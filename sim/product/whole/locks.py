@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import Any, Final
 
-from quorumcache.errors import LockLost, Misuse, Unavailable
+from quorumcache.errors import LockLost, Misuse, OutcomeUnknown, Unavailable
 from sim.product.whole.action_run import ActionRun, Actions
 from sim.product.whole.model import MARGIN_US, Span
 from sim.product.whole.records import Claim
@@ -39,11 +39,21 @@ async def work(run: ActionRun, lock: Any, name: str = "lock") -> None:
             else:
                 run.expect(await lock.wait_lost(0), "wait_lost misses the loss of the lock")
             await sleep(run.draw.uniform(0, _TTL_S))
-            if run.flip(0.2):
+            if run.flip(0.4):
                 give_up_claims()
-                await lock.extend(run.draw.choice((None, _TTL_S / 2, _TTL_S * 2, _TTL_S * 4)))
+                await _extend(run, lock)
     finally:
         give_up_claims()
+
+
+async def _extend(run: ActionRun, lock: Any) -> None:
+    """An extension may also shorten a lock, even if its outcome is unknown."""
+    ttl_s = run.draw.choice((None, _TTL_S / 4, _TTL_S * 2, _TTL_S * 4))
+    try:
+        await lock.extend(ttl_s)
+    except OutcomeUnknown:
+        run.tell("the extension's outcome is unknown")
+    run.records.expect(lock.left <= max(ttl_s or 0, _TTL_S), f"{lock.left} s are left after extend({ttl_s})", "locks")
 
 
 def _was_taken_over(run: ActionRun, token: int) -> bool:

@@ -34,7 +34,8 @@ def _near(run: ActionRun) -> _Near:
 
 
 @ACTIONS.on(*VALUES, weight=7)
-async def _near_get(run: ActionRun) -> None:
+async def near_get(run: ActionRun) -> None:
+    """Read through the near cache."""
     near, name, keys = _near(run), run.key.name, [run.key]
     forgotten_us, oldest_us = dict(near.forgotten_us), run.now_us - round(near.staleness_s * 1e6)
     if run.flip():
@@ -62,7 +63,7 @@ async def _near_write(run: ActionRun) -> None:
     near.forgotten_us |= dict.fromkeys(keys, run.now_us + 1)
     if run.flip():
         await sleep(run.draw.uniform(0.001, 0.02))
-        await _near_get(run)
+        await near_get(run)
 
 
 @ACTIONS.on(*VALUES, weight=0.5)

@@ -70,9 +70,14 @@ class Program:
         for name in ("key", "compress", "data_keys", "verify"):
             del self._options[name]
 
+    @property
+    def connected(self) -> Process:
+        """The process that talks to the nodes: its own, or that of its agent."""
+        return self._agent.process if self._agent else self.process
+
     def victim(self) -> Process:
-        """Return the process for a fault during the next call: its own, or that of its agent."""
-        return self._agent.process if self._agent and self._draw.random() < 0.5 else self.process
+        """Return the process for a fault during the next call."""
+        return self._draw.choice((self.process, self.connected))
 
     @property
     def is_ready(self) -> bool:

@@ -27,6 +27,7 @@ MORE_SPACES: Final = (
 VALUES: Final = ("default", "exact", "secret")
 NAMED: Final = ("sets", "maps")
 COLLECTIONS: Final = ("counters", *NAMED, "siblings")
+LIFE_CHANCES: Final = ((0.0, 0.0), (0.0, 0.4), (0.1, 0.4), (0.4, 0.4))
 #: Each key of the model begins with this.
 KEY_START: Final = "k"
 #: One key is the prefix of another, and one is not ASCII.
@@ -118,9 +119,10 @@ class Records:
         self.has_claims = False
         #: The names of the keys with which programs may write.
         self.writers = ["app", "leaked"]
-        #: The chances that a value needs pages, and that a time to live ends within the run.
+        #: The chance that a value needs pages.
         self.large_chance = 0.6 if self.stage.plan.focus == "large" else draw.choice((0, 0, 0.1))
-        self.expiry_chance = draw.choice((0, 0.1, 0.4))
+        #: The chances that a time to live ends within the run, and else that it ends later.
+        self.expiry_chance, self.long_life_chance = draw.choice(LIFE_CHANCES)
         self.current: dict[str, Family] = {}
 
     def family(self, space: str) -> Family:

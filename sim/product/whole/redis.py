@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from quorumcache.errors import OutcomeUnknown, Unavailable
@@ -63,7 +64,8 @@ def _is_shown(reply: Any, value: Value | None) -> bool:
     return bool(reply == (value and _data(value)))
 
 
-def _command(run: ActionRun, key: Key) -> _Command:
+def _command(run: ActionRun, key: Key, luck: float) -> _Command:
+    """Return a command with random arguments. The same `luck` from 0 to 1 gives the same kind."""
     name, content, ttl_s = key.name, run.content(), run.ttl()[1].ttl_s
     life = FOR_EVER if ttl_s == math.inf else Life(run.span, ttl_s)
     expiry, new = () if life is FOR_EVER else ("PX", round(ttl_s * 1000)), Value(content, life)
@@ -107,7 +109,8 @@ def _command(run: ActionRun, key: Key) -> _Command:
         (("INCRBY", name, by), lambda reply, old: (None if isinstance(reply, Error) else reply) == total(old), counted),
         (("GETEX", name, *(expiry or ["PERSIST"])), _is_shown, lambda old: old and old._replace(life=life)),
     ]
-    given, *rest = run.draw.choice(plain + atomic * (key.space == "exact"))
+    kinds = plain + atomic * (key.space == "exact")
+    given, *rest = kinds[int(luck * len(kinds))]
     return _Command(key, words(*given), *rest)
 
 
@@ -125,7 +128,8 @@ def _step(run: ActionRun, commands: Sequence[_Command], replies: list[Any]) -> S
     step = run.may(commands[0].key, f"gets {[each.words for each in commands]!r:.300}", lambda old: old)
     step.conditions = {each.key.name: lambda old, name=each.key.name: play(name, old)[0] for each in commands}  # type: ignore[misc]
     step.effects = {x.key.name: lambda old, name=x.key.name: play(name, old)[1] for x in commands if x.effect}  # type: ignore[misc]
-    step.overwrites = all(each.words[0] in (b"SET", b"DEL") and b"NX" not in each.words for each in commands)
+    blind = (b"SET",) if run.family.space == "exact" else (b"SET", b"DEL")  # docs/reference/loaders.md
+    step.overwrites = all(each.words[0] in blind and b"NX" not in each.words for each in commands)
     for each in commands[1:]:
         each.key.writes.append(Write(step))
     return step
@@ -133,7 +137,10 @@ def _step(run: ActionRun, commands: Sequence[_Command], replies: list[Any]) -> S
 
 @ACTIONS.on("default", "exact", weight=6, place="outside")
 async def _pipeline(run: ActionRun) -> None:
-    commands = [_command(run, run.draw.choice((run.key, *run.keys))) for _ in range(run.draw.choice((1, 1, 2, 4)))]
+    lucks, keys = (run.draw.random(), run.draw.random()), (run.key, run.key, *run.keys)  # Like commands share a batch.
+    commands = [
+        _command(run, run.draw.choice(keys), luck) for luck in run.draw.choices(lucks, k=run.draw.randint(1, 5))
+    ]
     answers: list[list[Any]] = [[] for _ in commands]
     steps = [_step(run, [each], answer) for each, answer in zip(commands, answers, strict=True)]
     replies, errors = await _send(run, [each.words for each in commands]), list[Exception]()
@@ -153,12 +160,16 @@ async def _pipeline(run: ActionRun) -> None:
 async def _transaction(run: ActionRun) -> None:
     """With WATCH, the values that were read before MULTI still hold at EXEC."""
 
-    def holds(reply: Any, value: Value | None) -> bool:
+    def holds(key: Key, reply: Any, value: Value | None) -> bool:
         """WATCH of a missing key does not notice that it came and went (docs/gateways/redis.md)."""
-        return value is None or _is_shown(reply, value)
+        rivals_count = sum(x.step is not step and x.step.span.overlaps(run.span) for x in key.writes)
+        return _is_shown(reply, value) or (value is None and rivals_count >= writes_to_come_and_go)
 
-    watched = [_Command(key, words("GET", key.name), holds) for key in run.keys if run.flip(0.7)]
-    commands = [_command(run, run.draw.choice(run.family.keys)) for _ in range(run.draw.choice((1, 1, 2, 3)))]
+    writes_to_come_and_go = 1 if run.records.expiry_chance else 2
+    watched = [_Command(key, words("GET", key.name), partial(holds, key)) for key in run.keys if run.flip(0.7)]
+    commands = [
+        _command(run, run.draw.choice(run.family.keys), run.draw.random()) for _ in range(run.draw.choice((1, 1, 2, 3)))
+    ]
     block, answers = [words("MULTI"), *(each.words for each in commands), words("EXEC")], list[Any]()
     with run.writing(step := _step(run, watched + commands, answers)):
         if watched:

@@ -26,10 +26,10 @@ _LOCK_S: Final = 1
 
 
 class Request:
-    """The calls of one scope."""
+    """The calls of one scope. Inner scopes are those of `owner`, which is a client or a backend."""
 
-    def __init__(self, run: ActionRun) -> None:
-        self._run, self.defers = run, run.flip(0.7)
+    def __init__(self, run: ActionRun, owner: Any) -> None:
+        self._run, self._owner, self.defers = run, owner, run.flip(0.7)
         self._barrier_us, self._warnings_count = run.now_us, len(run.program.process.warnings)
         #: The deferred writes since the last barrier, each with the time at which its time to live may begin.
         self._deferred: list[tuple[Step, Span]] = []
@@ -42,16 +42,9 @@ class Request:
         with suppress(LockLost), run.any_ending() as end:
 
             async def body() -> None:
-                steps = (
-                    self._read,
-                    self._write,
-                    self._pause,
-                    self._let_other,
-                    self._barrier,
-                    self._atomic,
-                    self._locked,
-                )
-                for step in run.draw.choices(steps, (4, 6, 2, 4, 1, 2, 1.5), k=run.draw.randint(1, 6)):
+                weights = {self._read: 4, self._write: 6, self._pause: 2, self._let_other: 4, self._barrier: 1}
+                weights |= {self._atomic: 2, self._locked: 1, self._nested: 2}
+                for step in run.draw.choices(list(weights), list(weights.values()), k=run.draw.randint(1, 6)):
                     await step()
                     if run.flip(0.6):
                         await self._read()
@@ -142,6 +135,16 @@ class Request:
         self.note_barrier(began_us)
         await self._let_other(may_write=False)
 
+    async def _nested(self) -> None:
+        """An inner scope asks the nodes again, and its end waits for the writes of both."""
+        outer_defers, self.defers = self.defers, self._run.flip()
+        async with self._owner.scope(defer_writes=self.defers):
+            self._barrier_us = self._run.now_us
+            for step in self._run.draw.choices((self._read, self._write), (2, 1), k=2):
+                await step()
+        self.defers = outer_defers
+        self.note_barrier()
+
     async def _atomic(self) -> None:
         """Make a call that is a barrier, and comes after the deferred writes."""
         with self._run.part() as run:
@@ -174,7 +177,14 @@ async def _block(run: ActionRun) -> None:
         async with run.client.scope(defer_writes=request.defers):
             await body()
 
-    await (request := Request(run)).serve(frame)
+    await (request := Request(run, run.client)).serve(frame)
+
+
+@ACTIONS.on(*VALUES, weight=0.5)
+async def look(run: ActionRun) -> None:
+    """Read one key in a scope, which first checks the client's copy."""
+    async with run.client.scope():
+        run.saw(run.key, await run.client.get(run.key.name, MISSING))
 
 
 @ACTIONS.on(*VALUES, place="task")
@@ -190,7 +200,7 @@ async def _asgi(run: ActionRun) -> None:
 
         await ScopeMiddleware(app, run.client, defer_writes=request.defers)({"type": "http"}, asyncio.Future, send)
 
-    await (request := Request(run)).serve(frame)
+    await (request := Request(run, run.client)).serve(frame)
 
 
 async def outlast_revocation(run: ActionRun) -> None:

@@ -19,7 +19,7 @@ from sim.product.world.stage import HEALING_S_MAX, Died
 
 _ACTIONS: Final = {each.act: each for each in ACTIONS.values()}
 #: These could undo the change of a backend in a plain namespace.
-_WITHOUT_CLAIM: Final = (values.touch, loaders.load)
+WITHOUT_CLAIM: Final = (values.touch, loaders.load)
 #: A loader may get too little time on purpose. A single attempt may conflict with the release of the last transaction.
 _MAY_FAIL: Final = (loaders.load, exact.transact)
 _CALM_CALLS: Final = 16
@@ -60,7 +60,7 @@ class Users:
         #: Most runs leave out the gateways and outboxes, whose background work costs more than their calls.
         self._left_out = [x.act for part in (redis, outbox) if draw.random() < 0.85 for x in part.ACTIONS]
         self._left_out = [act for act in self._left_out if act.__module__ != aimed.act.__module__]
-        may_claim = aimed.act not in _WITHOUT_CLAIM
+        may_claim = aimed.act not in WITHOUT_CLAIM
         records.has_claims = aimed.name.startswith("backends") or (may_claim and draw.random() < 0.15)
         self._programs = [self._start() for _ in range(_PROGRAMS)]
         self._calls: list[asyncio.Task[object]] = []
@@ -78,10 +78,10 @@ class Users:
             acts = [first, *related, *[self._aimed] * (self._aimed in acts)]
         if on_new_keys:
             self.records.new_family(space)
-        shared = self._pick() if draw.random() < 0.25 else None
+        shared = self.pick() if draw.random() < 0.25 else None
         await asyncio.gather(*(self._use(space, acts, shared) for _ in range(3)))
         if draw.random() < 0.5:
-            await self._inspect(self.records.current[space], is_thorough=False)
+            await self.inspect(self.records.current[space], is_thorough=False)
 
     async def use_calmly(self, space: str) -> None:
         """Make one call after the other before any fault. Each has to succeed, and its keys are read at once."""
@@ -91,7 +91,7 @@ class Users:
             run.is_calm = True
             is_useful = await self._perform(act, run) or act in _MAY_FAIL
             self.records.expect(is_useful, f"{_ACTIONS[act].name} fails without any fault", "usefulness")
-            await self._inspect(run.family, is_thorough=False, only=[run.key, *run.keys[:1]])
+            await self.inspect(run.family, is_thorough=False, only=[run.key, *run.keys[:1]])
 
     async def finish(self) -> None:
         """Wait for all calls. Raises TimeoutError."""
@@ -104,7 +104,7 @@ class Users:
         acts = self._acts_of(space)
         for act in self._draw.sample(acts, len(acts)):
             await self.insist(act, self.records.family(space))
-        await self._inspect(self.records.current[space], is_thorough=False)
+        await self.inspect(self.records.current[space], is_thorough=False)
 
     async def read_all(self, program: Program | None = None, copied: Span | None = None) -> None:
         """Read each key that was used, and its time to live."""
@@ -129,7 +129,7 @@ class Users:
         """Repeat an action until it succeeds. Raises TimeoutError."""
         async with asyncio.timeout(HEALING_S_MAX):
             while True:
-                caller = program or self._pick()
+                caller = program or self.pick()
                 while self._stage.is_healed and caller.lacks_two_nodes:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
                 run = self._new_run(act, caller, family)
@@ -138,17 +138,25 @@ class Users:
                     return
                 await asyncio.sleep(0.25)
 
-    async def attempt(self, act: Act, family: Family, key: Key, program: Program) -> None:
-        """Run an action once. It may fail."""
+    async def attempt(
+        self,
+        act: Act,
+        family: Family,
+        key: Key,
+        program: Program,
+        limit_s: float = 0,
+        until: asyncio.Event | None = None,
+    ) -> bool:
+        """Run an action once, and cancel it after `limit_s`. Return whether it succeeded."""
         run = self._new_run(act, program, family)
-        run.key = key
-        await self._perform(act, run)
+        run.key, run.until = key, until
+        return await self._perform(act, run, limit_s)
 
     async def _use(self, space: str, acts: Sequence[Act], shared: Program | None) -> None:
         draw = self._draw
         for _ in range(draw.randint(1, 4)):
             await asyncio.sleep(draw.uniform(0, 8 * self._stage.plan.latency_us / 1e6))
-            program, family = shared if shared and shared.is_ready else self._pick(), self.records.family(space)
+            program, family = shared if shared and shared.is_ready else self.pick(), self.records.family(space)
             if draw.random() < self._danger:
                 self._hazards.aim_at(program.victim(), is_exact=space in ("exact", "locks"))
             elif draw.random() < self._danger / 2 or space == "locks":  # Pauses are the main danger for a lock.
@@ -169,13 +177,13 @@ class Users:
                 self._stage.kill(program.process)  # As by `os._exit` after a job, while its client still tidies up.
             return
         if first.is_unknown:
-            await self._inspect(family, is_thorough=True)
+            await self.inspect(family, is_thorough=True)
         if first.is_unknown and program.is_ready:
             second = self._new_run(act, program, family)
             second.key = first.key
             await self._perform(act, second)
 
-    async def _inspect(self, family: Family, *, is_thorough: bool, only: Sequence[Key] = ()) -> None:
+    async def inspect(self, family: Family, *, is_thorough: bool, only: Sequence[Key] = ()) -> None:
         """Read keys before the next write hides a bug. The reader has no key, so it ends no transaction."""
         read, ttl = _reads_of(family.space)
         for act in (read, read) if is_thorough else (read, ttl):
@@ -183,7 +191,7 @@ class Users:
             for key in dict.fromkeys(only or family.keys):
                 if key.writes:
                     run = ActionRun(
-                        self.records, self._pick() if _may_commit_late(key) else self._reader, family, "inspection"
+                        self.records, self.pick() if _may_commit_late(key) else self._reader, family, "inspection"
                     )
                     run.key = key
                     calls.append(self._stage.spawn(self._perform(act, run)))
@@ -192,7 +200,7 @@ class Users:
                 await asyncio.wait(calls, timeout=self._patience_s)
 
     def _acts_of(self, space: str) -> list[Act]:
-        left_out = [*self._left_out, *(_WITHOUT_CLAIM if self.records.has_claims and space != "exact" else ())]
+        left_out = [*self._left_out, *(WITHOUT_CLAIM if self.records.has_claims and space != "exact" else ())]
         return [act for act, each in _ACTIONS.items() if space in each.spaces and act not in left_out]
 
     def _some(self, acts: Sequence[Act], count: int) -> list[Act]:
@@ -240,7 +248,8 @@ class Users:
             return program.writer not in self.records.writers
         return isinstance(error, Died | Unavailable | OutcomeUnknown) or (program.is_closed and type(error) is Misuse)
 
-    def _pick(self) -> Program:
+    def pick(self) -> Program:
+        """Return one of the programs. A new one takes the place of one that has ended."""
         program = self._programs[at := self._draw.randrange(_PROGRAMS)]
         is_idle = program.process.is_paused or program.writer not in self.records.writers
         if program.process.is_dead or program.is_closed or (is_idle and self._draw.random() < 0.5):

@@ -125,5 +125,5 @@ def workload_of(seed: int, aim: str = "") -> str:
     index, rest = divmod(seed, _OTHER_EVERY)
     if aim:
         others = _BESIDE_WHOLE.get(aim, ("whole",))
-        return others[seed // 2 % len(others)] if seed % 2 else "whole"
+        return others[seed // 4 % len(others)] if seed % 4 == 3 else "whole"
     return _ROTATION[index % len(_ROTATION)] if rest == _OTHER_EVERY - 1 else "whole"

@@ -18,7 +18,8 @@ from sim.product.whole.action_run import ActionRun
 from sim.product.whole.administration import Administrator
 from sim.product.whole.aims import aim_of
 from sim.product.whole.ballast import Ballast
-from sim.product.whole.failures import fail_operations
+from sim.product.whole.duels import Duels
+from sim.product.whole.failures import Failures
 from sim.product.whole.limits import draw_limits
 from sim.product.whole.records import COLLECTIONS, MORE_SPACES, VALUES, Records
 from sim.product.whole.users import Users
@@ -53,7 +54,7 @@ async def _sweep(run: ActionRun) -> None:
 async def run(stage: Stage) -> None:
     """Check all results against the model, during the faults and after them."""
     draw_limits(stage)
-    fail_operations(stage)
+    failures = Failures(stage)
     simulate_threads(stage)
     simulate_outboxes(stage.patches, lambda: current().on_death)
     draw, plan = stage.world.random("workload"), stage.plan
@@ -82,14 +83,18 @@ async def run(stage: Stage) -> None:
 
     await users.use_calmly(main)
     records.check()
-    stage.hasten(plan.load_s / _LOAD_S)
-    stage.start_faults()
-    records.cluster.start_faults()
-    await asyncio.gather(use(), administer(), *([ballast.churn()] if ballast else []))
+    if has_duels := bool(plan.duels_count) and plan.admin_command == "nothing" and not ballast:
+        await Duels(users, failures).play()
+    else:
+        stage.hasten(plan.load_s / _LOAD_S)
+        stage.start_faults()
+        records.cluster.start_faults()
+        await asyncio.gather(use(), administer(), *([ballast.churn()] if ballast else []))
     await stage.healed()
     await users.finish()
     await users.read_all()  # The tour may delete all keys.
-    await users.tour(main)
+    if not has_duels:
+        await users.tour(main)
     for watcher in watchers:
         await watcher.finish()
     if plan.focus == "large":

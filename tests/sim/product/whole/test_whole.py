@@ -108,7 +108,7 @@ def test_each_public_method_and_option_has_an_action(monkeypatch: pytest.MonkeyP
     tour = Users.tour
     monkeypatch.setattr(Users, "tour", long_tour)
     monkeypatch.setattr(Users, "rush", lambda users: asyncio.sleep(1))
-    calm = {"long_chance": 0, "node_fault_s": 0, "admin_command": "nothing", "ballast_kib": 0}
+    calm = {"long_chance": 0, "node_fault_s": 0, "admin_command": "nothing", "ballast_kib": 0, "duels_count": 0}
     for seed in range(30):
         focus, route = "exact" if seed % 4 else "watches", "agent" if seed % 4 == 1 else "direct"
         result = run_seed(seed, "whole", focus=focus, driver="both", route=route, **calm)
