@@ -26,38 +26,30 @@ _LIARS: Final[dict[str, Any]] = {"byzantine_nodes": 1, "keys": 3, "shards": 2}
 
 @add("8: a node verifies a peer's entry before it stores it", fast=True, features_add=("repair",), **_LIARS)
 def _repair_unverified(patches: Patches) -> None:
-    def make(store: Any) -> Any:
-        def mutant(self: AntiEntropy, entry: Any, slot: Any, now_us: int) -> None:
-            unchecked = Patches()
-            unchecked.set(Verifier, "check_entry", lambda self, entry, **_: parse_header(entry.header))
-            try:
-                store(self, entry, slot, now_us)
-            finally:
-                unchecked.undo()
-
-        return mutant
-
-    patches.wrap(AntiEntropy, "_store", make)
+    @patches.around(AntiEntropy, "_store")
+    def mutant(store: Any, self: AntiEntropy, entry: Any, slot: Any, now_us: int) -> None:
+        unchecked = Patches()
+        unchecked.set(Verifier, "check_entry", lambda self, entry, **_: parse_header(entry.header))
+        try:
+            store(self, entry, slot, now_us)
+        finally:
+            unchecked.undo()
 
 
 def _storing(patches: Patches, rule: Any) -> None:
     """Let anti-entropy store the verified entry of a register if `rule(node, header)` is true."""
 
-    def make(store: Any) -> Any:
-        def mutant(self: AntiEntropy, entry: Any, slot: Any, now_us: int) -> None:
-            node = self.node
-            header = node.verifier.check_entry(entry)
-            if node.slots.type_of(header.slot) is None and rule(node, header):
-                batch = node.verifier.batch_of(entry)
-                stored = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
-                if node.slots.store(header.slot, stored, now_us):
-                    node.slots.settle_promises(header.slot, header.stamp)
-            else:
-                store(self, entry, slot, now_us)
-
-        return mutant
-
-    patches.wrap(AntiEntropy, "_store", make)
+    @patches.around(AntiEntropy, "_store")
+    def mutant(store: Any, self: AntiEntropy, entry: Any, slot: Any, now_us: int) -> None:
+        node = self.node
+        header = node.verifier.check_entry(entry)
+        if node.slots.type_of(header.slot) is None and rule(node, header):
+            batch = node.verifier.batch_of(entry)
+            stored = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
+            if node.slots.store(header.slot, stored, now_us):
+                node.slots.settle_promises(header.slot, header.stamp)
+        else:
+            store(self, entry, slot, now_us)
 
 
 @add(
@@ -96,21 +88,17 @@ def _repair_ignores_rights(patches: Patches) -> None:
     **_LIARS,
 )
 def _repair_drops_what_a_peer_lacks(patches: Patches) -> None:
-    def make(take: Any) -> Any:
-        def mutant(self: AntiEntropy, request: m.ShardList, reply: m.ShardListReply, now_us: int) -> None:
-            take(self, request, reply, now_us)
-            slots = self.node.slots
-            named = {item.slot for item in reply.items}
-            for slot in list(slots.shards[request.shard].slots):
-                if slot > request.after and slot not in named and slot not in slots.keys:
-                    stored = slots.current[slot]
-                    if slots.journal is not None:
-                        slots.journal.entries.setdefault(slot, stored)
-                    slots._remove(slot)
-
-        return mutant
-
-    patches.wrap(AntiEntropy, "_take_names", make)
+    @patches.around(AntiEntropy, "_take_names")
+    def mutant(take: Any, self: AntiEntropy, request: m.ShardList, reply: m.ShardListReply, now_us: int) -> None:
+        take(self, request, reply, now_us)
+        slots = self.node.slots
+        named = {item.slot for item in reply.items}
+        for slot in list(slots.shards[request.shard].slots):
+            if slot > request.after and slot not in named and slot not in slots.keys:
+                stored = slots.current[slot]
+                if slots.journal is not None:
+                    slots.journal.entries.setdefault(slot, stored)
+                slots._remove(slot)
 
 
 @add(
@@ -139,56 +127,40 @@ def _repair_skips_buckets(patches: Patches) -> None:
 
 @add("7: a recovering node does not confirm entries that it has lost", features_add=("rolling", "repair"), keys=3)
 def _restart_without_floor(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: Slots, configuration: Any, *, floor_us: int, **options: Any) -> None:
-            init(self, configuration, floor_us=0, **options)
-
-        return mutant
-
-    patches.wrap(Slots, "__init__", make)
+    @patches.around(Slots, "__init__")
+    def mutant(init: Any, self: Slots, configuration: Any, *, floor_us: int, **options: Any) -> None:
+        init(self, configuration, floor_us=0, **options)
 
 
 @add("storage: a value leaves memory only after it is stored", fast=True, features_add=("cold",))
 def _value_leaves_before_it_is_stored(patches: Patches) -> None:
-    def make(clear: Any) -> Any:
-        def mutant(self: Slots, slot: bytes, stored: StoredEntry) -> None:
-            clear(self, slot, stored)
-            if self.values is not None and stored.salted and stored in self.values._hot[0]:
-                self.values._cool(stored, self.values._hot[0])
-
-        return mutant
-
-    patches.wrap(Slots, "_enter", make)
+    @patches.around(Slots, "_enter")
+    def mutant(clear: Any, self: Slots, slot: bytes, stored: StoredEntry) -> None:
+        clear(self, slot, stored)
+        if self.values is not None and stored.salted and stored in self.values._hot[0]:
+            self.values._cool(stored, self.values._hot[0])
 
 
 @add("storage: an entry gets its own value back from disk", features_add=("cold",))
 def _values_of_another(patches: Patches) -> None:
-    def make(warm: Any) -> Any:
-        last: list[bytes] = []
+    last: list[bytes] = []
 
-        def mutant(self: ValueStore, stored: StoredEntry, salted: bytes) -> None:
-            warm(self, stored, last[0] if last else salted)
-            last[:] = [salted]
-
-        return mutant
-
-    patches.wrap(ValueStore, "warm", make)
+    @patches.around(ValueStore, "warm")
+    def mutant(warm: Any, self: ValueStore, stored: StoredEntry, salted: bytes) -> None:
+        warm(self, stored, last[0] if last else salted)
+        last[:] = [salted]
 
 
 @add("3, all requests: a node stores entries from anti-entropy as durably as committed ones", scenario="taken_and_lost")
 def _repair_is_not_journaled(patches: Patches) -> None:
-    def make(store: Any) -> Any:
-        def mutant(self: AntiEntropy, entry: Any, slot: Any, now_us: int) -> None:
-            journal = self.node.slots.journal
-            self.node.slots.journal = Journal()
-            try:
-                store(self, entry, slot, now_us)
-            finally:
-                self.node.slots.journal = journal
-
-        return mutant
-
-    patches.wrap(AntiEntropy, "_store", make)
+    @patches.around(AntiEntropy, "_store")
+    def mutant(store: Any, self: AntiEntropy, entry: Any, slot: Any, now_us: int) -> None:
+        journal = self.node.slots.journal
+        self.node.slots.journal = Journal()
+        try:
+            store(self, entry, slot, now_us)
+        finally:
+            self.node.slots.journal = journal
 
 
 @add("8, rule 10: a node takes a key that q peers hold", fast=True, scenario="missed_below_the_floor")
@@ -198,14 +170,11 @@ def _missed_registers_stay_missing(patches: Patches) -> None:
 
 @add("8, rule 10: f+1 holders may be a liar and nodes that are behind", scenario="deleted_register")
 def _register_from_f_plus_one(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: MissedKeys, node: Node, **options: Any) -> None:
-            init(self, node, **options)
-            self._q = node.configuration.f + 1
+    @patches.around(MissedKeys, "__init__")
+    def mutant(init: Any, self: MissedKeys, node: Node, **options: Any) -> None:
+        init(self, node, **options)
+        self._q = node.configuration.f + 1
 
-        return mutant
-
-    patches.wrap(MissedKeys, "__init__", make)
     patches.set(Slots, "holders_needed", lambda self, slot: self.configuration.f + 1)
 
 

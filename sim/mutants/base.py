@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from inspect import getattr_static
 from typing import Any, Final
 
@@ -11,6 +12,13 @@ from quorumcache.core import messages as m
 from quorumcache.core.node.node import ANSWERS, ANSWERS_BY_CLIENT
 
 _MISSING: Final = object()
+_Function = Callable[..., Any]
+
+
+def _put_around(wrap: Callable[[_Function], None], function: _Function) -> _Function:
+    # Unlike a `partial`, a lambda becomes a method in a class.
+    wrap(lambda replaced: lambda *arguments, **options: function(replaced, *arguments, **options))
+    return function
 
 
 class Patches:
@@ -40,6 +48,14 @@ class Patches:
         table = ANSWERS if kind in ANSWERS else ANSWERS_BY_CLIENT
         self._answers.append((table, kind, table[kind]))
         table[kind] = make(table[kind])
+
+    def around(self, owner: Any, name: str) -> Callable[[_Function], _Function]:
+        """Return a decorator that does `wrap`. Its function gets the replaced one, and then the call's arguments."""
+        return partial(_put_around, partial(self.wrap, owner, name))
+
+    def around_answer(self, kind: type[m.Request]) -> Callable[[_Function], _Function]:
+        """Do `around` for a node's handler."""
+        return partial(_put_around, partial(self.wrap_answer, kind))
 
     def undo(self) -> None:
         """Restore everything."""

@@ -44,21 +44,18 @@ def _proposed_anew_though_sent(patches: Patches) -> None:
 def _answers_counted_across_epochs(patches: Patches) -> None:
     told: dict[bytes, set[int]] = {}
 
-    def make(committing: Any) -> Any:
-        def mutant(self: WriteBatch) -> Any:
-            for part in self._commits.values():
-                for i in part.positions:
-                    told[self._draft.stamps[i]] = set(part.tally.answers)
-            return committing(self)
-
-        return mutant
+    @patches.around(WriteBatch, "committing")
+    def mutant(committing: Any, self: WriteBatch) -> Any:
+        for part in self._commits.values():
+            for i in part.positions:
+                told[self._draft.stamps[i]] = set(part.tally.answers)
+        return committing(self)
 
     class Keeping(CommittedAgain):
         def __init__(self, new: Any, write: Any, entry: Any, *rest: Any) -> None:
             super().__init__(new, write, entry, *rest)
             self._tally.answers.update(dict.fromkeys(told.get(entry.stamp, ())))
 
-    patches.wrap(WriteBatch, "committing", make)
     patches.set(epoch_change, "CommittedAgain", Keeping)
 
 

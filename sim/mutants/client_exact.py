@@ -32,29 +32,22 @@ add = catalogue.add
 def _decided_by_2f(patches: Patches) -> None:
     from quorumcache.core.config.model import Configuration
 
-    def make(method: Any) -> Any:
-        def mutant(self: Any, *arguments: Any) -> Any:
-            fewer = Patches()
-            fewer.set(Configuration, "q", property(lambda c: 2 * c.f))
-            try:
-                return method(self, *arguments)
-            finally:
-                fewer.undo()
+    @patches.around(exact_batch, "_check_signed")
+    @patches.around(Verifier, "check_certificate")
+    @patches.around(Verifier, "check_votes")
+    def check_2f(method: Any, self: Any, *arguments: Any) -> Any:
+        fewer = Patches()
+        fewer.set(Configuration, "q", property(lambda c: 2 * c.f))
+        try:
+            return method(self, *arguments)
+        finally:
+            fewer.undo()
 
-        return mutant
-
-    def count_to_2f(method: Any) -> Any:
-        def mutant(self: ExactWrite | ExactBatch, *arguments: Any) -> None:
-            self._tally.needed = 2 * self._context.configuration.f
-            method(self, *arguments)
-
-        return mutant
-
-    patches.wrap(ExactWrite, "_assess", count_to_2f)
-    patches.wrap(ExactBatch, "_take_signed", count_to_2f)
-    patches.wrap(exact_batch, "_check_signed", make)
-    patches.wrap(Verifier, "check_certificate", make)
-    patches.wrap(Verifier, "check_votes", make)
+    @patches.around(ExactWrite, "_assess")
+    @patches.around(ExactBatch, "_take_signed")
+    def count_to_2f(method: Any, self: ExactWrite | ExactBatch, *arguments: Any) -> None:
+        self._tally.needed = 2 * self._context.configuration.f
+        method(self, *arguments)
 
 
 def _one_node_is_enough(method: Any) -> Any:
@@ -95,23 +88,15 @@ def _batch_stored_by_one_node(patches: Patches) -> None:
     op_time_ms=20_000,
 )
 def _unchanged_by_a_guess(patches: Patches) -> None:
-    def make(method: Any) -> Any:
-        def mutant(self: ExactQueue, now_us: int) -> Any:
-            cluster_us = self._context.clock.time_us(now_us)
-            for item in list(self._starting):
-                configuration = self._context.configuration
-                if (
-                    item.is_guess
-                    and item.known
-                    and change_of(item.change, *item.known, cluster_us, configuration) is None
-                ):
-                    self._starting.remove(item)
-                    self._ended(item, Unchanged(*visible(*item.known, cluster_us, configuration)), now_us)
-            return method(self, now_us)
-
-        return mutant
-
-    patches.wrap(ExactQueue, "_start", make)
+    @patches.around(ExactQueue, "_start")
+    def mutant(method: Any, self: ExactQueue, now_us: int) -> Any:
+        cluster_us = self._context.clock.time_us(now_us)
+        for item in list(self._starting):
+            configuration = self._context.configuration
+            if item.is_guess and item.known and change_of(item.change, *item.known, cluster_us, configuration) is None:
+                self._starting.remove(item)
+                self._ended(item, Unchanged(*visible(*item.known, cluster_us, configuration)), now_us)
+        return method(self, now_us)
 
 
 @add(
@@ -119,14 +104,10 @@ def _unchanged_by_a_guess(patches: Patches) -> None:
     features=("exact", "increments", "contention", "loss"),
 )
 def _waits_with_an_open_proposal(patches: Patches) -> None:
-    def make(alone: Any) -> Any:
-        def mutant(self: ExactQueue, item: ExactItem, is_contended: bool, now_us: int) -> None:
-            item.is_secret, item.refusal = True, item.refusal or m.BUSY
-            alone(self, item, is_contended, now_us)
-
-        return mutant
-
-    patches.wrap(ExactQueue, "_alone", make)
+    @patches.around(ExactQueue, "_alone")
+    def mutant(alone: Any, self: ExactQueue, item: ExactItem, is_contended: bool, now_us: int) -> None:
+        item.is_secret, item.refusal = True, item.refusal or m.BUSY
+        alone(self, item, is_contended, now_us)
 
 
 @add("17, commit: EVICTED does not confirm a live entry", fast=True, scenario="read_then_forgotten")
@@ -142,14 +123,10 @@ _RIVAL_WRITERS: Final[dict[str, Any]] = {
 
 @add("17, client rule 3: a header has won if the line of a later entry names it", **_RIVAL_WRITERS)
 def _verdict_ignores_the_line(patches: Patches) -> None:
-    def make(verdict_of: Any) -> Any:
-        def mutant(mine: bytes, before: bytes, settled: bytes, *rest: Any) -> Any:
-            verdict = verdict_of(mine, before, settled, *rest)
-            return LOST if verdict == WON and mine != settled else verdict
-
-        return mutant
-
-    patches.wrap(write, "verdict_of", make)
+    @patches.around(write, "verdict_of")
+    def mutant(verdict_of: Any, mine: bytes, before: bytes, settled: bytes, *rest: Any) -> Any:
+        verdict = verdict_of(mine, before, settled, *rest)
+        return LOST if verdict == WON and mine != settled else verdict
 
 
 @add(
@@ -164,17 +141,13 @@ def _verdict_is_always_won(patches: Patches) -> None:
     features=("exact", "transactions", "client_crash"),
 )
 def _early_decision_is_locked(patches: Patches) -> None:
-    def make(vote_ahead: Any) -> Any:
-        def ignore(*_arguments: object) -> None:
-            pass
+    def ignore(*_arguments: object) -> None:
+        pass
 
-        def mutant(self: ExactBatch, now_us: int) -> None:
-            vote_ahead(self, now_us)
-            for swap in list(self._ahead):
-                items = [ExactItem(header_slot(swap.header), swap, [(swap, None)], self.end_us)]
-                batch = ExactBatch(self._context, self._group, items, now_us, ignore, ignore, ignore, self._ahead)
-                self._context.schedule(batch)
-
-        return mutant
-
-    patches.wrap(ExactBatch, "_vote_ahead", make)
+    @patches.around(ExactBatch, "_vote_ahead")
+    def mutant(vote_ahead: Any, self: ExactBatch, now_us: int) -> None:
+        vote_ahead(self, now_us)
+        for swap in list(self._ahead):
+            items = [ExactItem(header_slot(swap.header), swap, [(swap, None)], self.end_us)]
+            batch = ExactBatch(self._context, self._group, items, now_us, ignore, ignore, ignore, self._ahead)
+            self._context.schedule(batch)

@@ -40,22 +40,11 @@ def _tombstone_ranked_by_stamp(patches: Patches) -> None:
     features_add=(*TYPED, "delete", "contention"),
 )
 def _ends_with_what_was_over(patches: Patches) -> None:
-    def make(end: Any) -> Any:
-        def mutant(self: Generations, write: FieldWrite, generation: bytes) -> bool:
-            write.bound_us = 0
-            return bool(end(self, write, generation))
-
-        return mutant
-
-    def before(ends: Any) -> Any:
-        def mutant(self: Generations, write: FieldWrite, end: bytes) -> bool:
-            write.bound_us = 0
-            return bool(ends(self, write, end))
-
-        return mutant
-
-    patches.wrap(Generations, "_end_with", make)
-    patches.wrap(Generations, "_ends_before", before)
+    @patches.around(Generations, "_end_with")
+    @patches.around(Generations, "_ends_before")
+    def mutant(ends: Any, self: Generations, write: FieldWrite, end: bytes) -> bool:
+        write.bound_us = 0
+        return bool(ends(self, write, end))
 
 
 @add(
@@ -63,15 +52,11 @@ def _ends_with_what_was_over(patches: Patches) -> None:
     features_add=(*TYPED, "delete", "contention"),
 )
 def _any_tombstone_overtakes(patches: Patches) -> None:
-    def make(ends: Any) -> Any:
-        def mutant(self: Generations, write: FieldWrite, tombstone: bytes) -> bool:
-            if tombstone and write.bound_us is not None and not write.committed and not is_base_slot(write.slot):
-                return self._end_with(write, tombstone)
-            return bool(ends(self, write, tombstone))
-
-        return mutant
-
-    patches.wrap(Generations, "_ends_before_deletion", make)
+    @patches.around(Generations, "_ends_before_deletion")
+    def mutant(ends: Any, self: Generations, write: FieldWrite, tombstone: bytes) -> bool:
+        if tombstone and write.bound_us is not None and not write.committed and not is_base_slot(write.slot):
+            return self._end_with(write, tombstone)
+        return bool(ends(self, write, tombstone))
 
 
 @add(
@@ -84,17 +69,13 @@ def _revoked_base_hides(patches: Patches) -> None:
 
 @add("6, write: EVICTED never confirms the write of a field", features_add=(*TYPED, "evict", "wipe"), byzantine_nodes=0)
 def _evicted_counts_for_fields(patches: Patches) -> None:
-    def make(take: Any) -> Any:
-        def mutant(self: WriteBatch, request_id: int, node: int, reply: m.CommitReply, now_us: int) -> None:
-            part = self._commits.get(request_id)
-            if part is not None and all(isinstance(self._writes[i], FieldWrite) for i in part.positions):
-                codes = reply.codes.replace(bytes((m.EVICTED,)), bytes((m.OK,)))
-                reply = msgspec.structs.replace(reply, codes=codes)
-            take(self, request_id, node, reply, now_us)
-
-        return mutant
-
-    patches.wrap(WriteBatch, "_take_committed", make)
+    @patches.around(WriteBatch, "_take_committed")
+    def mutant(take: Any, self: WriteBatch, request_id: int, node: int, reply: m.CommitReply, now_us: int) -> None:
+        part = self._commits.get(request_id)
+        if part is not None and all(isinstance(self._writes[i], FieldWrite) for i in part.positions):
+            codes = reply.codes.replace(bytes((m.EVICTED,)), bytes((m.OK,)))
+            reply = msgspec.structs.replace(reply, codes=codes)
+        take(self, request_id, node, reply, now_us)
 
 
 @add(
@@ -105,17 +86,14 @@ def _read_takes_any_generation(patches: Patches) -> None:
     # This mutant has two bugs: it counts answers of any generation, and it never asks a node again. The first bug
     # needs the second, because a client drops a node's old answer when it asks that node again. With the first bug
     # alone, too few old answers would remain for a quorum. The read would miss instead of returning wrong fields.
-    def make(evaluate: Any) -> Any:
-        def mutant(self: FullKeyRead, now_us: int) -> None:
-            target = self._highest_good(self._context.configuration.q, self._context.clock.time_us(now_us))
-            for view in self._tally.answers.values() if target is not None else ():
-                if view.base is not None:
-                    view.generation = generation_of(target.header)  # type: ignore[union-attr]
-            evaluate(self, now_us)
+    @patches.around(FullKeyRead, "_evaluate")
+    def mutant(evaluate: Any, self: FullKeyRead, now_us: int) -> None:
+        target = self._highest_good(self._context.configuration.q, self._context.clock.time_us(now_us))
+        for view in self._tally.answers.values() if target is not None else ():
+            if view.base is not None:
+                view.generation = generation_of(target.header)  # type: ignore[union-attr]
+        evaluate(self, now_us)
 
-        return mutant
-
-    patches.wrap(FullKeyRead, "_evaluate", make)
     patches.set(FullKeyRead, "_ask_again", lambda self, node: None)
 
 
@@ -139,14 +117,10 @@ def _one_view_is_unanimous(patches: Patches) -> None:
 
 @add("6, read by difference: a view has only the hints that its node names", features_add=(*TYPED, "tight", "wear"))
 def _lacking_hints_stay(patches: Patches) -> None:
-    def make(kept_in: Any) -> Any:
-        def mutant(self: BucketHints, reply: m.DifferenceReply) -> Any:
-            kept = kept_in(self, reply)
-            return kept and {hint.slot: hint for hint in self.by_digest.values()}
-
-        return mutant
-
-    patches.wrap(BucketHints, "kept_in", make)
+    @patches.around(BucketHints, "kept_in")
+    def mutant(kept_in: Any, self: BucketHints, reply: m.DifferenceReply) -> Any:
+        kept = kept_in(self, reply)
+        return kept and {hint.slot: hint for hint in self.by_digest.values()}
 
 
 _WITH_SIBLINGS: Final[dict[str, Any]] = {"features": ("types", "contention"), "byzantine_writers": 0}

@@ -20,13 +20,9 @@ add = catalogue.add
 def _later_ack(patches: Patches, change: Any) -> None:
     """Let clients wait for `change(ack)` copies instead of `ack`."""
 
-    def make(init: Any) -> Any:
-        def mutant(self: PutBatch, context: Any, order: Any, ack: int, writes: Any, now_us: int) -> None:
-            init(self, context, order, change(ack), writes, now_us)
-
-        return mutant
-
-    patches.wrap(PutBatch, "__init__", make)
+    @patches.around(PutBatch, "__init__")
+    def mutant(init: Any, self: PutBatch, context: Any, order: Any, ack: int, writes: Any, now_us: int) -> None:
+        init(self, context, order, change(ack), writes, now_us)
 
 
 @add("10, put: a write is complete when `ack` nodes have stored it, not one", fast=True, byzantine_nodes=0, **AIM)
@@ -50,14 +46,10 @@ def _asked_again_does_not_forward(patches: Patches) -> None:
 
 @add("10, put and get: a client asks another node if one is silent", fast=True, byzantine_nodes=1, shards=4, **AIM)
 def _no_failover(patches: Patches) -> None:
-    def make(ask_more: Any) -> Any:
-        def mutant(self: Any) -> None:
-            if not self._asked:
-                ask_more(self)
-
-        return mutant
-
-    patches.wrap(InOrder, "_ask_more", make)
+    @patches.around(InOrder, "_ask_more")
+    def mutant(ask_more: Any, self: Any) -> None:
+        if not self._asked:
+            ask_more(self)
 
 
 @add(
@@ -76,29 +68,21 @@ def _newer_for_ever(patches: Patches) -> None:
 
 @add("10, put: a client ignores a claimed time that is ahead of all clocks", byzantine_nodes=1, shards=4, **AIM)
 def _believes_any_time(patches: Patches) -> None:
-    def make(take: Any) -> Any:
-        def mutant(self: PutBatch, node: int, reply: m.PutReply, now_us: int) -> bool:
-            return take(self, node, reply, now_us + (1 << 56))  # type: ignore[no-any-return]
-
-        return mutant
-
-    patches.wrap(PutBatch, "_take", make)
+    @patches.around(PutBatch, "_take")
+    def mutant(take: Any, self: PutBatch, node: int, reply: m.PutReply, now_us: int) -> bool:
+        return take(self, node, reply, now_us + (1 << 56))  # type: ignore[no-any-return]
 
 
 @add("10, get: an entry without its writer's signature counts as no entry", byzantine_nodes=1, shards=4, **AIM)
 def _get_unverified(patches: Patches) -> None:
-    def make(take: Any) -> Any:
-        def mutant(self: GetBatch, node: int, part: Any, reply: Any, now_us: int) -> None:
-            unchecked = Patches()
-            unchecked.set(Verifier, "is_signed", lambda self, key, message, signature: True)
-            try:
-                take(self, node, part, reply, now_us)
-            finally:
-                unchecked.undo()
-
-        return mutant
-
-    patches.wrap(GetBatch, "_take", make)
+    @patches.around(GetBatch, "_take")
+    def mutant(take: Any, self: GetBatch, node: int, part: Any, reply: Any, now_us: int) -> None:
+        unchecked = Patches()
+        unchecked.set(Verifier, "is_signed", lambda self, key, message, signature: True)
+        try:
+            take(self, node, part, reply, now_us)
+        finally:
+            unchecked.undo()
 
 
 @add(

@@ -33,15 +33,11 @@ add = catalogue.add
     byzantine_nodes=1,
 )
 def _read_f_plus_1_equal(patches: Patches) -> None:
-    def make(compare: Any) -> Any:
-        def mutant(self: ReadBatch, now_us: int) -> None:
-            self._tally.needed = self._context.configuration.f + 1
-            compare(self, now_us)
-            self._tally.needed = self._context.configuration.q
-
-        return mutant
-
-    patches.wrap(ReadBatch, "_compare", make)
+    @patches.around(ReadBatch, "_compare")
+    def mutant(compare: Any, self: ReadBatch, now_us: int) -> None:
+        self._tally.needed = self._context.configuration.f + 1
+        compare(self, now_us)
+        self._tally.needed = self._context.configuration.q
 
 
 @add("4, read 1: the value is checked against its hash", fast=True)
@@ -56,19 +52,15 @@ def _read_value_unchecked(patches: Patches) -> None:
     keys=1,
 )
 def _join_sent_read(patches: Patches) -> None:
-    def make(original: Any) -> Any:
-        def mutant(self: Coordinator, slot: bytes, token: Any, *, full: bool = False) -> None:
-            for operation in self._routes.values():
-                if isinstance(operation, ReadBatch) and not operation.finished and slot in operation._slots:
-                    position = operation._slots.index(slot)
-                    if operation._states[position] == 0:
-                        operation._tokens[position].append(token)
-                        return
-            original(self, slot, token, full=full)
-
-        return mutant
-
-    patches.wrap(Coordinator, "read", make)
+    @patches.around(Coordinator, "read")
+    def mutant(original: Any, self: Coordinator, slot: bytes, token: Any, *, full: bool = False) -> None:
+        for operation in self._routes.values():
+            if isinstance(operation, ReadBatch) and not operation.finished and slot in operation._slots:
+                position = operation._slots.index(slot)
+                if operation._states[position] == 0:
+                    operation._tokens[position].append(token)
+                    return
+        original(self, slot, token, full=full)
 
 
 @add("4, read 2: the entry is written back before it is returned", fast=True)
@@ -131,17 +123,13 @@ def _any_slot_will_do(patches: Patches) -> None:
 
 @add("4, read 1: a miss needs 2f+1 nodes without an entry, not f+1", scenario="hidden_by_half")
 def _miss_of_f_plus_1(patches: Patches) -> None:
-    def make(evaluate: Any) -> Any:
-        def mutant(self: FullRead, position: int, now_us: int) -> None:
-            absent = sum(answer.entry is None for answer in self._tallies[position].answers.values())
-            if absent > self._context.configuration.f:
-                self._finish(position, None, now_us)
-            else:
-                evaluate(self, position, now_us)
-
-        return mutant
-
-    patches.wrap(FullRead, "_evaluate", make)
+    @patches.around(FullRead, "_evaluate")
+    def mutant(evaluate: Any, self: FullRead, position: int, now_us: int) -> None:
+        absent = sum(answer.entry is None for answer in self._tallies[position].answers.values())
+        if absent > self._context.configuration.f:
+            self._finish(position, None, now_us)
+        else:
+            evaluate(self, position, now_us)
 
 
 # --- writes ---
@@ -154,54 +142,40 @@ def _miss_of_f_plus_1(patches: Patches) -> None:
     lies=("complete",),
 )
 def _no_salt(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: Coordinator, *arguments: Any, **rest: Any) -> None:
-            rest["random_bytes"] = bytes
-            init(self, *arguments, **rest)
-
-        return mutant
-
-    patches.wrap(Coordinator, "__init__", make)
+    @patches.around(Coordinator, "__init__")
+    def mutant(init: Any, self: Coordinator, *arguments: Any, **rest: Any) -> None:
+        rest["random_bytes"] = bytes
+        init(self, *arguments, **rest)
 
 
 @add("2: each client object draws a nonce of its own", features=("shared_writer", "burst"), keys=1, clients=2)
 def _same_nonce(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: Coordinator, *arguments: Any, **rest: Any) -> None:
-            rest["nonce"] = 1
-            init(self, *arguments, **rest)
-
-        return mutant
-
-    patches.wrap(Coordinator, "__init__", make)
+    @patches.around(Coordinator, "__init__")
+    def mutant(init: Any, self: Coordinator, *arguments: Any, **rest: Any) -> None:
+        rest["nonce"] = 1
+        init(self, *arguments, **rest)
 
 
 @add("4, write 4: a write is complete when q nodes have confirmed it", fast=True)
 def _write_done_at_2f(patches: Patches) -> None:
-    def make(take: Any) -> Any:
-        def mutant(self: WriteBatch, request_id: int, node: int, reply: m.CommitReply, now_us: int) -> None:
-            take(self, request_id, node, reply, now_us)
-            part = self._commits.get(request_id)
-            if part is not None and len(part.tally.answers) >= 2 * self._context.configuration.f:
-                self._complete(request_id, part, range(len(part.positions)))
-                self._close_if_done()
-
-        return mutant
-
-    patches.wrap(WriteBatch, "_take_committed", make)
+    @patches.around(WriteBatch, "_take_committed")
+    def mutant(take: Any, self: WriteBatch, request_id: int, node: int, reply: m.CommitReply, now_us: int) -> None:
+        take(self, request_id, node, reply, now_us)
+        part = self._commits.get(request_id)
+        if part is not None and len(part.tally.answers) >= 2 * self._context.configuration.f:
+            self._complete(request_id, part, range(len(part.positions)))
+            self._close_if_done()
 
 
 @add("4, write 2: a refusal counts only if it has a valid certificate", byzantine_nodes=1, lies=("refuse",))
 def _believe_claims(patches: Patches) -> None:
-    def make(judge: Any) -> Any:
-        def mutant(verifier: Any, slot: bytes, stamp: bytes, refusals: dict[int, m.Refusal], granted: int) -> Any:
-            judgement = judge(verifier, slot, stamp, refusals, granted)
-            claimed = [r.proof.header[STAMP_AT] for r in refusals.values() if r.code == m.STALE and r.proof is not None]
-            return msgspec.structs.replace(judgement, proved=claimed, generations=claimed)
-
-        return mutant
-
-    patches.wrap(write, "judge", make)
+    @patches.around(write, "judge")
+    def mutant(
+        judge: Any, verifier: Any, slot: bytes, stamp: bytes, refusals: dict[int, m.Refusal], granted: int
+    ) -> Any:
+        judgement = judge(verifier, slot, stamp, refusals, granted)
+        claimed = [r.proof.header[STAMP_AT] for r in refusals.values() if r.code == m.STALE and r.proof is not None]
+        return msgspec.structs.replace(judgement, proved=claimed, generations=claimed)
 
 
 @add(
@@ -223,14 +197,10 @@ def _believe_highest_floor(patches: Patches) -> None:
     features_add=("contention",),
 )
 def _no_grace_in_prepare(patches: Patches) -> None:
-    def make(evaluate: Any) -> Any:
-        def mutant(self: WriteBatch, now_us: int) -> None:
-            self._tally.restart_grace(now_us)
-            evaluate(self, now_us)
-
-        return mutant
-
-    patches.wrap(WriteBatch, "_evaluate", make)
+    @patches.around(WriteBatch, "_evaluate")
+    def mutant(evaluate: Any, self: WriteBatch, now_us: int) -> None:
+        self._tally.restart_grace(now_us)
+        evaluate(self, now_us)
 
 
 @add("4, write 3: an overtaken write first completes the write that overtook it", scenario="overtaken_twice")
@@ -244,30 +214,22 @@ def _overtaken_does_not_complete(patches: Patches) -> None:
 
 @add("4, write 3: a write that was complete before this one began cannot overtake it")
 def _overtaken_at_once(patches: Patches) -> None:
-    def make(refused: Any) -> Any:
-        def mutant(self: WriteBatch, i: int, may_wait: bool, now_us: int) -> None:
-            pending = self._writes[i]
-            if pending.attempt == 1:
-                pending.attempt = 2
-                pending.first_bound_us = 0
-            refused(self, i, may_wait, now_us)
-
-        return mutant
-
-    patches.wrap(WriteBatch, "_refused", make)
+    @patches.around(WriteBatch, "_refused")
+    def mutant(refused: Any, self: WriteBatch, i: int, may_wait: bool, now_us: int) -> None:
+        pending = self._writes[i]
+        if pending.attempt == 1:
+            pending.attempt = 2
+            pending.first_bound_us = 0
+        refused(self, i, may_wait, now_us)
 
 
 @add("1: only answers that arrive within op_time count")
 def _op_time_ignored(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: WriteBatch, context: Any, group: Any, writes: list[PendingWrite], now_us: int) -> None:
-            for pending in writes:
-                pending.deadline_us = pending.deadline_us or now_us + 20 * context.configuration.op_time_us
-            init(self, context, group, writes, now_us)
-
-        return mutant
-
-    patches.wrap(WriteBatch, "__init__", make)
+    @patches.around(WriteBatch, "__init__")
+    def mutant(init: Any, self: WriteBatch, context: Any, group: Any, writes: list[PendingWrite], now_us: int) -> None:
+        for pending in writes:
+            pending.deadline_us = pending.deadline_us or now_us + 20 * context.configuration.op_time_us
+        init(self, context, group, writes, now_us)
 
 
 @add("4, write 2: a client prepares a refused write again", features_add=("contention",))
@@ -285,21 +247,17 @@ def _refused_is_final(patches: Patches) -> None:
     shards=1,
 )
 def _propose_again_after_commit(patches: Patches) -> None:
-    def make(take: Any) -> Any:
-        def mutant(self: WriteBatch, request_id: int, node: int, reply: m.CommitReply, now_us: int) -> None:
-            take(self, request_id, node, reply, now_us)
-            part = self._commits.get(request_id)
-            if part is not None and m.EVICTED in reply.codes:
-                for place, i in enumerate(part.positions):
-                    if reply.codes[place : place + 1] == bytes([m.EVICTED]) and self._states[i] == CERTIFIED:
-                        self._leave(i)
-                        self._writes[i].time_min_us = 0
-                        self._context.retry(self._writes[i], now_us, now_us)
-                self._close_if_done()
-
-        return mutant
-
-    patches.wrap(WriteBatch, "_take_committed", make)
+    @patches.around(WriteBatch, "_take_committed")
+    def mutant(take: Any, self: WriteBatch, request_id: int, node: int, reply: m.CommitReply, now_us: int) -> None:
+        take(self, request_id, node, reply, now_us)
+        part = self._commits.get(request_id)
+        if part is not None and m.EVICTED in reply.codes:
+            for place, i in enumerate(part.positions):
+                if reply.codes[place : place + 1] == bytes([m.EVICTED]) and self._states[i] == CERTIFIED:
+                    self._leave(i)
+                    self._writes[i].time_min_us = 0
+                    self._context.retry(self._writes[i], now_us, now_us)
+            self._close_if_done()
 
 
 @add(
@@ -310,16 +268,13 @@ def _propose_again_after_commit(patches: Patches) -> None:
     lies=("silent",),
 )
 def _miss_waits_for_all(patches: Patches) -> None:
-    def make(wake: Any) -> Any:
-        def mutant(self: FullRead, now_us: int) -> None:
-            if now_us >= self.end_us:
-                for position, _ in self._open():
-                    self._context.finish(self._tokens[position], Failed(UNAVAILABLE, "no good set"))
-                self._close()
-            else:
-                wake(self, now_us)
-
-        return mutant
+    @patches.around(FullRead, "wake")
+    def mutant(wake: Any, self: FullRead, now_us: int) -> None:
+        if now_us >= self.end_us:
+            for position, _ in self._open():
+                self._context.finish(self._tokens[position], Failed(UNAVAILABLE, "no good set"))
+            self._close()
+        else:
+            wake(self, now_us)
 
     patches.set(full_read, "wait_before_miss_us", lambda context, *_: context.configuration.op_time_us)
-    patches.wrap(FullRead, "wake", make)

@@ -23,15 +23,11 @@ _HONEST: Final[dict[str, Any]] = {"byzantine_nodes": 0, "byzantine_writers": 0}
 
 @add("4, copies 1: the feed lists removals", fast=True, features=("copies", "evict", "delete"), **_HONEST)
 def _removals_not_listed(patches: Patches) -> None:
-    def make(leave: Any) -> Any:
-        def mutant(self: Slots, *arguments: Any, **options: Any) -> None:
-            feed, self.feed = self.feed, Feed()
-            leave(self, *arguments, **options)
-            self.feed = feed
-
-        return mutant
-
-    patches.wrap(Slots, "leave", make)
+    @patches.around(Slots, "leave")
+    def mutant(leave: Any, self: Slots, *arguments: Any, **options: Any) -> None:
+        feed, self.feed = self.feed, Feed()
+        leave(self, *arguments, **options)
+        self.feed = feed
 
 
 @add("4, copies 1: the feed lists all entries of a batch", fast=True, features=("copies", "burst"), **_HONEST)
@@ -49,17 +45,13 @@ def _lost_changes_not_reported(patches: Patches) -> None:
 
 @add("4, copies 5: a read waits for a request that is sent after it began", fast=True, features=("copies",), **_HONEST)
 def _earlier_answers_confirm(patches: Patches) -> None:
-    def make(confirm: Any) -> Any:
-        def mutant(self: Coordinator, copies: Copies, wanted: list[Copy], token: Any) -> None:
-            cursors = [copies.cursor_of(self, node.index) for node in self.configuration.nodes]
-            if sum(cursor.copies.issuperset(wanted) for cursor in cursors) >= self.configuration.q:
-                self.done.append((token, Confirmed(len(wanted), [])))
-            else:
-                confirm(self, copies, wanted, token)
-
-        return mutant
-
-    patches.wrap(Coordinator, "confirm", make)
+    @patches.around(Coordinator, "confirm")
+    def mutant(confirm: Any, self: Coordinator, copies: Copies, wanted: list[Copy], token: Any) -> None:
+        cursors = [copies.cursor_of(self, node.index) for node in self.configuration.nodes]
+        if sum(cursor.copies.issuperset(wanted) for cursor in cursors) >= self.configuration.q:
+            self.done.append((token, Confirmed(len(wanted), [])))
+        else:
+            confirm(self, copies, wanted, token)
 
 
 @add("4, copies 6: a node has to return the digest itself", fast=True, features=("copies", "lateness"), **_HONEST)
@@ -74,14 +66,10 @@ def _copies_outlast_a_gap(patches: Patches) -> None:
 
 @add("4, copies 7: a copy needs q confirmations", fast=True, features=("copies", "loss"), **_HONEST)
 def _one_denial_ignored(patches: Patches) -> None:
-    def make(decide: Any) -> Any:
-        def mutant(self: Confirmation, now_us: int) -> None:
-            self._denials = {copy: count for copy, count in self._denials.items() if count > 1}
-            decide(self, now_us)
-
-        return mutant
-
-    patches.wrap(Confirmation, "_decide", make)
+    @patches.around(Confirmation, "_decide")
+    def mutant(decide: Any, self: Confirmation, now_us: int) -> None:
+        self._denials = {copy: count for copy, count in self._denials.items() if count > 1}
+        decide(self, now_us)
 
 
 @add("4, copies 8: an expired copy is not returned", fast=True, features=("copies", "expire"), **_HONEST)

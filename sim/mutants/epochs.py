@@ -68,14 +68,10 @@ def _old_configuration_accepted(patches: Patches) -> None:
 
 @add("9: an epoch begins when 2f+1 nodes of every group have sealed, not 2f", fast=True, scenario="two_halves")
 def _seal_by_2f(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: Seals, before: Any, *rest: Any) -> None:
-            init(self, before, *rest)
-            self._missing = dict.fromkeys(before.groups, before.q - 1)
-
-        return mutant
-
-    patches.wrap(Seals, "__init__", make)
+    @patches.around(Seals, "__init__")
+    def mutant(init: Any, self: Seals, before: Any, *rest: Any) -> None:
+        init(self, before, *rest)
+        self._missing = dict.fromkeys(before.groups, before.q - 1)
 
 
 @add(
@@ -104,31 +100,23 @@ def _seal_not_noted(patches: Patches) -> None:
     features_drop=("types",),
 )
 def _floors_left_behind(patches: Patches) -> None:
-    def make(carry: Any) -> Any:
-        def mutant(old: Slots, new: Slots, *rest: Any) -> Any:
-            carried = carry(old, new, *rest)
-            for shard in new.shards:
-                if shard.number not in carried.joined:
-                    shard.floor_us = shard.plain_floor_us = 0
-            return carried
-
-        return mutant
-
-    patches.wrap(membership, "carry", make)
+    @patches.around(membership, "carry")
+    def mutant(carry: Any, old: Slots, new: Slots, *rest: Any) -> Any:
+        carried = carry(old, new, *rest)
+        for shard in new.shards:
+            if shard.number not in carried.joined:
+                shard.floor_us = shard.plain_floor_us = 0
+        return carried
 
 
 @add("9: a node keeps its open promises in the next epoch", fast=True, scenario="stamp_of_before")
 def _promises_left_behind(patches: Patches) -> None:
-    def make(carry: Any) -> Any:
-        def mutant(old: Slots, new: Slots, *rest: Any) -> Any:
-            carried = carry(old, new, *rest)
-            new.open.clear()
-            new.promises.clear()
-            return carried
-
-        return mutant
-
-    patches.wrap(membership, "carry", make)
+    @patches.around(membership, "carry")
+    def mutant(carry: Any, old: Slots, new: Slots, *rest: Any) -> Any:
+        carried = carry(old, new, *rest)
+        new.open.clear()
+        new.promises.clear()
+        return carried
 
 
 @add(
@@ -165,29 +153,21 @@ def _policy_at_prepare_alone(patches: Patches) -> None:
 
 @add("9: a node recovers the shards that it joins", features_add=EPOCHS, **CALM)
 def _joins_without_recovery(patches: Patches) -> None:
-    def make(begin: Any) -> Any:
-        def mutant(self: Lifecycle, joining: Any, now_us: int) -> None:
-            slots = self.membership.node.slots
-            for number in (number for _, numbers in joining for number in numbers):
-                slots.activate(slots.shards[number])
-            begin(self, joining, now_us)
-
-        return mutant
-
-    patches.wrap(Lifecycle, "_begin_epoch", make)
+    @patches.around(Lifecycle, "_begin_epoch")
+    def mutant(begin: Any, self: Lifecycle, joining: Any, now_us: int) -> None:
+        slots = self.membership.node.slots
+        for number in (number for _, numbers in joining for number in numbers):
+            slots.activate(slots.shards[number])
+        begin(self, joining, now_us)
 
 
 @add("9: a node that joins needs reports of q previous members, not f+1", fast=True, scenario="joined_on_hearsay")
 def _joins_from_f_plus_1(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: Recovery, node: Any, started_us: int, *, before: Any = None, **more: Any) -> None:
-            init(self, node, started_us, before=before, **more)
-            if before is not None:
-                self._q = before.f + 1
-
-        return mutant
-
-    patches.wrap(Recovery, "__init__", make)
+    @patches.around(Recovery, "__init__")
+    def mutant(init: Any, self: Recovery, node: Any, started_us: int, *, before: Any = None, **more: Any) -> None:
+        init(self, node, started_us, before=before, **more)
+        if before is not None:
+            self._q = before.f + 1
 
 
 @add(
@@ -206,27 +186,20 @@ def _notes_nothing(patches: Patches) -> None:
 
 @add("9: a node that joins sets its floor only after it has the seals", fast=True, scenario="stamp_of_before")
 def _joins_with_an_early_floor(patches: Patches) -> None:
-    def make(carry: Any) -> Any:
-        def mutant(old: Slots, new: Slots, key: bytes, now_us: int, counting: Any) -> Any:
-            return carry(old, new, key, now_us - 500_000, counting)
+    @patches.around(membership, "carry")
+    def mutant(carry: Any, old: Slots, new: Slots, key: bytes, now_us: int, counting: Any) -> Any:
+        return carry(old, new, key, now_us - 500_000, counting)
 
-        return mutant
-
-    patches.wrap(membership, "carry", make)
     _joins_with_floor(patches, lambda now_us: now_us - 500_000)
 
 
 def _joins_with_floor(patches: Patches, floor_us: Callable[[int], int]) -> None:
-    def make(start: Any) -> Any:
-        def mutant(self: Lifecycle, now_us: int) -> Any:
-            node, joining = start(self, now_us)
-            for number in (number for _, numbers in joining for number in numbers):
-                node.slots.shards[number].floor_us = node.slots.shards[number].plain_floor_us = floor_us(now_us)
-            return node, joining
-
-        return mutant
-
-    patches.wrap(Lifecycle, "_start_empty", make)
+    @patches.around(Lifecycle, "_start_empty")
+    def mutant(start: Any, self: Lifecycle, now_us: int) -> Any:
+        node, joining = start(self, now_us)
+        for number in (number for _, numbers in joining for number in numbers):
+            node.slots.shards[number].floor_us = node.slots.shards[number].plain_floor_us = floor_us(now_us)
+        return node, joining
 
 
 # --- compare-and-set ---
@@ -266,17 +239,13 @@ def _votes_before_it_asked(patches: Patches) -> None:
     scenario="lock_of_before",
 )
 def _joins_without_locks(patches: Patches) -> None:
-    def make(take: Any) -> Any:
-        def mutant(self: Any, active: Any, report: Any, reply: Any) -> None:
-            if self._before is not None:
-                for item in reply.items:
-                    item.locked = None
-                reply.items = [item for item in reply.items if item.entry is not None]
-            take(self, active, report, reply)
-
-        return mutant
-
-    patches.wrap(ExactRecovery, "_take", make)
+    @patches.around(ExactRecovery, "_take")
+    def mutant(take: Any, self: Any, active: Any, report: Any, reply: Any) -> None:
+        if self._before is not None:
+            for item in reply.items:
+                item.locked = None
+            reply.items = [item for item in reply.items if item.entry is not None]
+        take(self, active, report, reply)
 
 
 @add(
@@ -285,16 +254,13 @@ def _joins_without_locks(patches: Patches) -> None:
     scenario="ballot_of_before",
 )
 def _votes_in_old_ballots(patches: Patches) -> None:
-    def make(carry: Any) -> Any:
-        def mutant(old: Slots, new: Slots, *rest: Any) -> Any:
-            carried = carry(old, new, *rest)
-            for number in carried.joined:
-                new.shards[number].floor_us = new.shards[number].plain_floor_us = 0
-            return carried
+    @patches.around(membership, "carry")
+    def mutant(carry: Any, old: Slots, new: Slots, *rest: Any) -> Any:
+        carried = carry(old, new, *rest)
+        for number in carried.joined:
+            new.shards[number].floor_us = new.shards[number].plain_floor_us = 0
+        return carried
 
-        return mutant
-
-    patches.wrap(membership, "carry", make)
     _joins_with_floor(patches, lambda now_us: 0)
 
 

@@ -28,18 +28,14 @@ EXACT_FEATURES: Final = ("exact", "contention", "client_crash", "loss")
 def _looking(patches: Patches, name: str, change: Any) -> None:
     """Let `exact.take_vote` or `exact.take_lock` see `change(instance, request)` instead of the node's own instance."""
 
-    def make(take: Any) -> Any:
-        def mutant(node: Node, table: Instances, request: m.Vote | m.Lock, *rest: Any, **how: Any) -> Any:
-            looked, get = Patches(), Instances.get
-            looked.set(Instances, "get", lambda self, slot: change(get(self, slot), request))
-            try:
-                return take(node, table, request, *rest, **how)
-            finally:
-                looked.undo()
-
-        return mutant
-
-    patches.wrap(exact, name, make)
+    @patches.around(exact, name)
+    def mutant(take: Any, node: Node, table: Instances, request: m.Vote | m.Lock, *rest: Any, **how: Any) -> Any:
+        looked, get = Patches(), Instances.get
+        looked.set(Instances, "get", lambda self, slot: change(get(self, slot), request))
+        try:
+            return take(node, table, request, *rest, **how)
+        finally:
+            looked.undo()
 
 
 @add(
@@ -59,21 +55,17 @@ def _votes_twice(patches: Patches) -> None:
     features_drop=("revoke",),
 )
 def _lock_ignored_in_votes(patches: Patches) -> None:
-    def make(take: Any) -> Any:
-        def mutant(node: Node, table: Instances, request: m.Vote, header: Header, *rest: Any, **how: Any) -> Any:
-            reply = take(node, table, request, header, *rest, **how)
-            if reply is None or reply.code != m.LOCKED:
-                return reply
-            locked = table.get(header.slot)
-            table.put(header.slot, Instance(locked.promised, locked.voted, None))
-            again = take(node, table, request, header, *rest, **how)
-            here = table.get(header.slot)
-            table.put(header.slot, Instance(here.promised, here.voted, locked.locked))
-            return again
-
-        return mutant
-
-    patches.wrap(exact, "take_vote", make)
+    @patches.around(exact, "take_vote")
+    def mutant(take: Any, node: Node, table: Instances, request: m.Vote, header: Header, *rest: Any, **how: Any) -> Any:
+        reply = take(node, table, request, header, *rest, **how)
+        if reply is None or reply.code != m.LOCKED:
+            return reply
+        locked = table.get(header.slot)
+        table.put(header.slot, Instance(locked.promised, locked.voted, None))
+        again = take(node, table, request, header, *rest, **how)
+        here = table.get(header.slot)
+        table.put(header.slot, Instance(here.promised, here.voted, locked.locked))
+        return again
 
 
 @add(
@@ -142,14 +134,10 @@ def _prepared_in_exact(patches: Patches) -> None:
     features_drop=("revoke",),
 )
 def _kept_after_current_changed(patches: Patches) -> None:
-    def make(refused: Any) -> Any:
-        def mutant(node: Node, table: Any, request: Any, header: Any, now_us: int) -> Any:
-            reply = refused(node, table, request, header, now_us)
-            return None if reply is not None and reply.code == m.STALE and now_us % 2 else reply
-
-        return mutant
-
-    patches.wrap(exact, "_refused", make)
+    @patches.around(exact, "_refused")
+    def mutant(refused: Any, node: Node, table: Any, request: Any, header: Any, now_us: int) -> Any:
+        reply = refused(node, table, request, header, now_us)
+        return None if reply is not None and reply.code == m.STALE and now_us % 2 else reply
 
 
 @add(
@@ -163,16 +151,12 @@ def _votes_while_it_recovers(patches: Patches) -> None:
 
 @add("17, start: a node that lost its state takes over the locks in the reports", fast=True, scenario="lock_forgotten")
 def _recovers_without_locks(patches: Patches) -> None:
-    def make(take: Any) -> Any:
-        def mutant(self: Any, active: Any, report: Any, reply: Any) -> None:
-            for item in reply.items:
-                item.locked = None
-            reply.items = [item for item in reply.items if item.entry is not None]
-            take(self, active, report, reply)
-
-        return mutant
-
-    patches.wrap(exact_recovery.ExactRecovery, "_take", make)
+    @patches.around(exact_recovery.ExactRecovery, "_take")
+    def mutant(take: Any, self: Any, active: Any, report: Any, reply: Any) -> None:
+        for item in reply.items:
+            item.locked = None
+        reply.items = [item for item in reply.items if item.entry is not None]
+        take(self, active, report, reply)
 
 
 @add(
@@ -181,15 +165,11 @@ def _recovers_without_locks(patches: Patches) -> None:
     features_drop=("revoke",),
 )
 def _recovers_without_waiting(patches: Patches) -> None:
-    def make(begin: Any) -> Any:
-        def mutant(self: Any, node: Node, started_us: int, **how: Any) -> None:
-            begin(self, node, started_us, **how)
-            self._again_us = dict.fromkeys(self._again_us, started_us)
-            self.deadline_us = started_us
-
-        return mutant
-
-    patches.wrap(exact_recovery.ExactRecovery, "__init__", make)
+    @patches.around(exact_recovery.ExactRecovery, "__init__")
+    def mutant(begin: Any, self: Any, node: Node, started_us: int, **how: Any) -> None:
+        begin(self, node, started_us, **how)
+        self._again_us = dict.fromkeys(self._again_us, started_us)
+        self.deadline_us = started_us
 
 
 @add(
@@ -200,18 +180,14 @@ def _recovers_without_waiting(patches: Patches) -> None:
 def _entries_before_locks(patches: Patches) -> None:
     from quorumcache.core.config.model import Configuration
 
-    def make(conclude: Any) -> Any:
-        def mutant(self: Recovery, *arguments: Any) -> None:
-            all_alike = Patches()
-            all_alike.set(Configuration, "is_exact", lambda configuration, slot: False)
-            try:
-                conclude(self, *arguments)
-            finally:
-                all_alike.undo()
-
-        return mutant
-
-    patches.wrap(Recovery, "_conclude", make)
+    @patches.around(Recovery, "_conclude")
+    def mutant(conclude: Any, self: Recovery, *arguments: Any) -> None:
+        all_alike = Patches()
+        all_alike.set(Configuration, "is_exact", lambda configuration, slot: False)
+        try:
+            conclude(self, *arguments)
+        finally:
+            all_alike.undo()
 
 
 @add("17: a node that forgets a slot raises the floor", scenario="lost_and_back")
@@ -230,15 +206,11 @@ def _forgets_what_is_young(patches: Patches) -> None:
 
 @add("17, vote rule 3: a ballot is valid for op_time", scenario="old_ballot")
 def _ballots_live_for_ever(patches: Patches) -> None:
-    def make(refused: Any) -> Any:
-        def mutant(node: Node, table: Instances, request: Any, header: Any, now_us: int) -> Any:
-            life_us = table.life_us
-            table.life_us = 1 << 60
-            try:
-                return refused(node, table, request, header, now_us)
-            finally:
-                table.life_us = life_us
-
-        return mutant
-
-    patches.wrap(exact, "_refused", make)
+    @patches.around(exact, "_refused")
+    def mutant(refused: Any, node: Node, table: Instances, request: Any, header: Any, now_us: int) -> Any:
+        life_us = table.life_us
+        table.life_us = 1 << 60
+        try:
+            return refused(node, table, request, header, now_us)
+        finally:
+            table.life_us = life_us

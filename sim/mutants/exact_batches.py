@@ -26,35 +26,27 @@ def _aim(scheme: str) -> dict[str, Any]:
 def _replace_check(patches: Patches, kind: type[m.Request], name: str, check: Any = lambda *_: None) -> None:
     """Replace the function `name` of handlers/exact/batch.py by `check` while a node answers this `kind` of request."""
 
-    def make(answer: Any) -> Any:
-        def mutant(*arguments: Any) -> Any:
-            replaced = Patches()
-            replaced.set(exact_batch, name, check)
-            try:
-                return answer(*arguments)
-            finally:
-                replaced.undo()
-
-        return mutant
-
-    patches.wrap_answer(kind, make)
+    @patches.around_answer(kind)
+    def mutant(answer: Any, *arguments: Any) -> Any:
+        replaced = Patches()
+        replaced.set(exact_batch, name, check)
+        try:
+            return answer(*arguments)
+        finally:
+            replaced.undo()
 
 
 @add('17, "Together", rule 1: all headers of a request are of one writer', fast=True, **_aim("batch_of_other_writer"))
 def _batch_of_several_writers(patches: Patches) -> None:
-    def make(checked: Any) -> Any:
-        def mutant(node: Node, request: m.VoteAll | m.LockAll) -> Any:
-            try:
-                return checked(node, request)
-            except Malformed as error:
-                if "several writers" not in str(error):
-                    raise
-            proposals = [exact_batch._proposal_of(request.configuration, request.group, raw) for raw in request.headers]
-            return exact.instances_of(node), node.served_group(request.group), proposals
-
-        return mutant
-
-    patches.wrap(exact_batch, "_proposals", make)
+    @patches.around(exact_batch, "_proposals")
+    def mutant(checked: Any, node: Node, request: m.VoteAll | m.LockAll) -> Any:
+        try:
+            return checked(node, request)
+        except Malformed as error:
+            if "several writers" not in str(error):
+                raise
+        proposals = [exact_batch._proposal_of(request.configuration, request.group, raw) for raw in request.headers]
+        return exact.instances_of(node), node.served_group(request.group), proposals
 
 
 @add('17, "Together", rule 2: a `LockAll` has the writer\'s signature', fast=True, **_aim("batch_with_unsigned_lock"))
@@ -93,16 +85,12 @@ def _grants_of_a_batch_not_counted(patches: Patches) -> None:
 
 @add('17, "Together", rule 7: a node stores a locked header only if the leaf names it', **_aim("rival_batches"))
 def _any_lock_is_committed(patches: Patches) -> None:
-    def make(named: Any) -> Any:
-        def mutant(node: Node, instances: Instances, request: m.CommitAll, place: int) -> Any:
-            found, locked = named(node, instances, request, place), instances.get(request.slots[place]).locked
-            if found is not None or locked is None or len(request.slots) == 1:
-                return found
-            return exact_batch._Named(parse_header(locked.header), b"", locked)
-
-        return mutant
-
-    patches.wrap(exact_batch, "_named", make)
+    @patches.around(exact_batch, "_named")
+    def mutant(named: Any, node: Node, instances: Instances, request: m.CommitAll, place: int) -> Any:
+        found, locked = named(node, instances, request, place), instances.get(request.slots[place]).locked
+        if found is not None or locked is None or len(request.slots) == 1:
+            return found
+        return exact_batch._Named(parse_header(locked.header), b"", locked)
 
 
 @add(

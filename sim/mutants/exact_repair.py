@@ -108,14 +108,10 @@ def _lapsed_locks_ignore_absent_peers(patches: Patches) -> None:
 
 @add("17, a node's state: other namespaces do not raise the floor of exact entries", scenario="half_written")
 def _plain_keys_raise_the_exact_floor(patches: Patches) -> None:
-    def make(raise_floor: Any) -> Any:
-        def mutant(self: NodeFloors, shard: Shard, *args: Any, **options: Any) -> None:
-            raise_floor(self, shard, *args, **options)
-            shard.exact_floor_us = shard.floor_us
-
-        return mutant
-
-    patches.wrap(NodeFloors, "raise_promises", make)
+    @patches.around(NodeFloors, "raise_promises")
+    def mutant(raise_floor: Any, self: NodeFloors, shard: Shard, *args: Any, **options: Any) -> None:
+        raise_floor(self, shard, *args, **options)
+        shard.exact_floor_us = shard.floor_us
 
 
 @add("17, overdue entries and locks, rule 1: clients do not see an overdue entry", scenario="half_written")

@@ -29,14 +29,10 @@ TYPED = ("types",)
 
 
 def _storing(patches: Patches, make: Any) -> None:
-    def wrapped(store: Any) -> Any:
-        def mutant(node: Node, kind: FieldType, header: Header, stored: StoredEntry, now_us: int) -> int:
-            code = make(node, header, stored, now_us)
-            return int(store(node, kind, header, stored, now_us)) if code is None else int(code)
-
-        return mutant
-
-    patches.wrap(fields, "store", wrapped)
+    @patches.around(fields, "store")
+    def mutant(store: Any, node: Node, kind: FieldType, header: Header, stored: StoredEntry, now_us: int) -> int:
+        code = make(node, header, stored, now_us)
+        return int(store(node, kind, header, stored, now_us)) if code is None else int(code)
 
 
 def _store(node: Node, header: Header, stored: StoredEntry, now_us: int) -> int:
@@ -88,31 +84,23 @@ def _base_ordered_by_stamp_only(patches: Patches) -> None:
 
 @add("6: a node evicts a key only as a whole", features_add=(*TYPED, "evict"))
 def _field_evicted_alone(patches: Patches) -> None:
-    def make(drop: Any) -> Any:
-        def mutant(self: Slots, slot: bytes, *, evicted: bool = False) -> None:
-            key = self.keys.get(slot)
-            if not evicted or key is None or not key.fields:
-                drop(self, slot, evicted=evicted)
-                return
-            field = min(key.fields, key=lambda s: key.fields[s].time_us)
-            gone = key.remove(field)
-            self._forget_field(gone, slot)
-            self.floors.raise_plain(self.shard(slot), gone.time_us)
-
-        return mutant
-
-    patches.wrap(Slots, "drop", make)
+    @patches.around(Slots, "drop")
+    def mutant(drop: Any, self: Slots, slot: bytes, *, evicted: bool = False) -> None:
+        key = self.keys.get(slot)
+        if not evicted or key is None or not key.fields:
+            drop(self, slot, evicted=evicted)
+            return
+        field = min(key.fields, key=lambda s: key.fields[s].time_us)
+        gone = key.remove(field)
+        self._forget_field(gone, slot)
+        self.floors.raise_plain(self.shard(slot), gone.time_us)
 
 
 @add("6, prepare: a node drops promises by rank, not by stamp", scenario="totals_to_come")
 def _promises_dropped_by_stamp_not_rank(patches: Patches) -> None:
-    def make(settle: Any) -> Any:
-        def mutant(self: Slots, slot: bytes, stamp: bytes, rank: bytes = b"") -> None:
-            settle(self, slot, stamp)
-
-        return mutant
-
-    patches.wrap(Promises, "settle_promises", make)
+    @patches.around(Promises, "settle_promises")
+    def mutant(settle: Any, self: Slots, slot: bytes, stamp: bytes, rank: bytes = b"") -> None:
+        settle(self, slot, stamp)
 
 
 @add(
@@ -169,13 +157,9 @@ def _replaced_siblings_return(patches: Patches) -> None:
 
 @add("7, recovery: a node recovers a key as a whole or not at all", scenario="part_of_a_key")
 def _recovery_of_part_of_a_key(patches: Patches) -> None:
-    def make(recover: Any) -> Any:
-        def mutant(self: Recovery, base: bytes, found: list[bytes], reports: list[Any], now_us: int) -> None:
-            recover(self, base, found[: len(found) // 2], reports, now_us)
-
-        return mutant
-
-    patches.wrap(Recovery, "_recover_key", make)
+    @patches.around(Recovery, "_recover_key")
+    def mutant(recover: Any, self: Recovery, base: bytes, found: list[bytes], reports: list[Any], now_us: int) -> None:
+        recover(self, base, found[: len(found) // 2], reports, now_us)
 
 
 @add(

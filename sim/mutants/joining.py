@@ -23,29 +23,21 @@ add = catalogue.add
 
 @add("7, joining rule 4: a node that joins asks a second time", fast=True, scenario="written_while_joining")
 def _joins_after_one_question(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: Recovery, *arguments: Any, **options: Any) -> None:
-            init(self, *arguments, **options)
-            self._settled_us = 0
-
-        return mutant
-
-    patches.wrap(Recovery, "__init__", make)
+    @patches.around(Recovery, "__init__")
+    def mutant(init: Any, self: Recovery, *arguments: Any, **options: Any) -> None:
+        init(self, *arguments, **options)
+        self._settled_us = 0
 
 
 @add("7, joining rule 5: the second question brings only recent entries", fast=True, scenario="old_the_second_time")
 def _takes_old_entries_later(patches: Patches) -> None:
-    def make(is_doubtful: Any) -> Any:
-        def mutant(self: Recovery, *arguments: Any) -> Any:
-            recent_us, self._recent_us = self._recent_us, 0
-            try:
-                return is_doubtful(self, *arguments)
-            finally:
-                self._recent_us = recent_us
-
-        return mutant
-
-    patches.wrap(Recovery, "_is_doubtful", make)
+    @patches.around(Recovery, "_is_doubtful")
+    def mutant(is_doubtful: Any, self: Recovery, *arguments: Any) -> Any:
+        recent_us, self._recent_us = self._recent_us, 0
+        try:
+            return is_doubtful(self, *arguments)
+        finally:
+            self._recent_us = recent_us
 
 
 @add(
@@ -54,42 +46,30 @@ def _takes_old_entries_later(patches: Patches) -> None:
     scenario="gone_with_its_writer",
 )
 def _dropped_entries_not_noted(patches: Patches) -> None:
-    def make(drop: Any) -> Any:
-        def mutant(slots: Slots, slot: bytes, **options: Any) -> None:
-            drop(slots, slot, **options)
-            slots.shard(slot).slot_floors.pop(slot, None)
-
-        return mutant
-
-    patches.wrap(epoch_state, "_drop", make)
+    @patches.around(epoch_state, "_drop")
+    def mutant(drop: Any, slots: Slots, slot: bytes, **options: Any) -> None:
+        drop(slots, slot, **options)
+        slots.shard(slot).slot_floors.pop(slot, None)
 
 
 @add(
     "9: a node reports a shard that it left, though it hands the keys over gradually", fast=True, scenario="handed_over"
 )
 def _reports_before_the_hand_over(patches: Patches) -> None:
-    def make(put_back: Any) -> Any:
-        def mutant(self: Any, stays: Any) -> None:
-            put_back(self, stays)
-            for shard in self._old.shards:
-                shard.slots = SlotIndex(slot for slot in shard.slots if slot in self._departure.current)
-
-        return mutant
-
-    patches.wrap(epoch_state._Left, "put_back", make)
+    @patches.around(epoch_state._Left, "put_back")
+    def mutant(put_back: Any, self: Any, stays: Any) -> None:
+        put_back(self, stays)
+        for shard in self._old.shards:
+            shard.slots = SlotIndex(slot for slot in shard.slots if slot in self._departure.current)
 
 
 @add("17, start, rule 4: a reporter's floor makes a slot doubtful", fast=True, scenario="deleted_then_lost")
 def _no_doubtful_slots(patches: Patches) -> None:
-    def make(recover: Any) -> Any:
-        def mutant(self: ExactRecovery, slot: bytes, reports: list[Any], now_us: int) -> Any:
-            for report in reports:
-                report.floor_us = 0
-            return recover(self, slot, reports, now_us)
-
-        return mutant
-
-    patches.wrap(ExactRecovery, "_recover", make)
+    @patches.around(ExactRecovery, "_recover")
+    def mutant(recover: Any, self: ExactRecovery, slot: bytes, reports: list[Any], now_us: int) -> Any:
+        for report in reports:
+            report.floor_us = 0
+        return recover(self, slot, reports, now_us)
 
 
 @add("17, accept-loss: doubtful slots continue with the latest entry", fast=True, scenario="loss_accepted")

@@ -39,41 +39,29 @@ def _catches_up_with_one_peer(patches: Patches) -> None:
 
 @add("7, floor 7: a dropped promise does not raise the plain floor", scenario="reaped_while_behind")
 def _promise_raises_plain_floor(patches: Patches) -> None:
-    def make(raise_promises: Any) -> Any:
-        def mutant(self: NodeFloors, shard: Shard, time_us: int) -> None:
-            raise_promises(self, shard, time_us)
-            self.raise_plain(shard, time_us)
-
-        return mutant
-
-    patches.wrap(NodeFloors, "raise_promises", make)
+    @patches.around(NodeFloors, "raise_promises")
+    def mutant(raise_promises: Any, self: NodeFloors, shard: Shard, time_us: int) -> None:
+        raise_promises(self, shard, time_us)
+        self.raise_plain(shard, time_us)
 
 
 @add("7, recovery 8: a node asks until it has q reports", scenario="recovered_late")
 def _recovery_gives_up(patches: Patches) -> None:
-    def make(conclude: Any) -> Any:
-        def mutant(self: Recovery, active: Any, reports: Any, now_us: int) -> None:
-            conclude(self, active, reports, now_us)
-            self.node.slots.activate(active.shard)
-
-        return mutant
-
-    patches.wrap(Recovery, "_conclude", make)
+    @patches.around(Recovery, "_conclude")
+    def mutant(conclude: Any, self: Recovery, active: Any, reports: Any, now_us: int) -> None:
+        conclude(self, active, reports, now_us)
+        self.node.slots.activate(active.shard)
 
 
 @add("6, writer 9: no timeout ends a generation", scenario="lacked_and_denied")
 def _impatient_writer_deletes(patches: Patches) -> None:
-    def make(learn: Any) -> Any:
-        def mutant(self: generations.Generations, slot: bytes, now_us: int) -> None:
-            is_impatient = any(now_us >= self.patient_until_us(write) for write in self._learning[slot].writes)
-            if is_impatient and not self._context.is_in_flight(slot):
-                self._context.mark_in_flight(tombstone := PendingWrite(slot, DELETE, b"", 0, b"", []))
-                self._propose([[tombstone]], now_us)
-            learn(self, slot, now_us)
-
-        return mutant
-
-    patches.wrap(generations.Generations, "_learn", make)
+    @patches.around(generations.Generations, "_learn")
+    def mutant(learn: Any, self: generations.Generations, slot: bytes, now_us: int) -> None:
+        is_impatient = any(now_us >= self.patient_until_us(write) for write in self._learning[slot].writes)
+        if is_impatient and not self._context.is_in_flight(slot):
+            self._context.mark_in_flight(tombstone := PendingWrite(slot, DELETE, b"", 0, b"", []))
+            self._propose([[tombstone]], now_us)
+        learn(self, slot, now_us)
 
 
 @add("8, rule 11: to lack a key is no evidence against it", scenario="lacked_and_denied")
@@ -103,14 +91,10 @@ def _contested_field_confirmed(patches: Patches) -> None:
 
 @add("6, prepare 4e: a node grants no base below an open one", scenario="rival_died")
 def _base_below_open_base(patches: Patches) -> None:
-    def make(refusal_to_begin: Any) -> Any:
-        def mutant(*arguments: Any) -> m.Refusal | None:
-            refusal: m.Refusal | None = refusal_to_begin(*arguments)
-            return None if refusal is not None and refusal.code == m.BELOW_FLOOR else refusal
-
-        return mutant
-
-    patches.wrap(fields, "_refusal_to_begin", make)
+    @patches.around(fields, "_refusal_to_begin")
+    def mutant(refusal_to_begin: Any, *arguments: Any) -> m.Refusal | None:
+        refusal: m.Refusal | None = refusal_to_begin(*arguments)
+        return None if refusal is not None and refusal.code == m.BELOW_FLOOR else refusal
 
 
 @add("6, commit 6: a client never withdraws a base whose commit it has sent", scenario="created_and_timed_out")
@@ -120,15 +104,11 @@ def _committed_base_withdrawn(patches: Patches) -> None:
 
 @add("7, recovery 7: a node takes siblings from several pages", scenario="many_siblings")
 def _split_siblings_skipped(patches: Patches) -> None:
-    def make(continued: Any) -> Any:
-        def mutant(self: Recovery, report: Any, *page: Any) -> Any:
-            if report.is_amid_siblings:
-                report.crowded.add(base_slot_of(report.after))
-            return continued(self, report, *page)
-
-        return mutant
-
-    patches.wrap(Recovery, "_continued_base", make)
+    @patches.around(Recovery, "_continued_base")
+    def mutant(continued: Any, self: Recovery, report: Any, *page: Any) -> Any:
+        if report.is_amid_siblings:
+            report.crowded.add(base_slot_of(report.after))
+        return continued(self, report, *page)
 
 
 @add("6, commit 7: a late base needs holders", scenario="base_held_back")
@@ -168,14 +148,10 @@ def _stranded_key_denied(patches: Patches) -> None:
 
 @add("8, rule 12: storage keeps stranded keys", scenario="base_below_a_floor")
 def _stranded_key_forgotten(patches: Patches) -> None:
-    def make(put_back: Any) -> Any:
-        def mutant(slots: Slots, number: int, *state: Any) -> None:
-            put_back(slots, number, *state)
-            slots.shards[number].stranded = {}
-
-        return mutant
-
-    patches.wrap(disk, "load_shard", make)
+    @patches.around(disk, "load_shard")
+    def mutant(put_back: Any, slots: Slots, number: int, *state: Any) -> None:
+        put_back(slots, number, *state)
+        slots.shards[number].stranded = {}
 
 
 @add("7, floor 6: a node keeps the end of a key until 2f peers have it", scenario="deletion_at_one_node")

@@ -40,15 +40,11 @@ class _Anything(bytes):
 
 @add("4, watch 2: a change needs f+1 nodes, or a read", fast=True, features=("watch", "forgery"), **_LIAR)
 def _watch_believes_one_node(patches: Patches) -> None:
-    def make(hint_of: Any) -> Any:
-        def mutant(self: Watching, node: int, raw: bytes, now_us: int) -> Any:
-            if (hint := hint_of(self, node, raw, now_us)) is not None:
-                self._tell(hint.slot, hint.rank, raw)
-            return hint
-
-        return mutant
-
-    patches.wrap(Watching, "_hint_of", make)
+    @patches.around(Watching, "_hint_of")
+    def mutant(hint_of: Any, self: Watching, node: int, raw: bytes, now_us: int) -> Any:
+        if (hint := hint_of(self, node, raw, now_us)) is not None:
+            self._tell(hint.slot, hint.rank, raw)
+        return hint
 
 
 @add("4, watch 3: a watch reports a gap if more than f nodes lost changes", features=("watch", "tight", "crash"))
@@ -111,15 +107,11 @@ def _no_silence_check(patches: Patches) -> None:
     **_LIAR,
 )
 def _one_silent_node_refuses(patches: Patches) -> None:
-    def make(receive: Any) -> Any:
-        def mutant(self: SilenceCheck, request_id: int, node: int, reply: m.Reply, now_us: int) -> None:
-            if not self.finished and isinstance(reply, m.SilenceReply) and reply.shards:
-                self._fail_all(self._refusal([reply.wait_us], 0), now_us)
-            receive(self, request_id, node, reply, now_us)
-
-        return mutant
-
-    patches.wrap(SilenceCheck, "receive", make)
+    @patches.around(SilenceCheck, "receive")
+    def mutant(receive: Any, self: SilenceCheck, request_id: int, node: int, reply: m.Reply, now_us: int) -> None:
+        if not self.finished and isinstance(reply, m.SilenceReply) and reply.shards:
+            self._fail_all(self._refusal([reply.wait_us], 0), now_us)
+        receive(self, request_id, node, reply, now_us)
 
 
 @add("17, rows: each caller gets the result of its own change", fast=True, features=("exact", "increments"))
@@ -143,16 +135,13 @@ def _grave_loses_a_hash(patches: Patches) -> None:
 
 @add('17, "How a node keeps entries", rule 4: a batched tombstone lives as long as any', fast=True, features=_EVICTIONS)
 def _grave_forgotten_at_once(patches: Patches) -> None:
-    def make(may_forget: Any) -> Any:
-        def mutant(self: Instances, slot: bytes, now_us: int) -> bool:
-            return isinstance(self._slots.current.get(slot), tombstone_batch.BatchedTombstone) or may_forget(
-                self, slot, now_us
-            )
-
-        return mutant
+    @patches.around(Instances, "may_forget")
+    def mutant(may_forget: Any, self: Instances, slot: bytes, now_us: int) -> bool:
+        return isinstance(self._slots.current.get(slot), tombstone_batch.BatchedTombstone) or may_forget(
+            self, slot, now_us
+        )
 
     patches.wrap(TombstoneBatches, "due", lambda due: lambda self, now_us, count_max: due(self, 2 * now_us, count_max))
-    patches.wrap(Instances, "may_forget", make)
 
 
 # --- rights and configurations ---

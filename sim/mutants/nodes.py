@@ -41,17 +41,13 @@ def _grant_current_again(patches: Patches) -> None:
 
 
 def _drop_without_floor(patches: Patches, when: Callable[[StoredEntry, bool], bool]) -> None:
-    def make(drop: Any) -> Any:
-        def mutant(self: Slots, slot: bytes, *, evicted: bool = False) -> None:
-            shard, silent = self.shard(slot), when(self.current[slot], evicted)
-            before = shard.floor_us, shard.plain_floor_us, shard.namespace_floors
-            drop(self, slot, evicted=evicted)
-            if silent:
-                shard.floor_us, shard.plain_floor_us, shard.namespace_floors = before
-
-        return mutant
-
-    patches.wrap(Slots, "drop", make)
+    @patches.around(Slots, "drop")
+    def mutant(drop: Any, self: Slots, slot: bytes, *, evicted: bool = False) -> None:
+        shard, silent = self.shard(slot), when(self.current[slot], evicted)
+        before = shard.floor_us, shard.plain_floor_us, shard.namespace_floors
+        drop(self, slot, evicted=evicted)
+        if silent:
+            shard.floor_us, shard.plain_floor_us, shard.namespace_floors = before
 
 
 @add("7: evicting raises the floor", fast=True)
@@ -89,16 +85,12 @@ def _evict_while_recovering(patches: Patches) -> None:
 
 @add("3: dropping a promise raises the floor", schemes=("reuse",), byzantine_writers=2, keys=4, operations=40)
 def _no_floor_on_promise_drop(patches: Patches) -> None:
-    def make(drop: Any) -> Any:
-        def mutant(self: Slots, promise: Promise) -> None:
-            shard = self.shard(promise.header.slot)
-            before = shard.floor_us
-            drop(self, promise)
-            shard.floor_us = before
-
-        return mutant
-
-    patches.wrap(Promises, "drop_promise", make)
+    @patches.around(Promises, "drop_promise")
+    def mutant(drop: Any, self: Slots, promise: Promise) -> None:
+        shard = self.shard(promise.header.slot)
+        before = shard.floor_us
+        drop(self, promise)
+        shard.floor_us = before
 
 
 @add("7: the floor is never lowered")
@@ -112,13 +104,9 @@ def _floor_goes_down(patches: Patches) -> None:
 
 
 def _slots_with(patches: Patches, floor: Callable[[int, Configuration], int]) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: Slots, configuration: Configuration, *, floor_us: int, **rest: Any) -> None:
-            init(self, configuration, floor_us=floor(floor_us, configuration), **rest)
-
-        return mutant
-
-    patches.wrap(Slots, "__init__", make)
+    @patches.around(Slots, "__init__")
+    def mutant(init: Any, self: Slots, configuration: Configuration, *, floor_us: int, **rest: Any) -> None:
+        init(self, configuration, floor_us=floor(floor_us, configuration), **rest)
 
 
 @add("7: a start without stored state raises the floor", features_add=("wipe",))
@@ -142,28 +130,20 @@ def _restart_floor_one_skew(patches: Patches) -> None:
 
 @add("3: nodes drop old promises")
 def _promises_never_age(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: Slots, *arguments: Any, **rest: Any) -> None:
-            init(self, *arguments, **rest)
-            self.promise_age_us = 1 << 61
-
-        return mutant
-
-    patches.wrap(Slots, "__init__", make)
+    @patches.around(Slots, "__init__")
+    def mutant(init: Any, self: Slots, *arguments: Any, **rest: Any) -> None:
+        init(self, *arguments, **rest)
+        self.promise_age_us = 1 << 61
 
 
 # --- prepare ---
 
 
 def _without_refusal(patches: Patches, *codes: int) -> None:
-    def make(refusal: Any) -> Any:
-        def mutant(node: Node, wanted: Promise, now_us: int) -> m.Refusal | None:
-            found: m.Refusal | None = refusal(node, wanted, now_us)
-            return None if found is not None and found.code in codes else found
-
-        return mutant
-
-    patches.wrap(prepare, "refusal_of", make)
+    @patches.around(prepare, "refusal_of")
+    def mutant(refusal: Any, node: Node, wanted: Promise, now_us: int) -> m.Refusal | None:
+        found: m.Refusal | None = refusal(node, wanted, now_us)
+        return None if found is not None and found.code in codes else found
 
 
 @add("3, prepare rule 2: a node grants nothing at or below the current stamp", fast=True)
@@ -290,13 +270,9 @@ def _commit_rights_last(patches: Patches) -> None:
 
 @add("2: every grant has a valid signature of its node", fast=True)
 def _grants_unchecked(patches: Patches) -> None:
-    def make(is_signed: Any) -> Any:
-        def mutant(self: Verifier, signer: bytes, message: bytes, signature: bytes) -> bool:
-            return message.startswith(b"quorumcache grant") or bool(is_signed(self, signer, message, signature))
-
-        return mutant
-
-    patches.wrap(Verifier, "is_signed", make)
+    @patches.around(Verifier, "is_signed")
+    def mutant(is_signed: Any, self: Verifier, signer: bytes, message: bytes, signature: bytes) -> bool:
+        return message.startswith(b"quorumcache grant") or bool(is_signed(self, signer, message, signature))
 
 
 @add(
@@ -344,14 +320,10 @@ def _one_signer_many_grants(patches: Patches) -> None:
 
 @add("2: every grant of a certificate has the header's bit set")
 def _bitmaps_ignored(patches: Patches) -> None:
-    def make(check: Any) -> Any:
-        def mutant(self: Verifier, found: Certificate, header: bytes = b"") -> tuple[Any, Any, bytes]:
-            configuration, group, _ = check(self, found, header)
-            return configuration, group, b""
-
-        return mutant
-
-    patches.wrap(Verifier, "check_certificate", make)
+    @patches.around(Verifier, "check_certificate")
+    def mutant(check: Any, self: Verifier, found: Certificate, header: bytes = b"") -> tuple[Any, Any, bytes]:
+        configuration, group, _ = check(self, found, header)
+        return configuration, group, b""
 
 
 @add(
@@ -372,17 +344,13 @@ def _value_unchecked(patches: Patches) -> None:
 
 @add("3, read: expired entries are reported like any other", features_add=("expire",))
 def _expired_hidden(patches: Patches) -> None:
-    def make(read: Any) -> Any:
-        def mutant(node: Node, request: m.Request, now_us: int, *client: bytes | None) -> m.Reply:
-            current = node.slots.current
-            hidden = {s: h for s, h in current.items() if 0 < header_expires_at(h.header) <= now_us}
-            for slot in hidden:
-                del current[slot]
-            reply: m.Reply = read(node, request, now_us, *client)
-            current.update(hidden)
-            return reply
-
-        return mutant
-
-    patches.wrap_answer(m.Read, make)
-    patches.wrap_answer(m.ReadFull, make)
+    @patches.around_answer(m.Read)
+    @patches.around_answer(m.ReadFull)
+    def mutant(read: Any, node: Node, request: m.Request, now_us: int, *client: bytes | None) -> m.Reply:
+        current = node.slots.current
+        hidden = {s: h for s, h in current.items() if 0 < header_expires_at(h.header) <= now_us}
+        for slot in hidden:
+            del current[slot]
+        reply: m.Reply = read(node, request, now_us, *client)
+        current.update(hidden)
+        return reply

@@ -18,13 +18,9 @@ AIM: Final[dict[str, Any]] = {"features_add": ("primary",), "keys": 1}
 
 @add("10, put: a node stores the entry before it answers OK", fast=True, **AIM)
 def _put_answers_and_does_not_store(patches: Patches) -> None:
-    def make(accept: Any) -> Any:
-        def mutant(node: Any, header: Any, stored: Any, now_us: int) -> Any:
-            return (m.OK, 0, "") if header.stamp[-1] & 3 == 0 else accept(node, header, stored, now_us)
-
-        return mutant
-
-    patches.wrap(primary, "_accept", make)
+    @patches.around(primary, "_accept")
+    def mutant(accept: Any, node: Any, header: Any, stored: Any, now_us: int) -> Any:
+        return (m.OK, 0, "") if header.stamp[-1] & 3 == 0 else accept(node, header, stored, now_us)
 
 
 @add("10, put: a node keeps the higher of two entries", fast=True, **AIM)
@@ -51,31 +47,23 @@ def _first_of_two_under_a_stamp_stays(patches: Patches) -> None:
     keys=1,
 )
 def _ahead_is_ok(patches: Patches) -> None:
-    def make(accept: Any) -> Any:
-        def mutant(node: Any, header: Any, stored: Any, now_us: int) -> Any:
-            code, time_us, why = accept(node, header, stored, now_us)
-            return (m.OK if code == m.AHEAD else code), time_us, why
-
-        return mutant
-
-    patches.wrap(primary, "_accept", make)
+    @patches.around(primary, "_accept")
+    def mutant(accept: Any, node: Any, header: Any, stored: Any, now_us: int) -> Any:
+        code, time_us, why = accept(node, header, stored, now_us)
+        return (m.OK if code == m.AHEAD else code), time_us, why
 
 
 def _unsigned(patches: Patches, kind: type[m.Request]) -> None:
     """Check no signatures while a node answers requests of this kind."""
 
-    def make(answer: Any) -> Any:
-        def mutant(node: Any, request: m.Request, now_us: int, client: bytes | None) -> m.Reply:
-            unchecked = Patches()
-            unchecked.set(Verifier, "is_signed", lambda self, key, message, signature: True)
-            try:
-                return answer(node, request, now_us, client)  # type: ignore[no-any-return]
-            finally:
-                unchecked.undo()
-
-        return mutant
-
-    patches.wrap_answer(kind, make)
+    @patches.around_answer(kind)
+    def mutant(answer: Any, node: Any, request: m.Request, now_us: int, client: bytes | None) -> m.Reply:
+        unchecked = Patches()
+        unchecked.set(Verifier, "is_signed", lambda self, key, message, signature: True)
+        try:
+            return answer(node, request, now_us, client)  # type: ignore[no-any-return]
+        finally:
+            unchecked.undo()
 
 
 @add("10, put: a node checks the writer's signature", byzantine_writers=2, **AIM)
@@ -102,25 +90,17 @@ def _never_forwards(patches: Patches) -> None:
     features_add=("primary", "loss"),
 )
 def _forwards_once(patches: Patches) -> None:
-    def make(send: Any) -> Any:
-        def mutant(self: Forwarding, peer: int, queue: Any, now_us: int) -> None:
-            send(self, peer, queue, now_us)
-            queue.in_flight = {}
-
-        return mutant
-
-    patches.wrap(Forwarding, "_send", make)
+    @patches.around(Forwarding, "_send")
+    def mutant(send: Any, self: Forwarding, peer: int, queue: Any, now_us: int) -> None:
+        send(self, peer, queue, now_us)
+        queue.in_flight = {}
 
 
 @add("10, forward: a node forwards to all others of the group", fast=True, **AIM)
 def _forwards_to_one(patches: Patches) -> None:
-    def make(note: Any) -> Any:
-        def mutant(self: Forwarding, slot: bytes, members: Any, now_us: int) -> None:
-            note(self, slot, [peer for peer in members if peer != self.node.index][:1], now_us)
-
-        return mutant
-
-    patches.wrap(Forwarding, "note", make)
+    @patches.around(Forwarding, "note")
+    def mutant(note: Any, self: Forwarding, slot: bytes, members: Any, now_us: int) -> None:
+        note(self, slot, [peer for peer in members if peer != self.node.index][:1], now_us)
 
 
 @add("10, forward: a node checks a forwarded entry as if it came from a client", byzantine_nodes=1, shards=4, **AIM)
@@ -130,18 +110,14 @@ def _forwards_unverified(patches: Patches) -> None:
 
 @add("10, forward: an older forwarded entry does not replace a newer one", byzantine_nodes=1, shards=4, **AIM)
 def _older_forward_overwrites(patches: Patches) -> None:
-    def make(forward: Any) -> Any:
-        def mutant(node: Any, request: m.Forward, now_us: int, client: bytes | None) -> m.Reply:
-            blind = Patches()
-            blind.set(primary, "is_higher", lambda node, header: True)
-            try:
-                return forward(node, request, now_us, client)  # type: ignore[no-any-return]
-            finally:
-                blind.undo()
-
-        return mutant
-
-    patches.wrap_answer(m.Forward, make)
+    @patches.around_answer(m.Forward)
+    def mutant(forward: Any, node: Any, request: m.Forward, now_us: int, client: bytes | None) -> m.Reply:
+        blind = Patches()
+        blind.set(primary, "is_higher", lambda node, header: True)
+        try:
+            return forward(node, request, now_us, client)  # type: ignore[no-any-return]
+        finally:
+            blind.undo()
 
 
 @add(
@@ -155,15 +131,11 @@ def _no_catching_up(patches: Patches) -> None:
 
 @add("10, recovery: an older entry does not replace a newer one", features=("primary",), byzantine_nodes=1, shards=1)
 def _restores_older(patches: Patches) -> None:
-    def make(restore: Any) -> Any:
-        def mutant(node: Any, header: Any, stored: Any, now_us: int) -> int:
-            blind = Patches()
-            blind.set(primary, "is_higher", lambda node, header: True)
-            try:
-                return restore(node, header, stored, now_us)  # type: ignore[no-any-return]
-            finally:
-                blind.undo()
-
-        return mutant
-
-    patches.wrap(primary, "restore", make)
+    @patches.around(primary, "restore")
+    def mutant(restore: Any, node: Any, header: Any, stored: Any, now_us: int) -> int:
+        blind = Patches()
+        blind.set(primary, "is_higher", lambda node, header: True)
+        try:
+            return restore(node, header, stored, now_us)  # type: ignore[no-any-return]
+        finally:
+            blind.undo()

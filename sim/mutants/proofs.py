@@ -28,19 +28,15 @@ def _path_not_checked(patches: Patches) -> None:
     """Accept every leaf of a tree whose root the node has signed once."""
     known: set[bytes] = set()
 
-    def make(check: Any) -> Any:
-        def mutant(self: Verifier, signer: bytes, message: bytes, proof: bytes) -> bool:
-            name = signer + proof[: ballots.SIGNATURE_BYTES]
-            if len(proof) > ballots.SIGNATURE_BYTES and name in known:
-                return True
-            good: bool = check(self, signer, message, proof)
-            if good:
-                known.add(name)
-            return good
-
-        return mutant
-
-    patches.wrap(Verifier, "is_ballot_signed", make)
+    @patches.around(Verifier, "is_ballot_signed")
+    def mutant(check: Any, self: Verifier, signer: bytes, message: bytes, proof: bytes) -> bool:
+        name = signer + proof[: ballots.SIGNATURE_BYTES]
+        if len(proof) > ballots.SIGNATURE_BYTES and name in known:
+            return True
+        good: bool = check(self, signer, message, proof)
+        if good:
+            known.add(name)
+        return good
 
 
 @add("17, proofs: a leaf says whether it is a vote or a grant", **_AIM)

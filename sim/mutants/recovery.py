@@ -18,15 +18,11 @@ add = catalogue.add
 
 @add("7: a node waits 2 op_time before it asks for reports", fast=True, scenario="answered_then_forgot")
 def _recovery_does_not_wait(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: Recovery, node: Any, started_us: int, **more: Any) -> None:
-            init(self, node, started_us, **more)
-            self._begin_us = started_us
-            self.deadline_us = started_us
-
-        return mutant
-
-    patches.wrap(Recovery, "__init__", make)
+    @patches.around(Recovery, "__init__")
+    def mutant(init: Any, self: Recovery, node: Any, started_us: int, **more: Any) -> None:
+        init(self, node, started_us, **more)
+        self._begin_us = started_us
+        self.deadline_us = started_us
 
 
 @add(
@@ -35,26 +31,18 @@ def _recovery_does_not_wait(patches: Patches) -> None:
     scenario="only_floors_remain",
 )
 def _recovery_ignores_floors(patches: Patches) -> None:
-    def make(take: Any) -> Any:
-        def mutant(self: Recovery, active: Any, report: Any, reply: Any) -> None:
-            take(self, active, report, reply)
-            report.floor_us = 0
-
-        return mutant
-
-    patches.wrap(Recovery, "_take", make)
+    @patches.around(Recovery, "_take")
+    def mutant(take: Any, self: Recovery, active: Any, report: Any, reply: Any) -> None:
+        take(self, active, report, reply)
+        report.floor_us = 0
 
 
 @add("7: recovery needs 2f+1 reports", fast=True, scenario="two_reports")
 def _recovery_from_f_plus_1(patches: Patches) -> None:
-    def make(init: Any) -> Any:
-        def mutant(self: Recovery, node: Any, started_us: int, **more: Any) -> None:
-            init(self, node, started_us, **more)
-            self._q = node.configuration.f + 1
-
-        return mutant
-
-    patches.wrap(Recovery, "__init__", make)
+    @patches.around(Recovery, "__init__")
+    def mutant(init: Any, self: Recovery, node: Any, started_us: int, **more: Any) -> None:
+        init(self, node, started_us, **more)
+        self._q = node.configuration.f + 1
 
 
 def _store(self: Recovery, header: Any, entry: Any, now_us: int) -> None:
@@ -124,29 +112,21 @@ def _torn_log_trusted(patches: Patches) -> None:
 
 @add("3: a node stores its promises for keys with fields before it sends the grant", scenario="created_twice")
 def _restart_forgets_promises(patches: Patches) -> None:
-    def make(load: Any) -> Any:
-        def mutant(self: Disk, slots: Slots) -> None:
-            self.promises.clear()
-            load(self, slots)
-
-        return mutant
-
-    patches.wrap(Disk, "load", make)
+    @patches.around(Disk, "load")
+    def mutant(load: Any, self: Disk, slots: Slots) -> None:
+        self.promises.clear()
+        load(self, slots)
 
 
 @add("7: a restart does not lower floors", features=("crash", "evict"), keys=12, faults=30)
 def _restart_forgets_floors(patches: Patches) -> None:
-    def make(load: Any) -> Any:
-        def mutant(self: Disk, slots: Slots) -> None:
-            load(self, slots)
-            for shard in slots.shards:
-                shard.floor_us = shard.plain_floor_us = 0
-                shard.namespace_floors, shard.slot_floors = {}, {}
-            slots.floors.max_us = 0
-
-        return mutant
-
-    patches.wrap(Disk, "load", make)
+    @patches.around(Disk, "load")
+    def mutant(load: Any, self: Disk, slots: Slots) -> None:
+        load(self, slots)
+        for shard in slots.shards:
+            shard.floor_us = shard.plain_floor_us = 0
+            shard.namespace_floors, shard.slot_floors = {}, {}
+        slots.floors.max_us = 0
 
 
 @add("3: the horizon covers the promises that are not stored", fast=True, scenario="promise_lost")

@@ -47,14 +47,10 @@ def _revoked_lock_dropped(patches: Patches) -> None:
 
 @add("17, epoch rule 16: other writers may finish a revoked writer's lock", scenario="revoked_before_commit")
 def _revoked_lock_never_finished(patches: Patches) -> None:
-    def make(denied: Any) -> Any:
-        def mutant(node: Any, request: m.Vote | m.Lock, header: Any, *rest: Any, is_locked: bool) -> Any:
-            may_finish = is_locked and not node.configuration.is_revoked(header.writer)
-            return denied(node, request, header, *rest, is_locked=may_finish)
-
-        return mutant
-
-    patches.wrap(exact, "_denied", make)
+    @patches.around(exact, "_denied")
+    def mutant(denied: Any, node: Any, request: m.Vote | m.Lock, header: Any, *rest: Any, is_locked: bool) -> Any:
+        may_finish = is_locked and not node.configuration.is_revoked(header.writer)
+        return denied(node, request, header, *rest, is_locked=may_finish)
 
 
 @add("17, epoch rule 17: no swap across a revocation", scenario="revoked_amid_transaction")
@@ -65,18 +61,14 @@ def _swap_across_revocation(patches: Patches) -> None:
 
 @add("9, what a node keeps 4: the promises of a writer that leaves tombstones stay", scenario="revoked_with_promise")
 def _revoked_promise_dropped(patches: Patches) -> None:
-    def make(renew: Any) -> Any:
-        def mutant(old: Any, after: Configuration, stays: Any) -> None:
-            renew(old, after, stays)
-            for slot, promises in list(old.open.items()):
-                dropped = [x for x in promises if is_dropped(after, x.header.raw)]
-                for promise in dropped:
-                    old.floors.raise_promises(old.shard(slot), promise.header.time_us)
-                old.put_back_promises(slot, [x for x in promises if x not in dropped])
-
-        return mutant
-
-    patches.wrap(epoch_state, "_renew_promises", make)
+    @patches.around(epoch_state, "_renew_promises")
+    def mutant(renew: Any, old: Any, after: Configuration, stays: Any) -> None:
+        renew(old, after, stays)
+        for slot, promises in list(old.open.items()):
+            dropped = [x for x in promises if is_dropped(after, x.header.raw)]
+            for promise in dropped:
+                old.floors.raise_promises(old.shard(slot), promise.header.time_us)
+            old.put_back_promises(slot, [x for x in promises if x not in dropped])
 
 
 @add("4, blocked keys: an error names a writer only if more than f nodes blame it", scenario="liars_blame_a_writer")

@@ -70,27 +70,19 @@ def _recent_entries_replace_every_read(patches: Patches) -> None:
 
 @searched.add("18, rule 6: the caller hears of a commit only after the decision", world="reader")
 def _answers_before_the_decision(patches: Patches) -> None:
-    def make(decide: Any) -> Any:
-        def mutant(self: TransactionCommit, *arguments: Any) -> Any:
-            self._actor.outcome = self._committed
-            yield from self._actor.read(self._marked)
-            return (yield from decide(self, *arguments))
-
-        return mutant
-
-    patches.wrap(TransactionCommit, "_decide", make)
+    @patches.around(TransactionCommit, "_decide")
+    def mutant(decide: Any, self: TransactionCommit, *arguments: Any) -> Any:
+        self._actor.outcome = self._committed
+        yield from self._actor.read(self._marked)
+        return (yield from decide(self, *arguments))
 
 
 @searched.add("18, rule 2: go on only if all marks are stored", world="unknown-outcomes")
 def _decides_without_all_marks(patches: Patches) -> None:
-    def make(mark: Any) -> Any:
-        def mutant(self: TransactionCommit, identity: Any, anchor: bytes, *rest: Any) -> Any:
-            refusal = yield from mark(self, identity, anchor, *rest)
-            return None if anchor in self._marked else refusal
-
-        return mutant
-
-    patches.wrap(TransactionCommit, "_mark", make)
+    @patches.around(TransactionCommit, "_mark")
+    def mutant(mark: Any, self: TransactionCommit, identity: Any, anchor: bytes, *rest: Any) -> Any:
+        refusal = yield from mark(self, identity, anchor, *rest)
+        return None if anchor in self._marked else refusal
 
 
 @searched.add("18, rule 2: marks expire no earlier than their contents", world="reader-of-new-keys")
@@ -152,14 +144,10 @@ def _any_mark_decides(patches: Patches) -> None:
 
 @searched.add("18, rule 9: undo a mark only after the abort has won", world="unknown-outcomes")
 def _lost_abort_counts(patches: Patches) -> None:
-    def make(abort: Any) -> Any:
-        def mutant(*arguments: object) -> Any:
-            yield from abort(*arguments)
-            return True
-
-        return mutant
-
-    patches.wrap(resolve, "abort", make)
+    @patches.around(resolve, "abort")
+    def mutant(abort: Any, *arguments: object) -> Any:
+        yield from abort(*arguments)
+        return True
 
 
 @searched.add("18, rule 10: keep the anchor's mark from arriving late", world="reader")
@@ -172,11 +160,7 @@ def _unmarked_anchor_left_alone(patches: Patches) -> None:
 
 @searched.add("18, rule 11: a read without rights asks the anchor", world="reader-without-rights")
 def _peek_ignores_the_anchor(patches: Patches) -> None:
-    def make(peek: Any) -> Any:
-        def mutant(*arguments: object) -> Any:
-            peeked = yield from peek(*arguments)
-            return {s: msgspec.structs.replace(e, content=e.mark.old or e.content) for s, e in peeked.items()}
-
-        return mutant
-
-    patches.wrap(resolve, "_peek", make)
+    @patches.around(resolve, "_peek")
+    def mutant(peek: Any, *arguments: object) -> Any:
+        peeked = yield from peek(*arguments)
+        return {s: msgspec.structs.replace(e, content=e.mark.old or e.content) for s, e in peeked.items()}

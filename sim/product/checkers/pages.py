@@ -74,15 +74,11 @@ async def read_stored(database: Database) -> Stored:
 def forbid_damage(stage: Stage) -> None:
     """Report each key that a gateway deletes because pages are gone, unless nodes were told to drop entries."""
 
-    def make(delete: Any) -> Any:
-        async def checked(loader: Loader, slot: bytes, name: Name, version: bytes) -> Any:
-            if losses_of(loader.space.configuration) == NO_LOSSES:
-                stage.report.verdict("pages-whole", f"the root of {name.key!r} names pages that are gone")
-            return await delete(loader, slot, name, version)
-
-        return checked
-
-    stage.patches.wrap(Loader, "_delete", make)
+    @stage.patches.around(Loader, "_delete")
+    async def checked(delete: Any, loader: Loader, slot: bytes, name: Name, version: bytes) -> Any:
+        if losses_of(loader.space.configuration) == NO_LOSSES:
+            stage.report.verdict("pages-whole", f"the root of {name.key!r} names pages that are gone")
+        return await delete(loader, slot, name, version)
 
 
 async def check_pages(cluster: Cluster) -> None:

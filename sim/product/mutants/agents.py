@@ -40,16 +40,12 @@ def _agent_replaces_blindly(patches: Patches) -> None:
 
 @add("agent: a worker sends its open requests to the next agent")
 def _worker_sends_again(patches: Patches) -> None:
-    def make(lose: Any) -> Any:
-        def lose_and_repeat(self: AgentChannel, connection: object) -> None:
-            sent, self._sent = self._sent, {}
-            lose(self, connection)
-            for asked in sent.values():
-                self.ask(*asked)
-
-        return lose_and_repeat
-
-    patches.wrap(AgentChannel, "_lose", make)
+    @patches.around(AgentChannel, "_lose")
+    def lose_and_repeat(lose: Any, self: AgentChannel, connection: object) -> None:
+        sent, self._sent = self._sent, {}
+        lose(self, connection)
+        for asked in sent.values():
+            self.ask(*asked)
 
 
 @add("agent: a request is sent however long it has lain in the socket")
@@ -84,13 +80,9 @@ def _worker_uses_own_clock(patches: Patches) -> None:
 
 @add("agent: a worker keeps the window until its backlog is empty")
 def _agent_serves_greedy_first(patches: Patches) -> None:
-    def make(begin: Any) -> Any:
-        def begin_and_stay(self: RoundRobin) -> None:
-            first = next(iter(self._owners))
-            begin(self)
-            if first in self._owners:
-                self._owners.move_to_end(first, last=False)
-
-        return begin_and_stay
-
-    patches.wrap(RoundRobin, "begin", make)
+    @patches.around(RoundRobin, "begin")
+    def begin_and_stay(begin: Any, self: RoundRobin) -> None:
+        first = next(iter(self._owners))
+        begin(self)
+        if first in self._owners:
+            self._owners.move_to_end(first, last=False)

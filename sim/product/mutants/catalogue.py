@@ -142,13 +142,9 @@ def _no_sweep(patches: Patches) -> None:
     "redis-storage, pages 2: a commit that lost a conflict is acknowledged", workload="queues", think_s=0.4, load_s=6
 )
 def _conflict_acknowledged(patches: Patches) -> None:
-    def make(commit_view: Any) -> Any:
-        async def commit(*arguments: Any, **options: Any) -> Any:
-            return await commit_view(*arguments, **options) or {}
-
-        return commit
-
-    patches.wrap(batch, "commit_view", make)
+    @patches.around(batch, "commit_view")
+    async def commit(commit_view: Any, *arguments: Any, **options: Any) -> Any:
+        return await commit_view(*arguments, **options) or {}
 
 
 @_mutant("redis-storage, pages 6: a sweep frees all pages that have no owner record", workload="revocation")
@@ -179,15 +175,11 @@ def _string_pages_swept(patches: Patches) -> None:
     load_s=6,
 )
 def _old_patches_kept(patches: Patches) -> None:
-    def make(replace: Any) -> Any:
-        def keep_patches(self: LongString, index: int, content: bytes) -> None:
-            old = self._body.patches.get(index)
-            replace(self, index, content)
-            self._body.patches.update({index: old} if old else {})
-
-        return keep_patches
-
-    patches.wrap(LongString, "_replace", make)
+    @patches.around(LongString, "_replace")
+    def keep_patches(replace: Any, self: LongString, index: int, content: bytes) -> None:
+        old = self._body.patches.get(index)
+        replace(self, index, content)
+        self._body.patches.update({index: old} if old else {})
 
 
 @_mutant(
@@ -216,14 +208,10 @@ def _move_left_unfinished(patches: Patches) -> None:
     weak_step="Commit",
 )
 def _fields_hide_root(patches: Patches) -> None:
-    def make(read_many: Any) -> Any:
-        async def read(self: SharedHandle, slots: Any) -> Any:
-            found = await Handle._read_many(self, slots)
-            return found if all(found) else await read_many(self, slots)
-
-        return read
-
-    patches.wrap(SharedHandle, "_read_many", make)
+    @patches.around(SharedHandle, "_read_many")
+    async def read(read_many: Any, self: SharedHandle, slots: Any) -> Any:
+        found = await Handle._read_many(self, slots)
+        return found if all(found) else await read_many(self, slots)
 
 
 @_mutant(
@@ -234,15 +222,12 @@ def _fields_hide_root(patches: Patches) -> None:
     weak_step="Read",
 )
 def _write_during_move_lost(patches: Patches) -> None:
-    def make(read_root: Any) -> Any:
-        async def read(self: Any, slot: bytes, *, rewrites: bool = False, **more: bool) -> Any:
-            if not rewrites:
-                vars(self)["root"] = await read_root(self, slot, **more)
-            return self.root
+    @patches.around(SharedHandle, "_read_root")
+    async def read(read_root: Any, self: Any, slot: bytes, *, rewrites: bool = False, **more: bool) -> Any:
+        if not rewrites:
+            vars(self)["root"] = await read_root(self, slot, **more)
+        return self.root
 
-        return read
-
-    patches.wrap(SharedHandle, "_read_root", make)
     patches.set(SharedHandle, "_stand", _succeed)
 
 

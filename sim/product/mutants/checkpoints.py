@@ -99,15 +99,11 @@ def _large_value_left_out(patches: Patches) -> None:
 
 @add("6, read by difference: a hint counts although fewer than q nodes show it")
 def _hint_needs_no_quorum(patches: Patches) -> None:
-    def make(compare: Callable[..., Any]) -> Callable[..., Any]:
-        def mutant(holders: Any) -> Any:
-            settled, tops = compare(holders)
-            hints = {slot: top for slot, (top, _) in tops.items() if isinstance(top, Hint)}
-            return settled | hints, {slot: top for slot, top in tops.items() if slot not in hints}
-
-        return mutant
-
-    patches.wrap(comparison, "_compare_fields", make)
+    @patches.around(comparison, "_compare_fields")
+    def mutant(compare: Callable[..., Any], holders: Any) -> Any:
+        settled, tops = compare(holders)
+        hints = {slot: top for slot, (top, _) in tops.items() if isinstance(top, Hint)}
+        return settled | hints, {slot: top for slot, top in tops.items() if slot not in hints}
 
 
 @add("6, expiry: a count includes expired members", workload="members")

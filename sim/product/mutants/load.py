@@ -44,15 +44,11 @@ def _begun_call_refused(patches: Patches) -> None:
 
 @add_to_high_peak("14b: a refused write is sent all the same", crowd_call="set")
 def _refused_write_sent(patches: Patches) -> None:
-    def make(refuse: Any) -> Any:
-        def send_and_refuse(self: QueuedBulk) -> None:
-            self._engine.window.enter(1)
-            self._engine.start(self._requests[0])
-            refuse(self)
-
-        return send_and_refuse
-
-    patches.wrap(QueuedBulk, "refuse", make)
+    @patches.around(QueuedBulk, "refuse")
+    def send_and_refuse(refuse: Any, self: QueuedBulk) -> None:
+        self._engine.window.enter(1)
+        self._engine.start(self._requests[0])
+        refuse(self)
 
 
 @add("14b: the slowest node decides the delay", peak_variant="slow-node", crowd_call="bulk")

@@ -23,18 +23,14 @@ add = catalogue.add
 
 @add("6, read 2: a node that has reaped an ended key counts for no good set", workload="interrupted")
 def _reaped_key_blocks_read(patches: Patches) -> None:
-    def make(highest_good: Any) -> Any:
-        def mutant(self: FullKeyRead, q: int, cluster_us: int) -> Any:
-            inner = Patches()
-            inner.set(full_read, "is_gone", lambda header, cluster_us: False)
-            try:
-                return highest_good(self, q, cluster_us)
-            finally:
-                inner.undo()
-
-        return mutant
-
-    patches.wrap(FullKeyRead, "_highest_good", make)
+    @patches.around(FullKeyRead, "_highest_good")
+    def mutant(highest_good: Any, self: FullKeyRead, q: int, cluster_us: int) -> Any:
+        inner = Patches()
+        inner.set(full_read, "is_gone", lambda header, cluster_us: False)
+        try:
+            return highest_good(self, q, cluster_us)
+        finally:
+            inner.undo()
 
 
 @add("9, former keys 9: a former writer's young end needs holders", workload="interrupted")
@@ -61,14 +57,10 @@ def _revoked_exact_entry_stays(patches: Patches) -> None:
 
 @add("17, epoch rule 15: nodes list a revoked exact entry", workload="interrupted")
 def _revoked_exact_key_listed(patches: Patches) -> None:
-    def make(matching: Any) -> Any:
-        def mutant(slots: Any, here: Any, *rest: Any) -> list[bytes]:
-            revoked = [slot for slot in here if slots.configuration.counts_as_tombstone(slots.current[slot].header)]
-            return [*matching(slots, here, *rest), *revoked]
-
-        return mutant
-
-    patches.wrap(listing, "_matching", make)
+    @patches.around(listing, "_matching")
+    def mutant(matching: Any, slots: Any, here: Any, *rest: Any) -> list[bytes]:
+        revoked = [slot for slot in here if slots.configuration.counts_as_tombstone(slots.current[slot].header)]
+        return [*matching(slots, here, *rest), *revoked]
 
 
 @add("17, epoch rule 15: nodes confirm a client's copy of a revoked exact value", workload="interrupted")

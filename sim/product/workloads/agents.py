@@ -86,15 +86,11 @@ def _forbid_overlapping_siblings(stage: Stage) -> None:
     def is_sibling(slot: bytes) -> bool:
         return slot_parts(slot)[0] == b"siblings" and bool(slot_parts(slot)[2])
 
-    def checked(write: Callable[..., None]) -> Callable[..., None]:
-        def check_and_write(core: WriteQueue, slot: bytes, *rest: Any, **named: Any) -> None:
-            if is_sibling(slot) and any(is_sibling(each.slot) for each, _ in core.unwritten()):
-                stage.report.verdict("agent", "two siblings of one key are written at once, with the same nonce")
-            write(core, slot, *rest, **named)
-
-        return check_and_write
-
-    stage.patches.wrap(WriteQueue, "write", checked)
+    @stage.patches.around(WriteQueue, "write")
+    def check_and_write(write: Callable[..., None], core: WriteQueue, slot: bytes, *rest: Any, **named: Any) -> None:
+        if is_sibling(slot) and any(is_sibling(each.slot) for each, _ in core.unwritten()):
+            stage.report.verdict("agent", "two siblings of one key are written at once, with the same nonce")
+        write(core, slot, *rest, **named)
 
 
 async def _change_together(stage: Stage, cluster: Cluster, agents: list[SimulatedAgent]) -> None:

@@ -57,16 +57,13 @@ class _Database(Store):
 def _simulate_files(stage: Stage) -> None:
     """Run SQLite without its thread, and let a process's end unlock its files."""
 
-    def make(open_file: Any) -> Any:
-        def open_until_the_end(queue: DurableQueue, *arguments: Any) -> None:
-            open_file(queue, *arguments)
-            current().on_death.append(queue._close_file)
-            current().on_end.append(queue._close_file)
-
-        return open_until_the_end
+    @stage.patches.around(DurableQueue, "_open")
+    def open_until_the_end(open_file: Any, queue: DurableQueue, *arguments: Any) -> None:
+        open_file(queue, *arguments)
+        current().on_death.append(queue._close_file)
+        current().on_end.append(queue._close_file)
 
     stage.patches.set(SqliteThread, "_begin", lambda thread: False)
-    stage.patches.wrap(DurableQueue, "_open", make)
 
 
 async def run(stage: Stage) -> None:
