@@ -21,8 +21,7 @@ def half_written(director: Director) -> Iterator[int]:
     cluster = director.cluster
     if "repair" not in cluster.features:
         return
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, (), 0
+    director.lie_only()
     cases: tuple[Script, ...] = (
         _stored_by_absent_nodes,
         _missed_by_busy_nodes,
@@ -41,8 +40,8 @@ def ended_before_power_cut(director: Director) -> Iterator[int]:
     """Some nodes miss the end of an exact key. Long afterwards all nodes reboot, and the liars do not come back."""
     if "repair" not in director.cluster.features:
         return
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent, liar.lies_to_peers = None, (), 0, False
+    director.lie_only()
+    director.spare_peers()
     yield from director.ended(director.start_exact(director.writer, "set"))
     yield director.op_time_us
     director.cut(director.behind, [*director.cluster.nodes, director.writer])
@@ -77,8 +76,7 @@ def _write_without_liars(director: Director) -> Iterator[int]:
 @script("exact", keeps_state=True, weight=5, shards=1)
 def missed_beside_lock(director: Director) -> Iterator[int]:
     """Some nodes miss an exact entry, and their floors pass it. Their peers have locked a successor."""
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, (), 0
+    director.lie_only()
     yield from _missed_beside_lock(director, always_locks=True)
 
 
@@ -86,8 +84,7 @@ def missed_beside_lock(director: Director) -> Iterator[int]:
 def retried_beside_lock(director: Director) -> Iterator[int]:
     """Some nodes lock a creation that nobody can finish. The liars fall silent, and clients retry without a pause."""
     cluster = director.cluster
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, (), 0
+    director.lie_only()
     proposal, ballot = proposed(director, b"")
     yield director.between(4_000, 10_000)
     proposal.lock(ballot, [node.index for node in director.keepers])
@@ -150,8 +147,7 @@ def _missed_beside_lock(director: Director, *, always_locks: bool = False) -> It
     if (stored := director.keepers[0].node.slots.current.get(director.exact_slot)) is None:
         return
     pass_over_key(director)
-    for liar in director.liars:
-        liar.lies_to_peers = False  # The repair needs q peers.
+    director.spare_peers()  # The repair needs q peers.
     if always_locks or director.cluster.seed % 4 > 1:
         proposal, ballot = proposed(director, stored.header)
         yield director.between(4_000, 10_000)
@@ -163,8 +159,7 @@ def _missed_beside_lock(director: Director, *, always_locks: bool = False) -> It
 
 def _deleted_and_lost(director: Director) -> Iterator[int]:
     """Some nodes miss a deletion. Before they return, another node loses its state, and the rest reboot."""
-    for liar in director.liars:
-        liar.lies_to_peers = False  # The node without its state is the faulty one.
+    director.spare_peers()  # The node without its state is the faulty one.
     yield from director.ended(director.start_exact(director.writer, "set"))
     yield director.op_time_us
     director.cut(director.behind, [*director.cluster.nodes, director.writer])
@@ -182,8 +177,7 @@ def _deleted_and_lost(director: Director) -> Iterator[int]:
 
 def _deleted_while_away(director: Director) -> Iterator[int]:
     """Some nodes miss a deletion. The liars fall silent just before the others forget it."""
-    for liar in director.liars:
-        liar.lies_to_peers = False
+    director.spare_peers()
     yield from director.ended(director.start_exact(director.writer, "set"))
     yield director.op_time_us
     director.cut(director.behind, [*director.cluster.nodes, director.writer])

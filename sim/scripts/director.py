@@ -60,8 +60,7 @@ class Director:
         self.writer, self.reader = self.draw.sample(cluster.clients, 2)
         self.attacker = cluster.writers[0]
         self.role = Role(slot)
-        for liar in self.liars:
-            liar.role = self.role
+        self.set_role(self.role)
         self.over = False
         #: For scripts about compare-and-set: the header of the entry that is there at the start.
         self.first_header = b""
@@ -91,8 +90,7 @@ class Director:
         self.cluster.network.release(self._holds)
         for pairs in self._cuts:
             self.cluster.network.mend(pairs)
-        for liar in self.liars:
-            liar.role = None
+        self.set_role(None)
         self.forgetful.restart(wipe=self.forgetful.wiped)
 
     @property
@@ -195,6 +193,29 @@ class Director:
         if down_us:
             yield down_us
         node.restart(wipe=True)
+
+    def wipe_at_once(self, *nodes: NodeProcess) -> None:
+        """Let these nodes lose their state together, and restart without a pause."""
+        for node in nodes:
+            self.tell("wipe", node.number, "at once")
+            node.forget()
+        for node in nodes:
+            node.restart(wipe=True)
+
+    def set_role(self, role: Role | None) -> None:
+        """Let all liars follow `role`, or else tell their usual lies."""
+        for liar in self.liars:
+            liar.role = role
+
+    def lie_only(self, *lies: str) -> None:
+        """Let the liars leave their role, and always tell these lies and no others."""
+        for liar in self.liars:
+            liar.role, liar.lies, liar.percent = None, lies, 100 if lies else 0
+
+    def spare_peers(self) -> None:
+        """Let the liars tell the truth to other nodes."""
+        for liar in self.liars:
+            liar.lies_to_peers = False
 
     def revocation(self, *, for_old_versions: bool = False) -> Configuration:
         """Return a successor of the last configuration that revokes the Byzantine writer."""

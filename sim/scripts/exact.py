@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import header_slot, header_stamp, header_time, header_writer, stamp_of, stamp_time
@@ -29,11 +29,19 @@ def proposed(director: Director, header: bytes) -> tuple[ExactProposal, bytes]:
     return proposal, ballot
 
 
+def locked(director: Director, header: bytes, nodes: list[int] | None = None) -> Generator[int, None, ExactProposal]:
+    """Do `proposed`, and then ask `nodes`, or else all nodes, for a lock. Return the proposal."""
+    proposal, ballot = proposed(director, header)
+    yield director.between(4_000, 10_000)
+    proposal.lock(ballot, nodes or list(proposal.group.members))
+    yield director.between(4_000, 10_000)
+    return proposal
+
+
 def write_first_entry(director: Director) -> Iterator[int]:
     """Write an entry to all nodes. `director.first_header` is then its header, or empty if the write failed."""
     director.first_header = b""
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, ("votes_for_all", "hides_locks"), 100
+    director.lie_only("votes_for_all", "hides_locks")
     op = director.start_exact(director.writer, "set")
     yield from director.ended(op)
     if op.outcome == OK:
@@ -77,10 +85,7 @@ def lock_forgotten(director: Director) -> Iterator[int]:
     yield from write_first_entry(director)
     if not director.first_header:
         return
-    proposal, ballot = proposed(director, director.first_header)
-    yield director.between(4_000, 10_000)
-    proposal.lock(ballot, [node.index for node in (director.forgetful, *director.keepers)])
-    yield director.between(4_000, 10_000)
+    yield from locked(director, director.first_header, [node.index for node in (director.forgetful, *director.keepers)])
     yield from director.wipe()
     yield from _votes_again(director)
     yield from director.ended(director.start_exact(director.reader, "set"))
@@ -113,8 +118,7 @@ def lost_and_back(director: Director) -> Iterator[int]:
 
     When the winner's entry has expired and is forgotten, the Byzantine writer proposes the loser's header again.
     """
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
+    director.lie_only("votes_for_all")
     correct = [director.forgetful, *director.keepers, *director.behind]
     director.hold(m.Commit, [director.writer], correct, m.CommitAll)
     first = director.start_exact(
@@ -150,8 +154,7 @@ def read_then_forgotten(director: Director) -> Iterator[int]:
     The others forget its expired predecessor, and their floors refuse the header. A client reads, but its write-back
     does not reach the node with the lock. When that node has forgotten the slot too, the Byzantine writer starts over.
     """
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
+    director.lie_only("votes_for_all")
     op_time_us, kept_us = director.op_time_us, 3 * director.op_time_us + 4 * director.skew_us
     first = director.start_exact(director.writer, "set", ttl_us=op_time_us)
     yield from director.ended(first)
@@ -186,8 +189,7 @@ def deleted_for_good(director: Director) -> Iterator[int]:
 
 def _let_behind_miss(director: Director, word: str, *held: type[m.Reply], first_ttl_us: int) -> Iterator[int]:
     """Write an entry to all nodes, and keep the next operation from the nodes that are behind. Then read for long."""
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
+    director.lie_only("votes_for_all")
     yield from director.ended(director.start_exact(director.writer, "set", ttl_us=first_ttl_us))
     yield director.between(20_000, 60_000)
     director.cut([director.writer, director.reader], director.behind)
@@ -222,8 +224,7 @@ def false_lock_reported(director: Director) -> Iterator[int]:
     yield director.between(4_000, 10_000)
     votes = (proposal.votes[ballot][director.liars[0].index],) * director.cluster.configuration.q
     forged = director.role.lock = m.Locked(proposal.header, proposal.salted, proposal.signature, ballot, votes)
-    for liar in director.liars:
-        liar.role = director.role
+    director.set_role(director.role)
     yield from director.wipe()
     for _ in range(24):
         yield director.op_time_us // 2

@@ -17,15 +17,14 @@ from sim.adversary.scripted_answers import Role
 from sim.scripts.catalogue import script
 from sim.scripts.director import LANE, Director
 from sim.scripts.epochs import replace_node, roles_of, until_joined
-from sim.scripts.exact import proposed, write_first_entry
+from sim.scripts.exact import locked, write_first_entry
 from sim.world.exact_client import EXACT
 from sim.world.nodes import NodeProcess
 from sim.world.record import MISS
 
 
 def _begin(director: Director) -> tuple[NodeProcess, NodeProcess, NodeProcess, NodeProcess]:
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, ("votes_for_all", "hides_locks"), 100
+    director.lie_only("votes_for_all", "hides_locks")
     return roles_of(director)
 
 
@@ -37,6 +36,13 @@ def _add_by_rival(director: Director, unheard: NodeProcess) -> Iterator[int]:
     director.mend()
 
 
+def _revoke(director: Director, at: NodeProcess, *, for_old_versions: bool = False) -> Iterator[int]:
+    """Revoke the Byzantine writer. The reader then reads, which brings it into the new epoch."""
+    director.order(director.revocation(for_old_versions=for_old_versions), at)
+    yield director.between(100_000, 300_000)
+    yield from director.ended(director.start_exact(director.reader, "read"))
+
+
 @script("exact", epochs=True, repair=False)
 def lock_of_before(director: Director) -> Iterator[int]:
     """Just enough nodes lock a header to decide it, but nobody commits it.
@@ -44,10 +50,7 @@ def lock_of_before(director: Director) -> Iterator[int]:
     One of these nodes leaves. The node that replaces it is asked to vote for another header.
     """
     here, _, leaving, joining = _begin(director)
-    proposal, ballot = proposed(director, b"")
-    yield director.between(4_000, 10_000)
-    proposal.lock(ballot, [here.index, leaving.index])
-    yield director.between(4_000, 10_000)
+    yield from locked(director, b"", [here.index, leaving.index])
     replace_node(director, leaving, joining, here)
     yield from until_joined(director, joining, 800_000)
     yield from _add_by_rival(director, here)
@@ -98,14 +101,9 @@ def votes_of_who_joined(director: Director) -> Iterator[int]:
             break
         yield 10_000
     yield 2 * director.skew_us + director.between(5_000, 50_000)
-    proposal, ballot = proposed(director, b"")
-    yield director.between(4_000, 10_000)
-    proposal.lock(ballot, [here.index, joining.index])
-    yield director.between(4_000, 10_000)
+    yield from locked(director, b"", [here.index, joining.index])
     director.cut([here], [joining])
-    director.tell("wipe", joining.number, "at once")
-    joining.forget()
-    joining.restart(wipe=True)
+    director.wipe_at_once(joining)
     yield director.between(100_000, 300_000)
     yield from _add_by_rival(director, here)
 
@@ -135,15 +133,8 @@ def revoked_lock(director: Director) -> Iterator[int]:
     yield from write_first_entry(director)
     if not director.first_header:
         return
-    proposal, ballot = proposed(director, director.first_header)
-    yield director.between(4_000, 10_000)
-    proposal.lock(ballot, [here.index, behind.index])
-    yield director.between(4_000, 10_000)
-    director.order(director.revocation(for_old_versions=True), here)
-    yield director.between(100_000, 300_000)
-    yield from director.ended(
-        director.start_exact(director.reader, "read")
-    )  # The client is in the new epoch after this read.
+    yield from locked(director, director.first_header, [here.index, behind.index])
+    yield from _revoke(director, here, for_old_versions=True)
     # The lock must not block this write, so it has to succeed unless other faults disturb it.
     phase = "final" if set(director.cluster.features) <= {"epochs"} else "faults"
     yield from director.ended(director.reader.start_exact("set", director.exact_slot, phase=phase, lane=LANE, ttl_us=0))
@@ -155,17 +146,12 @@ def _revoke_amid_write(director: Director, *, is_committed: bool) -> Iterator[in
     yield from write_first_entry(director)
     if not director.first_header:
         return
-    proposal, ballot = proposed(director, director.first_header)
-    yield director.between(4_000, 10_000)
-    proposal.lock(ballot, list(proposal.group.members))
-    yield director.between(4_000, 10_000)
+    proposal = yield from locked(director, director.first_header)
     if is_committed:
         proposal.commit([here.index])
         yield director.between(4_000, 10_000)
-    director.order(director.revocation(), here)
-    yield director.between(100_000, 300_000)
+    yield from _revoke(director, here)
     reader, phase = director.reader, "final" if director.is_alone else "faults"
-    yield from director.ended(director.start_exact(reader, "read"))  # The client is in the new epoch after this read.
     director.cut(director.liars, [reader])
     yield from director.ended(director.start_exact(reader, "read"))
     yield from director.ended(reader.start_exact("set", director.exact_slot, phase=phase, lane=LANE, ttl_us=0))
@@ -201,9 +187,7 @@ def revoked_with_promise(director: Director) -> Iterator[int]:
     yield director.between(4_000, 10_000)
     proposal.lock(ballot, voters)
     yield from director.promised(director.behind, now_us + 1_000)
-    director.order(director.revocation(), here)
-    yield director.between(100_000, 300_000)
-    yield from director.ended(director.start_exact(director.reader, "read"))  # This read ends in the new epoch.
+    yield from _revoke(director, here)
     director.cut(director.liars, [director.reader])
     phase = "final" if director.is_alone else "faults"
     yield from director.ended(director.reader.start_exact("set", director.exact_slot, phase=phase, lane=LANE, ttl_us=0))
@@ -214,10 +198,7 @@ def revoked_amid_transaction(director: Director) -> Iterator[int]:
     """A commit reads a writer's value. It waits for its second key until another client has seen the revocation."""
     client, slot, second = director.writer, director.exact_slot, slot_of(EXACT.encode(), b"copy")
     here, there, *_ = _begin(director)
-    proposal, ballot = proposed(director, b"")
-    yield director.between(4_000, 10_000)
-    proposal.lock(ballot, list(proposal.group.members))
-    yield director.between(4_000, 10_000)
+    proposal = yield from locked(director, b"")
     proposal.commit(list(proposal.group.members))
     yield 2 * director.skew_us
     if (stored := here.node.slots.current.get(slot)) is None:

@@ -106,8 +106,7 @@ def created_and_timed_out(director: Director) -> Iterator[int]:
 @script("map", keeps_state=True, repair=False, shards=1, max_skew_ms=20)
 def rival_died(director: Director) -> Iterator[int]:
     """The later of two creators reaches some nodes first, and is not heard of again. The liars are honest here."""
-    for liar in director.liars:
-        liar.role = None
+    director.set_role(None)
     nodes, writer, rival = director.cluster.nodes, director.writer, director.reader
     director.hold(m.Prepare, (writer, rival), nodes)
     surviving = director.start_keyed(writer, "put 0")
@@ -124,8 +123,7 @@ def rival_died(director: Director) -> Iterator[int]:
 @script("siblings", repair=False, shards=1, max_skew_ms=20)
 def many_siblings(director: Director) -> Iterator[int]:
     """A node loses a key whose siblings do not fit on one page of a report. The liars are honest here."""
-    for liar in director.liars:
-        liar.role = None
+    director.set_role(None)
     for _ in range(m.REPORT_ENTRIES_MAX):
         yield from director.ended(director.start_keyed(director.writer, "blind"))
     yield from director.wipe()
@@ -137,8 +135,7 @@ def many_siblings(director: Director) -> Iterator[int]:
 @script("map", keeps_state=True, repair=False, shards=1, max_skew_ms=20)
 def deleted_while_away(director: Director) -> Iterator[int]:
     """Nodes miss the deletion of a key, and the others reap it. A writer needs these nodes to create the key again."""
-    for liar in director.liars:
-        liar.role = None
+    director.set_role(None)
     yield from director.ended(director.start_keyed(director.writer, "put 1"))
     yield director.between(5_000, 20_000)
     director.cut(director.behind, [director.writer, *director.keepers, director.forgetful, *director.liars])
@@ -153,8 +150,7 @@ def deleted_while_away(director: Director) -> Iterator[int]:
 @script("map", repair=False, shards=1, max_skew_ms=20)
 def recovered_late(director: Director) -> Iterator[int]:
     """A node loses its state, and some peers are away for long. The liars are honest here."""
-    for liar in director.liars:
-        liar.role = None
+    director.set_role(None)
     yield from director.ended(director.start_keyed(director.writer, "put 1"))
     director.cut([director.forgetful], director.keepers)
     yield from director.wipe()

@@ -36,11 +36,7 @@ def loss_accepted(director: Director) -> Iterator[int]:
     """More than f nodes lose their state, which blocks an exact key. After `accept-loss`, it can be written again."""
     yield from write_first_entry(director)
     lost = [director.forgetful, *director.behind]
-    for node in lost:
-        director.tell("wipe", node.number, "at once")
-        node.forget()
-    for node in lost:
-        node.restart(wipe=True)
+    director.wipe_at_once(*lost)
     yield _recovery_us(director)
     yield from _accept_loss(director)
     for _ in range(6):
@@ -56,8 +52,7 @@ def split_accepted(director: Director) -> Iterator[int]:
     cluster = director.cluster
     if "repair" not in cluster.features:
         return  # Only anti-entropy finds such entries.
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
+    director.lie_only("votes_for_all")
     yield from director.ended(director.start_exact(director.writer, "set"))
     yield director.between(20_000, 60_000)
     director.cut([director.writer, *cluster.nodes], director.behind)
@@ -115,7 +110,6 @@ def deleted_then_lost(director: Director) -> Iterator[int]:
     yield _recovery_us(director)
     yield from director.wipe()
     yield _recovery_us(director)
-    for liar in director.liars:
-        liar.role = role
+    director.set_role(role)
     director.cut(director.keepers, [director.reader])
     yield from director.ended(director.start_exact(director.reader, "read"))

@@ -182,8 +182,8 @@ def reaped_too_soon(director: Director) -> Iterator[int]:
 def deleted_at_one_node(director: Director) -> Iterator[int]:
     """Only one node gets a deletion, and reaps it. It then takes the older entry that all its peers show (§16)."""
     director.forgetful.reap_early()
-    for liar in director.liars:
-        liar.role, liar.lies_to_peers = None, False
+    director.set_role(None)
+    director.spare_peers()
     yield from director.write_first_entry()
     others = [node for node in director.cluster.nodes if node is not director.forgetful]
     director.cut([director.forgetful], others)

@@ -25,11 +25,6 @@ def _succeeds(director: Director, op: Op) -> Iterator[int]:
         director.cluster.fail("liveness", f"{describe(op)} failed, although only f nodes were away")
 
 
-def _end_roles(director: Director) -> None:
-    for liar in director.liars:
-        liar.role = None
-
-
 def _name_of(director: Director, client: ClientProcess) -> str:
     assert client.key is not None
     return next(each.name for each in director.cluster.configuration.writers if each.key == client.key.public)
@@ -39,7 +34,7 @@ def _outlive_a_creation(director: Director, holders: Sequence[NodeProcess]) -> I
     """Two creators get certificates. The later base reaches only `holders`, which are away while the key is written."""
     nodes, writer, rival = director.cluster.nodes, director.writer, director.reader
     others = [node for node in nodes if node not in holders]
-    _end_roles(director)
+    director.set_role(None)
     director.hold(m.Commit, (writer, rival), nodes)
     first = director.start_keyed(writer, "put 0")
     yield 3 * director.cluster.plan.grace_us + 20_000
@@ -68,8 +63,7 @@ def base_held_back(director: Director) -> Iterator[int]:
 def base_at_absent_nodes(director: Director) -> Iterator[int]:
     """Correct nodes return with the base of a failed creation. They have to take the key of their peers instead."""
     if _has_no_other_faults(director):
-        for liar in director.liars:
-            liar.lies_to_peers = False  # The absent nodes are the f faulty ones.
+        director.spare_peers()  # The absent nodes are the f faulty ones.
         yield from _outlive_a_creation(director, director.keepers)
         yield 16 * director.op_time_us
         director.cut(director.behind, [director.reader])
@@ -80,8 +74,7 @@ def _deny_the_key(director: Director, shown: Entry | None) -> None:
     """Let the liars show `shown`, or claim to have dropped the key."""
     role = director.role
     role.slot, role.shown, role.shown_floor_us = director.key[1], shown, director.cluster.now_us
-    for liar in director.liars:
-        liar.role = role
+    director.set_role(role)
 
 
 def _read_after_reboots(director: Director) -> Iterator[int]:
@@ -92,7 +85,7 @@ def _read_after_reboots(director: Director) -> Iterator[int]:
         for node in director.behind:
             node.crash()
             node.restart(wipe=False)
-    _end_roles(director)
+    director.set_role(None)
     yield 16 * director.op_time_us
     yield from _succeeds(director, director.start_keyed(director.reader, "read"))
 
@@ -101,8 +94,7 @@ def _read_after_reboots(director: Director) -> Iterator[int]:
 def late_base_with_liars(director: Director) -> Iterator[int]:
     """Correct nodes return with the base of a failed creation, and the liars claim to hold it too."""
     if _has_no_other_faults(director):
-        for liar in director.liars:
-            liar.lies_to_peers = False
+        director.spare_peers()
         yield from _outlive_a_creation(director, director.behind)
         stored = director.behind[0].node.slots.current.get(director.key[1])
         _deny_the_key(director, None if stored is None else stored.entry())
@@ -117,9 +109,8 @@ def base_below_a_floor(director: Director) -> Iterator[int]:
     others = [node for node in nodes if node not in director.behind]
     if not _has_no_other_faults(director):
         return
-    _end_roles(director)
-    for liar in director.liars:
-        liar.lies_to_peers = False
+    director.set_role(None)
+    director.spare_peers()
     director.hold(m.ShardSums, others, nodes)
     director.hold(m.Commit, [writer], nodes)
     yield from director.ended(director.start_keyed(writer, "put 0"))
@@ -142,7 +133,7 @@ def base_below_a_floor(director: Director) -> Iterator[int]:
 def deletion_at_one_node(director: Director) -> Iterator[int]:
     """A deletion reaches one node, late. That node can compare with its peers, but they cannot fetch from it."""
     node, nodes, writer = director.forgetful, director.cluster.nodes, director.writer
-    _end_roles(director)
+    director.set_role(None)
     yield from director.ended(director.start_keyed(writer, "put 1"))
     director.hold(m.Commit, [writer], nodes)
     yield from director.ended(director.start_keyed(writer, "drop"))
@@ -163,7 +154,7 @@ def deletion_by_former_writer(director: Director) -> Iterator[int]:
     peers = [node for node in cluster.nodes if node is not holder]
     if not _has_no_other_faults(director):  # Checkers of other runs do not expect a script to retire a client.
         return
-    _end_roles(director)
+    director.set_role(None)
     yield from director.ended(director.start_keyed(writer, "put 1"))
     director.hold(m.Commit, [former], cluster.nodes)
     director.hold(m.Outline, peers, [holder], m.Report)
@@ -184,9 +175,8 @@ def deletion_at_absent_nodes(director: Director) -> Iterator[int]:
     nodes, writer, dying, holders = director.cluster.nodes, director.writer, director.reader, director.keepers
     if not _has_no_other_faults(director):
         return
-    _end_roles(director)
-    for liar in director.liars:
-        liar.lies_to_peers = False  # The absent nodes are the f faulty ones.
+    director.set_role(None)
+    director.spare_peers()  # The absent nodes are the f faulty ones.
     yield from director.ended(director.start_keyed(writer, "put 0"))
     director.hold(m.Commit, [dying], nodes)
     yield from director.ended(director.start_keyed(dying, "drop"))
@@ -210,7 +200,7 @@ def _revoke_while_behind(director: Director, *, is_exact: bool) -> Iterator[int]
 
     if not _has_no_other_faults(director):  # Checkers of other runs do not expect a script to revoke a client.
         return
-    _end_roles(director)
+    director.set_role(None)
     director.hold(m.ShardSums, director.behind, cluster.nodes)
     director.cut(director.behind, [writer])
     yield from director.ended(write())
