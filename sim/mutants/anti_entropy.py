@@ -16,7 +16,7 @@ from quorumcache.core.node.upkeep import missed_keys
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Catalogue, Patches, patched
 
 catalogue = Catalogue()
 add = catalogue.add
@@ -28,12 +28,8 @@ _LIARS: Final[dict[str, Any]] = {"byzantine_nodes": 1, "keys": 3, "shards": 2}
 def _repair_unverified(patches: Patches) -> None:
     @patches.around(AntiEntropy, "_store")
     def mutant(store: Any, self: AntiEntropy, entry: Any, slot: Any, now_us: int) -> None:
-        unchecked = Patches()
-        unchecked.set(Verifier, "check_entry", lambda self, entry, **_: parse_header(entry.header))
-        try:
+        with patched(Verifier, "check_entry", lambda self, entry, **_: parse_header(entry.header)):
             store(self, entry, slot, now_us)
-        finally:
-            unchecked.undo()
 
 
 def _storing(patches: Patches, rule: Any) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import getattr_static
@@ -68,6 +69,16 @@ class Patches:
         while self._answers:
             table, kind, answer = self._answers.pop()
             table[kind] = answer
+
+
+@contextmanager
+def patched(owner: Any, name: str, value: Any) -> Iterator[None]:
+    """Replace an attribute until the block ends."""
+    (patches := Patches()).set(owner, name, value)
+    try:
+        yield
+    finally:
+        patches.undo()
 
 
 @dataclass(frozen=True)

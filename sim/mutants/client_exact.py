@@ -16,7 +16,7 @@ from quorumcache.core.client.tally import LOST, WON
 from quorumcache.core.model import header_slot
 from quorumcache.core.node.handlers.exact import batch as exact_batch
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Catalogue, Patches, patched
 from sim.mutants.exact import EXACT_FEATURES
 
 catalogue = Catalogue()
@@ -36,12 +36,8 @@ def _decided_by_2f(patches: Patches) -> None:
     @patches.around(Verifier, "check_certificate")
     @patches.around(Verifier, "check_votes")
     def check_2f(method: Any, self: Any, *arguments: Any) -> Any:
-        fewer = Patches()
-        fewer.set(Configuration, "q", property(lambda c: 2 * c.f))
-        try:
+        with patched(Configuration, "q", property(lambda c: 2 * c.f)):
             return method(self, *arguments)
-        finally:
-            fewer.undo()
 
     @patches.around(ExactWrite, "_assess")
     @patches.around(ExactBatch, "_take_signed")

@@ -10,7 +10,7 @@ from quorumcache.core.client.primary.in_order import InOrder
 from quorumcache.core.client.primary.read import GetBatch
 from quorumcache.core.client.primary.write import PutBatch
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Catalogue, Patches, patched
 from sim.mutants.primary import AIM
 
 catalogue = Catalogue()
@@ -77,12 +77,8 @@ def _believes_any_time(patches: Patches) -> None:
 def _get_unverified(patches: Patches) -> None:
     @patches.around(GetBatch, "_take")
     def mutant(take: Any, self: GetBatch, node: int, part: Any, reply: Any, now_us: int) -> None:
-        unchecked = Patches()
-        unchecked.set(Verifier, "is_signed", lambda self, key, message, signature: True)
-        try:
+        with patched(Verifier, "is_signed", lambda self, key, message, signature: True):
             take(self, node, part, reply, now_us)
-        finally:
-            unchecked.undo()
 
 
 @add(

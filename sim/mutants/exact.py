@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -17,12 +18,13 @@ from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.exact import recovery as exact_recovery
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Catalogue, Patches, patched
 
 catalogue = Catalogue()
 add = catalogue.add
 
 EXACT_FEATURES: Final = ("exact", "contention", "client_crash", "loss")
+_add_to_rivals = partial(add, features_add=EXACT_FEATURES, features_drop=("revoke",))
 
 
 def _looking(patches: Patches, name: str, change: Any) -> None:
@@ -30,30 +32,19 @@ def _looking(patches: Patches, name: str, change: Any) -> None:
 
     @patches.around(exact, name)
     def mutant(take: Any, node: Node, table: Instances, request: m.Vote | m.Lock, *rest: Any, **how: Any) -> Any:
-        looked, get = Patches(), Instances.get
-        looked.set(Instances, "get", lambda self, slot: change(get(self, slot), request))
-        try:
+        get = Instances.get
+        with patched(Instances, "get", lambda self, slot: change(get(self, slot), request)):
             return take(node, table, request, *rest, **how)
-        finally:
-            looked.undo()
 
 
-@add(
-    "17, vote rule 4: a node votes for one header in a ballot, and in no ballot below the promised one",
-    fast=True,
-    features_add=EXACT_FEATURES,
-    features_drop=("revoke",),
+@_add_to_rivals(
+    "17, vote rule 4: a node votes for one header in a ballot, and in no ballot below the promised one", fast=True
 )
 def _votes_twice(patches: Patches) -> None:
     _looking(patches, "take_vote", lambda instance, _: msgspec.structs.replace(instance, promised=b"", voted=b""))
 
 
-@add(
-    "17, vote rule 5: a node that has locked a header does not vote for another one",
-    fast=True,
-    features_add=EXACT_FEATURES,
-    features_drop=("revoke",),
-)
+@_add_to_rivals("17, vote rule 5: a node that has locked a header does not vote for another one", fast=True)
 def _lock_ignored_in_votes(patches: Patches) -> None:
     @patches.around(exact, "take_vote")
     def mutant(take: Any, node: Node, table: Instances, request: m.Vote, header: Header, *rest: Any, **how: Any) -> Any:
@@ -82,32 +73,18 @@ def _any_lock_unlocks(patches: Patches) -> None:
     _looking(patches, "take_vote", change)
 
 
-@add(
-    "17, vote rule 5: a lock certificate has q votes",
-    features_add=EXACT_FEATURES,
-    features_drop=("revoke",),
-    byzantine_nodes=1,
-    byzantine_writers=1,
-)
+@_add_to_rivals("17, vote rule 5: a lock certificate has q votes", byzantine_nodes=1, byzantine_writers=1)
 def _no_check_of_locks(patches: Patches) -> None:
     patches.set(Verifier, "check_votes", lambda self, slot, root, ballot, votes: self._latest)
 
 
-@add(
-    "17, lock: a node locks nothing in a ballot below the promised one",
-    features_add=EXACT_FEATURES,
-    features_drop=("revoke",),
-)
+@_add_to_rivals("17, lock: a node locks nothing in a ballot below the promised one")
 def _lock_below_a_promise(patches: Patches) -> None:
     _looking(patches, "take_lock", lambda instance, request: msgspec.structs.replace(instance, promised=b""))
 
 
-@add(
-    "17: nodes refuse every prepare in an exact namespace",
-    features_add=EXACT_FEATURES,
-    features_drop=("revoke",),
-    byzantine_writers=1,
-    schemes=("plain_in_exact",),
+@_add_to_rivals(
+    "17: nodes refuse every prepare in an exact namespace", byzantine_writers=1, schemes=("plain_in_exact",)
 )
 def _prepared_in_exact(patches: Patches) -> None:
     denial = admission.denial
@@ -127,12 +104,7 @@ def _prepared_in_exact(patches: Patches) -> None:
     patches.set(Verifier, "check_header", checked)
 
 
-@add(
-    "17, vote rule 1: a header has to name the current entry in `after`",
-    fast=True,
-    features_add=EXACT_FEATURES,
-    features_drop=("revoke",),
-)
+@_add_to_rivals("17, vote rule 1: a header has to name the current entry in `after`", fast=True)
 def _kept_after_current_changed(patches: Patches) -> None:
     @patches.around(exact, "_refused")
     def mutant(refused: Any, node: Node, table: Any, request: Any, header: Any, now_us: int) -> Any:
@@ -182,12 +154,8 @@ def _entries_before_locks(patches: Patches) -> None:
 
     @patches.around(Recovery, "_conclude")
     def mutant(conclude: Any, self: Recovery, *arguments: Any) -> None:
-        all_alike = Patches()
-        all_alike.set(Configuration, "is_exact", lambda configuration, slot: False)
-        try:
+        with patched(Configuration, "is_exact", lambda configuration, slot: False):
             conclude(self, *arguments)
-        finally:
-            all_alike.undo()
 
 
 @add("17: a node that forgets a slot raises the floor", scenario="lost_and_back")

@@ -11,7 +11,7 @@ from quorumcache.core.node.handlers.exact import batch as exact_batch
 from quorumcache.core.node.handlers.exact import rules as exact
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.exact.instances import Instances
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Catalogue, Patches, patched
 
 catalogue = Catalogue()
 add = catalogue.add
@@ -28,12 +28,8 @@ def _replace_check(patches: Patches, kind: type[m.Request], name: str, check: An
 
     @patches.around_answer(kind)
     def mutant(answer: Any, *arguments: Any) -> Any:
-        replaced = Patches()
-        replaced.set(exact_batch, name, check)
-        try:
+        with patched(exact_batch, name, check):
             return answer(*arguments)
-        finally:
-            replaced.undo()
 
 
 @add('17, "Together", rule 1: all headers of a request are of one writer', fast=True, **_aim("batch_of_other_writer"))

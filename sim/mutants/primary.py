@@ -8,7 +8,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.node.forwarding import Forwarding
 from quorumcache.core.node.handlers import admission, primary
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Catalogue, Patches, patched
 
 catalogue = Catalogue()
 add = catalogue.add
@@ -58,12 +58,8 @@ def _unsigned(patches: Patches, kind: type[m.Request]) -> None:
 
     @patches.around_answer(kind)
     def mutant(answer: Any, node: Any, request: m.Request, now_us: int, client: bytes | None) -> m.Reply:
-        unchecked = Patches()
-        unchecked.set(Verifier, "is_signed", lambda self, key, message, signature: True)
-        try:
+        with patched(Verifier, "is_signed", lambda self, key, message, signature: True):
             return answer(node, request, now_us, client)  # type: ignore[no-any-return]
-        finally:
-            unchecked.undo()
 
 
 @add("10, put: a node checks the writer's signature", byzantine_writers=2, **AIM)
@@ -112,12 +108,8 @@ def _forwards_unverified(patches: Patches) -> None:
 def _older_forward_overwrites(patches: Patches) -> None:
     @patches.around_answer(m.Forward)
     def mutant(forward: Any, node: Any, request: m.Forward, now_us: int, client: bytes | None) -> m.Reply:
-        blind = Patches()
-        blind.set(primary, "is_higher", lambda node, header: True)
-        try:
+        with patched(primary, "is_higher", lambda node, header: True):
             return forward(node, request, now_us, client)  # type: ignore[no-any-return]
-        finally:
-            blind.undo()
 
 
 @add(
@@ -133,9 +125,5 @@ def _no_catching_up(patches: Patches) -> None:
 def _restores_older(patches: Patches) -> None:
     @patches.around(primary, "restore")
     def mutant(restore: Any, node: Any, header: Any, stored: Any, now_us: int) -> int:
-        blind = Patches()
-        blind.set(primary, "is_higher", lambda node, header: True)
-        try:
+        with patched(primary, "is_higher", lambda node, header: True):
             return restore(node, header, stored, now_us)  # type: ignore[no-any-return]
-        finally:
-            blind.undo()

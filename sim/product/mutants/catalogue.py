@@ -9,6 +9,7 @@ others in this package, and of day/mutants.py.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any, Final
 
 from quorumcache.client.backing.behind import WriteBehind
@@ -60,6 +61,8 @@ from sim.product.world.process import current
 
 _CATALOGUE: Final = Catalogue()
 _mutant: Final = _CATALOGUE.add
+#: For a bug that needs a gateway or program that fails in the middle of its work.
+_amid_stops: Final = partial(_mutant, stop_chance=0.8, node_fault_s=0)
 PRODUCT_MUTANTS: Final = _CATALOGUE.mutants
 PRODUCT_MUTANTS.update(
     checkpoint_mutants.catalogue.mutants
@@ -83,11 +86,9 @@ async def _only_read(_sweeper: object, database: Database, slot: bytes, **_optio
     return await read_record(database, slot)
 
 
-@_mutant(
+@_amid_stops(
     "redis-storage, pages 3: the pages of an expired key go without a rewrite",
     workload="lifetimes",
-    stop_chance=0.8,
-    node_fault_s=0,
     weak_step="Lock",
     latency_us=200,
     sweep_s=3,
@@ -99,11 +100,9 @@ def _expired_pages_freed_without_fence(patches: Patches) -> None:
     patches.wrap(sweeper.Sweeper, "_rewrite", make)
 
 
-@_mutant(
+@_amid_stops(
     "redis-storage, pages 4: a sweep rewrites nothing",
     workload="lifetimes",
-    stop_chance=0.8,
-    node_fault_s=0,
     weak_step="Commit",
     sweep_s=0.7,
     edits_max=0,
@@ -115,11 +114,9 @@ def _sweep_without_fence(patches: Patches) -> None:
     patches.wrap(sweeper.Sweeper, "_rewrite", make)
 
 
-@_mutant(
+@_amid_stops(
     "redis-storage, pages 2: the root of a new key does not expect its owner record",
     workload="lifetimes",
-    stop_chance=0.8,
-    node_fault_s=0,
     weak_step="Commit",
     sweep_s=0.7,
     fault_s_max=3,
@@ -182,13 +179,7 @@ def _old_patches_kept(patches: Patches) -> None:
         self._body.patches.update({index: old} if old else {})
 
 
-@_mutant(
-    "redis-storage, move: nobody finishes the move of a dead gateway",
-    workload="maps",
-    stop_chance=0.8,
-    node_fault_s=0,
-    weak_step="Commit",
-)
+@_amid_stops("redis-storage, move: nobody finishes the move of a dead gateway", workload="maps", weak_step="Commit")
 def _move_left_unfinished(patches: Patches) -> None:
     def only_own(finish: Any) -> Any:
         return lambda *arguments, begins=False: finish(*arguments, begins=True) if begins else asyncio.sleep(0)
@@ -200,13 +191,7 @@ def _move_left_unfinished(patches: Patches) -> None:
     patches.wrap(moves, "_must_move", only_first)
 
 
-@_mutant(
-    "redis-storage, move 3: Python reads fields that a root has replaced",
-    workload="maps",
-    stop_chance=0.8,
-    node_fault_s=0,
-    weak_step="Commit",
-)
+@_amid_stops("redis-storage, move 3: Python reads fields that a root has replaced", workload="maps", weak_step="Commit")
 def _fields_hide_root(patches: Patches) -> None:
     @patches.around(SharedHandle, "_read_many")
     async def read(read_many: Any, self: SharedHandle, slots: Any) -> Any:
@@ -214,13 +199,7 @@ def _fields_hide_root(patches: Patches) -> None:
         return found if all(found) else await read_many(self, slots)
 
 
-@_mutant(
-    "redis-storage, move 1: Python looks for a root only before its write",
-    workload="maps",
-    stop_chance=0.8,
-    node_fault_s=0,
-    weak_step="Read",
-)
+@_amid_stops("redis-storage, move 1: Python looks for a root only before its write", workload="maps", weak_step="Read")
 def _write_during_move_lost(patches: Patches) -> None:
     @patches.around(SharedHandle, "_read_root")
     async def read(read_root: Any, self: Any, slot: bytes, *, rewrites: bool = False, **more: bool) -> Any:
@@ -425,12 +404,8 @@ def _queue_file_orphaned(patches: Patches) -> None:
     patches.set(WriteBehind, "_adopt_all", _succeed)
 
 
-@_mutant(
-    "4, write 1: replies that waited during a pause set cluster time back",
-    workload="locks",
-    stop_chance=0.8,
-    node_fault_s=0,
-    weak_step="Commit",
+@_amid_stops(
+    "4, write 1: replies that waited during a pause set cluster time back", workload="locks", weak_step="Commit"
 )
 def _late_replies_set_time_back(patches: Patches) -> None:
     patches.wrap(ClusterClock, "__init__", lambda init: lambda self, q, guess_us, late_us: init(self, q, guess_us))

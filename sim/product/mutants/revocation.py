@@ -15,7 +15,7 @@ from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.node.handlers import commit, listing
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.upkeep import epoch_state
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Catalogue, Patches, patched
 
 catalogue = Catalogue()
 add = catalogue.add
@@ -25,12 +25,8 @@ add = catalogue.add
 def _reaped_key_blocks_read(patches: Patches) -> None:
     @patches.around(FullKeyRead, "_highest_good")
     def mutant(highest_good: Any, self: FullKeyRead, q: int, cluster_us: int) -> Any:
-        inner = Patches()
-        inner.set(full_read, "is_gone", lambda header, cluster_us: False)
-        try:
+        with patched(full_read, "is_gone", lambda header, cluster_us: False):
             return highest_good(self, q, cluster_us)
-        finally:
-            inner.undo()
 
 
 @add("9, former keys 9: a former writer's young end needs holders", workload="interrupted")
