@@ -26,7 +26,10 @@ FOCUSES: Final = (
 )
 #: Seeds take turns, so that a few of them reach each feature. The larger features come twice.
 _FOCUS_ROTATION: Final = (*FOCUSES, *FOCUSES[1:8])
-ADMIN_COMMANDS: Final = ("nothing", "settings", "nodes", "rotation", "revocation", "rights", "namespaces", "backup")
+ADMIN_COMMANDS: Final = (
+    *("nothing", "settings", "nodes", "rotation", "revocation"),
+    *("rights", "namespaces", "backup", "disks"),
+)
 #: The calls of the workload `day`, and the recipes of the manual.
 _IN_TURNS: Final = ("changes", "calculations", "expiries", "transactions", "locks", "mixed")
 ACTIVITIES: Final = (*_IN_TURNS, "plain", "bulk", "loaders", "watches", "collections")
@@ -177,7 +180,7 @@ def plan_of(seed: int) -> Plan:
         distance_us=draw.choice((40_000, 150_000)),
         focus=_FOCUS_ROTATION[seed % len(_FOCUS_ROTATION)],
         failure_chance=draw.choice((0, 0, 0, 0.02, 0.05, 0.05, 0.1, 0.1, 0.2, 0.2)),
-        admin_command=draw.choice((*ADMIN_COMMANDS, "nothing", "nothing")),
+        admin_command=draw.choice((*ADMIN_COMMANDS, "nothing")),
         roomy_percent=draw.choice((50, 0)),
         route=random.Random(f"{seed} route").choice(("direct", "direct", "direct", "agent")),
         driver=random.Random(f"{seed} driver").choice(("asyncio", "asyncio", "blocking", "both")),

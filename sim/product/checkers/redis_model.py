@@ -16,7 +16,7 @@ OK: Final = b"OK"
 #: Commands that never change a key.
 READS: Final = frozenset(
     b"""GET EXISTS LRANGE LLEN LINDEX HGETALL HLEN HMGET HRANDFIELD SMEMBERS SCARD SMISMEMBER SRANDMEMBER ZRANGE ZCARD
-    ZMSCORE ZCOUNT ZRANDMEMBER PFCOUNT XRANGE XREVRANGE XPENDING XINFO GETRANGE""".split()
+    ZMSCORE ZCOUNT ZRANDMEMBER PFCOUNT XRANGE XREVRANGE XPENDING XINFO GETRANGE PEXPIRETIME""".split()
 )
 #: The beginnings of the errors that are results of a command. The model's reply is only that beginning.
 ERROR_REPLIES: Final = (
@@ -66,6 +66,8 @@ def apply(keys: Keys, command: Words, now_ms: int = 0) -> Any:
     match name:
         case b"EXISTS":
             return int(key in keys)
+        case b"PEXPIRETIME":
+            return value.expires_at_ms or (-1 if key in keys else -2)
         case b"DEL":
             return int(keys.pop(key, None) is not None)
         case b"PEXPIREAT" | b"PERSIST":

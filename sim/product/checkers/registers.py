@@ -2,17 +2,19 @@
 
 Each such value must be a *regular register*: a read returns the last completed write, or a write that overlaps the
 read. `Registers` records when each write and read began and ended, and finds a read that breaks this rule. Before its
-first write, a value is None.
+first write, and after its time to live, a value is None.
 """
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 
 from sim.product.checkers.history import NEVER
+from sim.product.plan import CLOCK_SKEW_US
 from sim.product.world.stage import Stage
 from sim.world.clock import START_US
 
@@ -22,6 +24,7 @@ class _Access:
     value: object
     start_us: int
     end_us: int = NEVER
+    ttl_s: float = math.inf
 
 
 class Registers:
@@ -35,13 +38,13 @@ class Registers:
         self._reads: list[tuple[str, _Access]] = []
 
     @contextmanager
-    def writing(self, values: Mapping[str, object], who: str) -> Iterator[None]:
+    def writing(self, values: Mapping[str, object], who: str, ttl_s: float = math.inf) -> Iterator[None]:
         """Note a write that lasts as long as the block. If the block raises an error, the write stays open for ever."""
         world, report = self._stage.world, self._stage.report
-        writes = {name: _Access(value, world.now_us) for name, value in values.items()}
+        writes = {name: _Access(value, world.now_us, ttl_s=ttl_s) for name, value in values.items()}
         for name, write in writes.items():
             self._writes[name].append(write)
-        report.event(f"{who} begins to write {self._title} {dict(values)}")
+        report.event(f"{who} begins to write {self._title} {dict(values)} for {ttl_s}")
         yield
         report.event(f"{who} has written {self._title} {dict(values)}")
         for write in writes.values():
@@ -52,12 +55,21 @@ class Registers:
         self._stage.report.event(f"{who} has read {self._title} since {(start_us - START_US) / 1e6:.6f}: {dict(found)}")
         self._reads += [(name, _Access(found.get(name), start_us, self._stage.world.now_us)) for name in names]
 
+    def allowed(self, name: str, start_us: int, end_us: int) -> set[object]:
+        """Return the values that a read in this time may find. The clocks of the writer and the reader both count."""
+        writes, values = self._writes[name], set[object]()
+        replaced_us = max(write.start_us for write in writes if write.end_us < start_us)
+        for write in (each for each in writes if each.start_us <= end_us and each.end_us >= replaced_us):
+            if start_us <= write.end_us + write.ttl_s * 1e6 + 2 * CLOCK_SKEW_US:
+                values.add(write.value)
+            if end_us >= write.start_us + write.ttl_s * 1e6 - 2 * CLOCK_SKEW_US:
+                values.add(None)
+        return values
+
     def problem(self) -> str:
         """Return the first read that no write explains, or an empty string."""
         for name, read in self._reads:
-            writes = self._writes[name]
-            replaced_us = max(write.start_us for write in writes if write.end_us < read.start_us)
-            if not any(x.value == read.value and x.start_us <= read.end_us and x.end_us >= replaced_us for x in writes):
+            if read.value not in self.allowed(name, read.start_us, read.end_us):
                 at = f"{(read.end_us - START_US) / 1e6:.6f}"
                 return (
                     f"the read of {self._title} that ends at {at} finds {name} = {read.value!r}, which is not current"

@@ -2,7 +2,7 @@
 
 An agent is a local process through which many worker processes share one client. Each mutant removes one precaution
 that this sharing needs. For example, a worker repeats its requests after the agent has crashed, or one worker starves
-the others. The test scenario (*workload*) `agents` must detect each mutant.
+the others. The test scenario (*workload*) `agents` must detect each mutant that names no other.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def _agent_overlaps_siblings(patches: Patches) -> None:
     patches.set(WorkerSession, "_key_of_sibling", lambda self, slot: b"")
 
 
-@add("agent: a worker's result replaces any entry")
+@add("agent: a worker's result replaces any entry", workload="workers", action="exact.update")
 def _agent_replaces_blindly(patches: Patches) -> None:
     patches.set(InPlaceOf, "__call__", lambda self, header, salted, cluster_us: self.change)
 

@@ -368,12 +368,12 @@ def _lasting(kind: int, value: bytes = b"", _expires_at_us: int = 0, salt: bytes
     return Replacement(kind, value, 0, salt)
 
 
-@_mutant("redis-storage, pages 4: a rewrite drops the time to live", workload="expiries", stop_chance=0.8)
+@_mutant("redis-storage, pages 4: a rewrite drops the time to live", workload="lifetimes", stop_chance=0.8)
 def _fence_drops_expiry(patches: Patches) -> None:
     patches.set(sweeper, "Replacement", _lasting)
 
 
-@_mutant("redis-storage: the move of a map or set drops the time to live", workload="expiries")
+@_mutant("redis-storage: the move of a map or set drops the time to live", workload="members")
 def _move_drops_expiry(patches: Patches) -> None:
     def make(merged: Any) -> Any:
         return lambda record, *rest: merged(record._replace(expires_at_us=0), *rest)
@@ -381,7 +381,7 @@ def _move_drops_expiry(patches: Patches) -> None:
     patches.wrap(location, "merged", make)
 
 
-@_mutant("18, rule 6: the value that replaces a mark has no time to live", workload="expiries")
+@_mutant("18, rule 6: the value that replaces a mark has no time to live", workload="redis")
 def _release_drops_expiry(patches: Patches) -> None:
     def make(change_to: Any) -> Any:
         return lambda content, **options: change_to(content and Content(content.salted, 0), **options)
@@ -389,12 +389,12 @@ def _release_drops_expiry(patches: Patches) -> None:
     patches.wrap(steps, "change_to", make)
 
 
-@_mutant("leaked-key: keep-data drops the time to live", workload="expiries")
+@_mutant("leaked-key: keep-data drops the time to live", workload="leak")
 def _keep_data_drops_expiry(patches: Patches) -> None:
     patches.set(revocation, "Replacement", _lasting)
 
 
-@_mutant("backup: a restore drops the time to live", workload="expiries")
+@_mutant("backup: a restore drops the time to live", workload="leak")
 def _restore_drops_expiry(patches: Patches) -> None:
     patches.set(rewrite, "Replacement", _lasting)
 

@@ -58,7 +58,7 @@ def _void_entry_kept(patches: Patches) -> None:
     patches.set(Slots, "drop_void_fields", Slots.note_waste)
 
 
-@add("6, checkpoints: a node grants any number of checkpoints without waste", workload="windows")
+@add("6, checkpoints: a node grants any number of checkpoints without waste")
 def _needless_checkpoints_granted(patches: Patches) -> None:
     patches.set(Rounds, "spend_needless", lambda self, proposer, now_us: True)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
 from quorumcache.client import Client
@@ -13,9 +14,6 @@ from quorumcache.core.config import Configuration, NamespaceInfo, RightInfo, ame
 from quorumcache.core.model import slot_parts
 from quorumcache.core.node.node import Node
 from quorumcache.errors import PermissionDenied
-from quorumcache.ops.backup import back_up
-from quorumcache.ops.backup_file import create_backup, open_backup
-from quorumcache.ops.restore import Restorer
 from quorumcache.testing.behaviours import Behaviour
 from sim.product.whole import collections, scopes, values
 from sim.product.whole.action_run import ActionRun
@@ -23,8 +21,10 @@ from sim.product.whole.model import Effect, Span
 from sim.product.whole.program import Program
 from sim.product.whole.records import MORE_SPACES, VALUES, Family
 from sim.product.whole.users import Users
-from sim.product.world.cluster import DATA_KEYS, Cluster
+from sim.product.world.backups import BackupFile
+from sim.product.world.cluster import Cluster
 from sim.product.world.environment import FastKey
+from sim.product.world.nodes import Machine
 from sim.product.world.programs import until_done
 from sim.product.world.stage import HEALING_S_MAX
 
@@ -85,6 +85,21 @@ class Administrator:
         for _ in range(3):
             await self._users.rush()
         await replacing
+
+    async def disks(self) -> None:
+        """Start three nodes from older copies of their disks, one at a time. Then the fourth loses its disk."""
+        cluster = self._cluster
+        await self._stage.healed()
+        await cluster.recovered()
+        *numbers, last = self._draw.sample(range(len(cluster.nodes)), len(cluster.nodes))
+        copies = {x: partial(Machine.roll_back, copy=cluster.nodes[x].machine.copy_of_disk()) for x in numbers}
+        # After a wipe, the copy is of another database. Otherwise it equals a log without its end.
+        for changes in (dict.fromkeys(numbers * self._draw.randrange(2), Machine.wipe), copies | {last: Machine.wipe}):
+            await self._users.rush()
+            await self._users.finish()
+            for number, change in changes.items():
+                await cluster.stop([number], self._draw.randrange(20_000), change)
+                await cluster.recovered()
 
     async def rotation(self) -> None:
         """Retire a key with which programs are writing. Its data stays."""
@@ -213,25 +228,18 @@ class Administrator:
 
     async def backup(self) -> None:
         """Restore a backup into a second cluster. Each key there has a state from the time of the backup."""
-        stage, names, file = self._stage, sorted(set(self._users.spaces)), self._stage.directory() / "backup"
+        stage, file = self._stage, BackupFile(self._cluster, sorted(set(self._users.spaces)))
 
         async def save() -> Span:
             start_us = stage.world.now_us
-            with create_backup(file) as writer:
-                await back_up(self._cluster.signed, FastKey("app"), names, writer, timeout_s=3, directory=file.parent)
+            await file.save()
             return Span(start_us, stage.world.now_us)
-
-        async def restore() -> None:
-            with open_backup(file) as backup:
-                backup.verify(lambda text: None)
-                async with target.client() as client:
-                    await Restorer(backup, client, (), DATA_KEYS, overwrite=self._draw.random() < 0.5).run(names)
 
         copied = await until_done(stage, "backup", save)
         await stage.healed()
         target = Cluster(stage, "second", more=MORE_SPACES)
         for _ in range(self._draw.randint(1, 2)):
-            await until_done(stage, "restore", restore)
+            await until_done(stage, "restore", lambda: file.restore(target, overwrite=self._draw.random() < 0.5))
         await self._users.read_all(reader := Program(self._records, "app", target), copied)
         stage.clusters.remove(target)
         for process in (reader.process, *(node.process for node in target.nodes)):

@@ -11,11 +11,7 @@ from sim.product.workloads import (
     backups,
     behind,
     cheat,
-    collections,
-    commands,
     day,
-    disks,
-    expiries,
     former,
     full,
     hits,
@@ -31,13 +27,12 @@ from sim.product.workloads import (
     peaks,
     queues,
     recipes,
+    redis,
     revocation,
     roots,
-    strings,
     takeover,
     wear,
     whole,
-    windows,
 )
 from sim.product.world.stage import Stage
 
@@ -53,9 +48,13 @@ PARTS_OF_WHOLE: Final[dict[str, dict[str, Any]]] = {
     "skew": {"action": "redis.transaction"},
     "workers": {"route": "agent"},
     "removal": {"admin_command": "namespaces"},
+    "disks": {"admin_command": "disks"},
+    "windows": {"action": "collections.count"},
 }
 WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
-    "collections": collections.run,
+    "redis": redis.run,
+    **{sort: partial(redis.run, sorts=[sort]) for sort in redis.SORTS},
+    "expiries": redis.run,
     "lifetimes": lifetimes.run,
     "queues": queues.run,
     "maps": maps.run,
@@ -66,9 +65,6 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "redis-in-use": partial(in_use.run, has_gateway=True),
     "behind": behind.run,
     "leak": leak.run,
-    "commands": commands.run,
-    "strings": strings.run,
-    "expiries": expiries.run,
     "journal": journal.run,
     "former": former.run,
     "leaver": leaver.run,
@@ -77,10 +73,8 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     "members": members.run,
     "cheat": cheat.run,
     "wear": wear.run,
-    "disks": disks.run,
     "peaks": peaks.run,
     "takeover": takeover.run,
-    "windows": windows.run,
     "outbox": outbox.run,
     "day": day.run,
     "faulty-day": partial(day.run, has_faulty_node=True),
@@ -96,7 +90,7 @@ WITHOUT_FAULTS: Final = ("day", "workers-day", "recipes", "hits")
 #: No seed chooses these workloads.
 ONLY_BY_NAME: Final = (
     *WITHOUT_FAULTS,
-    *("faulty-day", "agents", "outbox", "in-use", "redis-in-use", "interrupted"),
+    *("faulty-day", "agents", "outbox", "in-use", "redis-in-use", "interrupted", "expiries"),
 )
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks", "faulty-day", *WITHOUT_FAULTS)
@@ -104,17 +98,17 @@ WITH_REAL_LIMITS: Final = ("peaks", "faulty-day", *WITHOUT_FAULTS)
 _OTHER_EVERY: Final = 5
 _COSTLY: Final = ("full", "peaks")
 #: These reach rules of the core that `whole` rarely does.
-_OF_CORE: Final = ("wear", "former", "wear", "disks", "wear")
+_OF_CORE: Final = ("wear", "former", "wear", "wear")
 _REST: Final = [
     name for name, run in WORKLOADS.items() if run is not whole.run and name not in _COSTLY + _OF_CORE + ONLY_BY_NAME
 ]
 _ROTATION: Final = [*(*_OF_CORE, *_REST) * 4, *_COSTLY]
 #: The workloads that take turns with `whole` under an aim, because they reach more of that feature.
 _BESIDE_WHOLE: Final = {
-    "collections": ("wear", "members", "windows"),
+    "collections": ("wear", "members"),
     "loaders": ("hits",),
     "outbox": ("outbox",),
-    "redis": ("collections", "commands", "queues", "maps", "strings", "lifetimes", "journal", "expiries"),
+    "redis": ("collections", "commands", "queues", "maps", "strings", "lifetimes", "journal", "redis"),
     "admin": ("backups", "revocation", "leak", "cheat", "leaver", "interrupted", "former"),
     "agent": ("agents", "workers-day"),
 }

@@ -1,11 +1,9 @@
-"""Workers of two agents change the same keys, while both are killed and paused. Then each trap of an agent is set."""
+"""Sets each trap of an agent for the workers of two agents. The workload `whole` runs them amid random faults."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -26,15 +24,6 @@ _SPACES: Final = (NamespaceInfo("siblings", type="siblings"), NamespaceInfo("sec
 _OP_TIME_S: Final = OP_TIME_US / 1e6
 #: A worker's own clock says nothing about cluster time.
 _WORKER_OFFSET_US: Final = -3_600_000_000
-#: Each adds the item with a number to its key.
-_CHANGES: Final[dict[str, Callable[[Client, int], Awaitable[object]]]] = {
-    "siblings": lambda cache, number: cache.siblings("k", merge=_union).write([number]),
-    "update": lambda cache, number: cache.namespace("exact").update("k", lambda old: [*(old or []), number]),
-}
-
-
-def _union(values: list[list[int]]) -> list[int]:
-    return sorted({each for value in values for each in value})
 
 
 class _Worker:
@@ -68,66 +57,33 @@ class _Worker:
 async def run(stage: Stage) -> None:
     cluster = Cluster(stage, more=_SPACES)
     agents = [SimulatedAgent(cluster, partial(stage.process, f"agent{number}")) for number in range(2)]
-    _forbid_overlapping_siblings(stage)
-    stage.hasten(stage.plan.load_s / 3)
-    await _Worker(stage, agents[0]).insist(lambda cache: cache.set("first", 0))
-    await _change_together(stage, cluster, agents)
     await cluster.recovered()
-    for trap in (_keys_stay_with_agent, _state_is_fresh, _greedy_worker, _dead_worker, _sleeping_agent, _dead_agent):
+    of_sharing = _siblings_take_turns, _keys_stay_with_agent, _state_is_fresh, _greedy_worker
+    for trap in (*of_sharing, _dead_worker, _sleeping_agent, _dead_agent):
         workers = [_Worker(stage, agents[number]) for number in (0, 0, 1)]
         for worker in workers:
             await worker.insist(lambda cache: cache.set("first", 0))
         stage.report.verdict("agent", await trap(stage, *workers))
 
 
-def _forbid_overlapping_siblings(stage: Stage) -> None:
-    """Check §6: a client object writes one sibling of a key at a time. A loss would need a read between two."""
-
-    def is_sibling(slot: bytes) -> bool:
-        return slot_parts(slot)[0] == b"siblings" and bool(slot_parts(slot)[2])
-
-    @stage.patches.around(WriteQueue, "write")
-    def check_and_write(write: Callable[..., None], core: WriteQueue, slot: bytes, *rest: Any, **named: Any) -> None:
-        if is_sibling(slot) and any(is_sibling(each.slot) for each, _ in core.unwritten()):
-            stage.report.verdict("agent", "two siblings of one key are written at once, with the same nonce")
-        write(core, slot, *rest, **named)
-
-
-async def _change_together(stage: Stage, cluster: Cluster, agents: list[SimulatedAgent]) -> None:
-    draw, numbers = stage.world.random("workers"), itertools.count()
-    #: The least and the most times that each item may be in its key.
-    bounds: dict[tuple[str, int], tuple[int, int]] = {}
-
-    async def change(worker: _Worker) -> None:
-        kind, number = item = draw.choice(sorted(_CHANGES)), next(numbers)
-        bounds[item] = 0, 1
-        try:
-            await worker.call(lambda cache: _CHANGES[kind](cache, number))
-            bounds[item] = 1, 1
-        except Unavailable:
-            bounds[item] = 0, 0
-        except (Died, OutcomeUnknown) as error:
-            stage.report.event(f"{kind} of {number} may have failed: {error!r}")
-
-    stage.start_faults()
-    cluster.start_faults()
-    workers, calls = [_Worker(stage, agents[number % 2]) for number in range(6)], []
-    while stage.is_faulty:
-        workers = [_Worker(stage, each.agent) if each.process.is_dead else each for each in workers]
-        stage.endanger(draw.choice([each.process for each in workers] + [each.process for each in agents] * 2))
-        calls += [stage.spawn(change(each)) for each in workers if not each.process.is_paused]
-        await asyncio.sleep(draw.uniform(0.1, 0.5))
-    await stage.healed()
-    await asyncio.gather(*calls)
-    reader = _Worker(stage, agents[0])
-    siblings = await reader.insist(lambda cache: cache.siblings("k", merge=_union).value([]))
-    updates: list[int] = await reader.insist(lambda cache: cache.namespace("exact").get("k", []))
-    found = Counter([*(("siblings", each) for each in siblings), *(("update", each) for each in updates)])
-    for item, (least, most) in bounds.items():
-        stage.report.verdict("agent", "" if least <= found[item] <= most else f"{item} is there {found[item]} times")
+def _is_sibling(slot: bytes) -> bool:
+    return slot_parts(slot)[0] == b"siblings" and bool(slot_parts(slot)[2])
 
 
 # Each trap gets two workers of one agent, and one of the other. It returns the problem that it has found.
+
+
+async def _siblings_take_turns(stage: Stage, one: _Worker, other: _Worker, _distant: _Worker) -> str:
+    """§6: a client object writes one sibling of a key at a time. A loss would need a read between two."""
+    overlaps: list[bool] = []
+
+    @stage.patches.around(WriteQueue, "write")
+    def noting(write: Callable[..., None], core: WriteQueue, slot: bytes, *rest: Any, **named: Any) -> None:
+        overlaps.append(_is_sibling(slot) and any(_is_sibling(each.slot) for each, _ in core.unwritten()))
+        write(core, slot, *rest, **named)
+
+    await asyncio.gather(*(each.insist(lambda cache: cache.siblings("k").write(1)) for each in (one, other) * 2))
+    return "two siblings of one key are written at once, with the same nonce" if any(overlaps) else ""
 
 
 async def _keys_stay_with_agent(stage: Stage, one: _Worker, other: _Worker, distant: _Worker) -> str:

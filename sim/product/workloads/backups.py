@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from itertools import count
-from pathlib import Path
 from typing import Final
 
 from quorumcache.errors import QuorumCacheError
-from quorumcache.ops.backup import back_up
-from quorumcache.ops.backup_file import create_backup, open_backup
-from quorumcache.ops.restore import Restorer
 from sim.product.checkers.history import Call, History
 from sim.product.checkers.pages import check_pages
-from sim.product.workloads.collections import COLLECTION_KINDS, Group
+from sim.product.workloads.groups import COLLECTION_KINDS, Group
+from sim.product.world.backups import BackupFile
 from sim.product.world.cluster import Cluster
-from sim.product.world.environment import FastKey
 from sim.product.world.gateways import Gateways, words
 from sim.product.world.programs import until_done
 from sim.product.world.stage import Stage
@@ -37,7 +33,7 @@ class _Backups:
         ]
         self._bank = History(stage, [*_ACCOUNTS, _JOURNAL])
         self._numbers = count()
-        self._file = stage.directory() / "backup"
+        self._file = BackupFile(self._cluster)
         self._began_us = self._ended_us = self._rush_calls = 0
 
     async def run(self) -> None:
@@ -50,7 +46,7 @@ class _Backups:
         await asyncio.sleep(self._draw.uniform(0, 0.3 * stage.plan.load_s))
         await until_done(stage, "backup", self._back_up)
         target = Cluster(stage, "second")
-        await until_done(stage, "restore", lambda: _restore(self._file, target))
+        await until_done(stage, "restore", lambda: self._file.restore(target))
         await users
         await stage.healed()
         restored = Gateways(target, ["app"])
@@ -83,27 +79,16 @@ class _Backups:
             self._rush_calls -= 1
 
     async def _back_up(self) -> None:
-        stage, signed = self._stage, self._cluster.signed
+        stage = self._stage
         self._rush_calls = _RUSH_CALLS
         await asyncio.sleep(0.01)
         self._began_us = stage.world.now_us
         stage.report.event("a backup begins")
-        with create_backup(self._file) as writer:
-            names = [space.name for space in signed.configuration.namespaces]
-            contents = await back_up(signed, FastKey("app"), names, writer, timeout_s=3, directory=self._file.parent)
-            if contents.uncut:
-                raise QuorumCacheError("transactions may be there in part")
+        if (contents := await self._file.save()).uncut:
+            raise QuorumCacheError("transactions may be there in part")
         self._ended_us = stage.world.now_us
         stage.report.event("the backup is complete", "backups")
         stage.report.verdict("backup", f"these keys lack pages: {contents.damaged}" if contents.damaged else "")
-
-
-async def _restore(file: Path, target: Cluster) -> None:
-    with open_backup(file) as backup:
-        backup.verify(lambda text: None)
-        async with target.client() as client:
-            results = await Restorer(backup, client, (), None, overwrite=False).run(["exact"])
-    target.stage.report.event(f"the restore is complete: {dict(results)}")
 
 
 async def run(stage: Stage) -> None:

@@ -11,10 +11,8 @@ from quorumcache.core.model import header_slot, header_writer
 from quorumcache.core.types import FieldType
 from quorumcache.core.types.base import is_base_slot
 from quorumcache.driver.runtime import increments
-from quorumcache.ops.backup import back_up
-from quorumcache.ops.backup_file import create_backup, open_backup
-from quorumcache.ops.revocation import Keeper, Trust
-from quorumcache.ops.stored_keys import open_source
+from quorumcache.ops.revocation import Trust
+from sim.product.world.backups import BackupFile
 from sim.product.world.cluster import Cluster
 from sim.product.world.environment import FastKey
 from sim.product.world.programs import until_done
@@ -55,35 +53,20 @@ async def run(stage: Stage) -> None:
     stage.patches.set(FieldType, "waste_min", waste_min := draw.choice((1, 3, 16)))
     stage.patches.set(increments, "_USE_US_MAX", 1)
     cluster = Cluster(stage, more=[NamespaceInfo("siblings", type="siblings")])
-    file, key = stage.directory() / "backup", FastKey(_HONEST)
+    file = BackupFile(cluster, _SHARED_SPACES)
     writers = draw.sample([_HONEST, _CHEAT] * 3, 6)
     keeps_data = draw.random() < 0.5
     saved_count = draw.choice((0, 1, 3, 5)) if keeps_data else 0
 
-    async def save() -> None:
-        with create_backup(file) as backup:
-            await back_up(cluster.signed, key, _SHARED_SPACES, backup, timeout_s=3, directory=file.parent)
-
-    async def keep_data() -> None:
-        with open_backup(file) as backup:
-            backup.verify()
-            trust = Trust(backup=backup) if saved_count else Trust(drops_rest=True)
-            async with open_source(cluster.signed, key, timeout_s=3) as source:
-                old, spare = FastKey(_CHEAT).public, file.with_name("spare")
-                keeper = Keeper(source, cluster.signed, old, trust, key=key, data_keys=None, spare=spare, timeout_s=3)
-                stage.report.event(f"keep-data is complete: {await keeper.run(_SHARED_SPACES, lambda text: None)}")
-
     for number, writer in enumerate(writers):
         if number == saved_count:
-            await until_done(stage, "backup", save)
+            await until_done(stage, "backup", file.save)
         await until_done(stage, writer, partial(_add, cluster, writer, number))
         await asyncio.sleep(draw.choice((0.1, 0.1, 2)))
     if keeps_data:
         await cluster.change(lambda now: amend.retire_writer(now, _CHEAT))
-        stage.start_faults(0.3)
-        cluster.start_faults()
-        await until_done(stage, "keep-data", keep_data)
-        await stage.healed()
+        keep_data = partial(file.keep_data, _HONEST, None if saved_count else Trust(drops_rest=True))
+        await cluster.amid_faults(until_done(stage, "keep-data", keep_data), share=0.3)
     wanted = {number for number, writer in enumerate(writers) if writer == _HONEST or number < saved_count}
 
     async def check() -> None:

@@ -9,7 +9,7 @@ from typing import Final
 from quorumcache.client import Client
 from sim.product.checkers.history import History
 from sim.product.checkers.pages import check_pages
-from sim.product.workloads.collections import COLLECTION_KINDS, Group
+from sim.product.workloads.groups import COLLECTION_KINDS, Group
 from sim.product.world.cluster import Cluster
 from sim.product.world.gateways import Error, Gateways, words
 from sim.product.world.programs import Programs
@@ -75,10 +75,7 @@ async def run(stage: Stage) -> None:
     await programs.insist(lambda client: client.set("kept", _KEPT))
     groups = [Group(stage, f"g{i}", draw.choice(COLLECTION_KINDS), 2, add=12, expire=0.5) for i in range(4)]
     bursts = _Bursts(stage, gateways, programs)
-    stage.start_faults(0.6)
-    cluster.start_faults()
-    await asyncio.gather(bursts.use(), *(group.use(gateways) for group in groups))
-    await stage.healed()
+    await cluster.amid_faults(bursts.use(), *(group.use(gateways) for group in groups), share=0.6)
     for group in groups:
         await group.finish(gateways)
         group.history.may_evict = True

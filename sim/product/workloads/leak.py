@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
 from quorumcache.client import Client
 from quorumcache.core.config import amend
-from quorumcache.ops.backup import back_up
-from quorumcache.ops.backup_file import create_backup, open_backup
-from quorumcache.ops.restore import Restorer, revoked_in
-from quorumcache.ops.revocation import Keeper, Trust
-from quorumcache.ops.stored_keys import open_source
+from quorumcache.ops.restore import revoked_in
+from quorumcache.ops.revocation import Trust
 from sim.product.checkers.history import History
 from sim.product.checkers.pages import check_pages
-from sim.product.workloads.collections import COLLECTION_KINDS, Group
+from sim.product.workloads.groups import COLLECTION_KINDS, Group
+from sim.product.world.backups import BackupFile
 from sim.product.world.cluster import Cluster
 from sim.product.world.environment import FastKey
 from sim.product.world.gateways import Gateways, words
@@ -36,8 +35,9 @@ class _Leak:
         self._groups = [Group(stage, f"g{i}", draw.choice(COLLECTION_KINDS), 1, delete=1, read=0) for i in range(5)]
         #: The proof that `keep-data` gets. With none, the administrator skips it and restores the backup afterwards.
         self._proof = draw.choice(("backup", "epoch", ""))
-        self._file = stage.directory() / "backup"
+        self._file = BackupFile(self._cluster)
         self._trusted_epoch = 0
+        self._expiries_ms: tuple[int, ...] = ()
 
     async def run(self) -> None:
         stage, cluster = self._stage, self._cluster
@@ -47,18 +47,24 @@ class _Leak:
         stage.start_faults(0.3)
         cluster.start_faults()
         if self._proof:
-            await until_done(stage, "keep-data", self._keep_data)
+            trust = None if self._proof == "backup" else Trust(self._trusted_epoch)
+            await until_done(stage, "keep-data", partial(self._file.keep_data, _NEW_KEY, trust))
         await cluster.change(lambda now: amend.revoke_writer(now, amend.earlier_keys(now, "leaked")[0].name))
         # `keep-data` leaves keys that the thief has deleted, or has left in a transaction, to the restore.
         if restores := not self._proof or self._draw.random() < 0.5:
-            await until_done(stage, "restore", self._restore)
+            # This is `restore --trust-writer` with the old key's name.
+            distrusted = revoked_in(cluster.signed.configuration).keys() - {FastKey("leaked").public}
+            await until_done(stage, "restore", partial(self._file.restore, cluster, _NEW_KEY, distrusted))
         await stage.healed()
         gateways = Gateways(cluster, [_NEW_KEY])
         for group, value, found in zip(self._groups, trusted, await self._read_all(gateways), strict=True):
-            is_right = found == value or (not found and group in robbed and not restores)
+            is_right = found == value or (not found[0] and group in robbed and not restores)
             stage.report.verdict("leaked-key", "" if is_right else f"{group.history.keys} is {found}, not {value}")
         (planted,) = await History(stage, []).insist(gateways, words("EXISTS", "planted"))
         stage.report.verdict("leaked-key", "a key of the thief has survived" if planted else "")
+        found_ms, due_ms = await self._read_expiries(gateways), self._expiries_ms
+        is_right = found_ms == due_ms and min(due_ms) > 0
+        stage.report.verdict("leaked-key", "" if is_right else f"the expiry times {due_ms} are now {found_ms}")
         found = await self._in_python(_NEW_KEY, _read_values)
         for space, value in _PROGRAM_VALUES.items():
             problem = "" if found[space] == value else f"Python finds {found[space]} in {space}"
@@ -73,10 +79,14 @@ class _Leak:
         for group in self._groups:
             for size in (20, self._draw.choice((1, 12))):
                 await group.history.insist(gateways, group.add(group.history.keys[0], size))
+            if self._draw.random() < 0.7:
+                await group.history.insist(gateways, group.prolong(group.history.keys[0]))
+        await History(stage, []).insist(gateways, words("INCR", "number"), self._groups[0].prolong(b"number"))
+        self._expiries_ms = await self._read_expiries(gateways)
         await check_pages(cluster)  # Otherwise a later sweep might write a root that the thief has not changed.
         trusted = await self._read_all(gateways)
         gateways.retire("leaked")
-        await until_done(stage, "backup", self._back_up)
+        await until_done(stage, "backup", self._file.save)
         self._trusted_epoch = cluster.signed.configuration.epoch
         await cluster.change(amend.successor_of)
         return trusted
@@ -111,7 +121,12 @@ class _Leak:
         gateways.retire("leaked")
 
     async def _read_all(self, gateways: Gateways) -> list[Any]:
-        return [(await x.history.insist(gateways, x.read(x.history.keys[0])))[0] for x in self._groups]
+        return [await group.read_all(gateways) for group in self._groups]
+
+    async def _read_expiries(self, gateways: Gateways) -> tuple[int, ...]:
+        """Return the expiry times of a string, a loader's value and Python's map."""
+        commands = [words("PEXPIRETIME", key) for key in ("number", "loaded", "kept")]
+        return await History(self._stage, []).insist(gateways, *commands)
 
     async def _in_python(self, writer: str, work: Callable[[Client], Awaitable[Any]]) -> Any:
         async def run() -> Any:
@@ -120,37 +135,13 @@ class _Leak:
 
         return await until_done(self._stage, "program", run)
 
-    async def _back_up(self) -> None:
-        signed = self._cluster.signed
-        with create_backup(self._file) as writer:
-            names = [space.name for space in signed.configuration.namespaces]
-            await back_up(signed, FastKey("app"), names, writer, timeout_s=3, directory=self._file.parent)
-
-    async def _keep_data(self) -> None:
-        signed, key, spare = self._cluster.signed, FastKey(_NEW_KEY), self._file.with_name("spare")
-        with open_backup(self._file) as backup:
-            backup.verify(lambda text: None)
-            trust = Trust(backup=backup) if self._proof == "backup" else Trust(self._trusted_epoch)
-            async with open_source(signed, key, timeout_s=3) as source:
-                old = FastKey("leaked").public
-                keeper = Keeper(source, signed, old, trust, key=key, data_keys=None, spare=spare, timeout_s=3)
-                report = await keeper.run([space.name for space in signed.configuration.namespaces], lambda text: None)
-        self._stage.report.event(f"keep-data by {self._proof} is complete: {report}", "runs of keep-data")
-
-    async def _restore(self) -> None:
-        """Do the same as `restore --trust-writer` with the old key's name."""
-        distrusted = revoked_in(self._cluster.signed.configuration).keys() - {FastKey("leaked").public}
-        with open_backup(self._file) as backup:
-            contents = backup.verify(lambda text: None)
-            names = [name for name in contents.counts if contents.has_keys(name)]
-            async with self._cluster.client(_NEW_KEY) as client:
-                results = await Restorer(backup, client, distrusted, None, overwrite=False).run(names)
-        self._stage.report.event(f"the restore is complete: {dict(results)}", "restores after a revocation")
-
 
 async def _write_values(client: Client) -> None:
     await client.set("kept", _PROGRAM_VALUES["default"])
-    await client.namespace("maps").map_("kept").set_many(_PROGRAM_VALUES["maps"])
+    await client.namespace("maps").map_("kept", ttl="1h").set_many(_PROGRAM_VALUES["maps"])
+    while not await client.namespace("exact").exists("loaded"):
+        await client.namespace("exact").get_or_set("loaded", lambda: b"1", "1h", stale="1h")
+        await asyncio.sleep(0.5)
     await client.namespace("counters").counter("kept").add(_PROGRAM_VALUES["counters"])
 
 
@@ -163,5 +154,5 @@ async def _read_values(client: Client) -> dict[str, Any]:
 
 
 async def run(stage: Stage) -> None:
-    """Check that the trusted data stays or comes back, and that nothing of the thief does."""
+    """Check that the trusted data stays or comes back with its expiry times, and that nothing of the thief does."""
     await _Leak(stage).run()

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import asyncio
 
-from sim.product.checkers.pages import check_pages
 from sim.product.plan import OP_TIME_US
-from sim.product.workloads.collections import COLLECTION_KINDS, Group
+from sim.product.workloads.groups import COLLECTION_KINDS, Group, check_groups
 from sim.product.world.cluster import Cluster
 from sim.product.world.gateways import Gateways
 from sim.product.world.stage import Stage
@@ -53,7 +52,10 @@ async def run(stage: Stage) -> None:
         while stage.is_faulty:
             if group is None:
                 groups.append(group := Group(stage, f"g{len(groups)}", "hash", 1))
-            call = await group.history.send(await gateways.pick(), group.add(group.history.keys[0], 12))
+            key = group.history.keys[0]
+            call = await group.history.send(await gateways.pick(), group.add(key, 12))
+            if call.replies and len(group.history.calls) == 1:
+                await group.history.send(await gateways.pick(), group.prolong(key))
             group = group if call.replies else None
             await asyncio.sleep(0.2)
 
@@ -62,7 +64,4 @@ async def run(stage: Stage) -> None:
     await asyncio.gather(grow(), *(use() for _ in range(2)))
     await asyncio.gather(*returns)
     await stage.healed()
-    await check_pages(cluster)
-    for group in groups:
-        await group.history.insist(gateways, group.read(group.history.keys[0]))
-        group.history.check()
+    await check_groups(cluster, gateways, groups)

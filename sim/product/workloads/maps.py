@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+import math
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -19,7 +20,7 @@ from sim.product.world.process import current
 from sim.product.world.programs import Programs
 from sim.product.world.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
 
-_FIELD_NAMES: Final = [f"name-{number:02}" for number in range(10)]
+FIELD_NAMES: Final = [f"name-{number:02}" for number in range(10)]
 #: The value that stands for a member of a set.
 _PRESENT: Final = b"present"
 _TTL_MS: Final = 300
@@ -32,7 +33,7 @@ class _Refused(Exception):
     """A gateway has not confirmed a command."""
 
 
-class _Shared:
+class SharedKey:
     """One map or set."""
 
     def __init__(self, stage: Stage, gateways: Gateways, programs: Programs[Client], number: int) -> None:
@@ -47,16 +48,16 @@ class _Shared:
 
     async def use(self) -> None:
         """Create the key in Python, and then use it from both sides at once for a short time."""
-        await self._programs.call(partial(self._write_in_python, self._values(self._draw.choice((2, 9)))))
+        await self._programs.call(partial(self.write_in_python, self._values(self._draw.choice((2, 9)))))
         await self._stage.think()
         await asyncio.gather(*(self._user(is_redis) for is_redis in (False, False, True, self._draw.random() < 0.5)))
 
     async def finish(self) -> None:
         """Read the key from both sides, let it expire, and read it again. No earlier field may come back."""
         for is_last in (False, True):
-            await self._programs.insist(self._read_in_python)
+            await self._programs.insist(self.read_in_python)
             async with asyncio.timeout(HEALING_S_MAX):
-                while not (await _succeeds(self._read_in_redis()) and (is_last or await _succeeds(self._expire()))):  # noqa: ASYNC110
+                while not (await succeeds(self._read_in_redis()) and (is_last or await succeeds(self._expire()))):  # noqa: ASYNC110
                     await asyncio.sleep(0.5)
 
         self._stage.report.verdict("shared-maps", self._registers.problem())
@@ -65,45 +66,54 @@ class _Shared:
         draw = self._draw
         for _ in range(4):
             await asyncio.sleep(draw.choice((0.01, 0.05, 0.5)) * draw.random())
-            removed: _Changes = dict.fromkeys(_FIELD_NAMES if draw.random() < 0.15 else draw.sample(_FIELD_NAMES, 2))
+            removed: _Changes = dict.fromkeys(FIELD_NAMES if draw.random() < 0.15 else draw.sample(FIELD_NAMES, 2))
             changes = draw.choice((self._values(1), self._values(2), removed, {}, {}))
             if is_redis:
                 work = self._write_in_redis(changes) if changes else self._read_in_redis()
-                await asyncio.wait([self._stage.spawn(_succeeds(work))], timeout=USER_PATIENCE_S)
+                await asyncio.wait([self._stage.spawn(succeeds(work))], timeout=USER_PATIENCE_S)
             else:
-                await self._programs.call(partial(self._write_in_python, changes) if changes else self._read_in_python)
+                await self._programs.call(partial(self.write_in_python, changes) if changes else self.read_in_python)
 
     def _values(self, size: int) -> _Changes:
-        names = self._draw.sample(_FIELD_NAMES, size)
+        return self._values_of(self._draw.sample(FIELD_NAMES, size))
+
+    def _values_of(self, names: Sequence[str]) -> _Changes:
         return {name: b"value-%010d" % next(self._numbers) if self._is_map else _PRESENT for name in names}
 
-    async def _write_in_python(self, changes: _Changes, client: Client) -> None:
+    async def write_in_python(self, changes: _Changes, client: Client, ttl_s: float | None = None) -> None:
+        """Set names, perhaps for `ttl_s`, or remove them."""
         fields, members = client.namespace("maps").map_(self._key), client.namespace("sets").set_(self._key)
-        with self._registers.writing(changes, current().name):
+        with self._registers.writing(changes, current().name, ttl_s or math.inf):
             if all(changes.values()):
-                await (fields.set_many(dict(changes.items())) if self._is_map else members.add(*changes))
-            elif len(changes) == len(_FIELD_NAMES):
+                await (
+                    fields.set_many(dict(changes.items()), ttl=ttl_s)
+                    if self._is_map
+                    else members.add(*changes, ttl=ttl_s)
+                )
+            elif len(changes) == len(FIELD_NAMES):
                 await (fields if self._is_map else members).delete()
             else:
                 await (fields if self._is_map else members).remove(*changes)
 
-    async def _read_in_python(self, client: Client) -> None:
+    async def read_in_python(self, client: Client) -> int:
+        """Read all names, and return their number."""
         start_us = self._stage.world.now_us
         if self._is_map and self._draw.random() < 0.3:
-            values = await client.namespace("maps").map_(self._key).get_many(_FIELD_NAMES)
+            values = await client.namespace("maps").map_(self._key).get_many(FIELD_NAMES)
             found = {str(name): value for name, value in values.items()}
         elif self._is_map:
             found = await client.namespace("maps").map_(self._key).items()
         else:
             found = dict.fromkeys(sorted(await client.namespace("sets").set_(self._key).members()), _PRESENT)
-        self._registers.note_read(_FIELD_NAMES, found, start_us, current().name)
+        self._registers.note_read(FIELD_NAMES, found, start_us, current().name)
+        return len(found)
 
     async def _write_in_redis(self, changes: _Changes) -> None:
         with self._registers.writing(changes, "Redis"):
             if all(changes.values()):
                 pairs = [word for name, value in changes.items() for word in (name, value or b"")]
                 await (self._send("HSET", *pairs) if self._is_map else self._send("SADD", *changes))
-            elif len(changes) == len(_FIELD_NAMES):
+            elif len(changes) == len(FIELD_NAMES):
                 await self._send("DEL")
             else:
                 await self._send("HDEL" if self._is_map else "SREM", *changes)
@@ -113,11 +123,11 @@ class _Shared:
         reply = await self._send("HGETALL" if self._is_map else "SMEMBERS")
         pairs = zip(reply[::2], reply[1::2], strict=True) if self._is_map else ((name, _PRESENT) for name in reply)
         self._registers.note_read(
-            _FIELD_NAMES, {name.decode(): value for name, value in sorted(pairs)}, start_us, "Redis"
+            FIELD_NAMES, {name.decode(): value for name, value in sorted(pairs)}, start_us, "Redis"
         )
 
     async def _expire(self) -> None:
-        with self._registers.writing(dict.fromkeys(_FIELD_NAMES), "expiry"):
+        with self._registers.writing(dict.fromkeys(FIELD_NAMES), "expiry"):
             await self._send("PEXPIRE", _TTL_MS)
             await asyncio.sleep(_TTL_MS / 1e3 + 4 * CLOCK_SKEW_US / 1e6)
 
@@ -134,7 +144,8 @@ class _Shared:
         return reply
 
 
-async def _succeeds(work: Awaitable[None]) -> bool:
+async def succeeds(work: Awaitable[None]) -> bool:
+    """Return whether a gateway has confirmed `work`."""
     with suppress(Died, _Refused):
         await work
         return True
@@ -145,16 +156,13 @@ async def run(stage: Stage) -> None:
     """Check that both sides see each completed write, and nothing that was removed."""
     cluster = Cluster(stage)
     gateways, programs = Gateways(cluster), Programs(cluster, lambda client: client)
-    keys = list[_Shared]()
+    keys = list[SharedKey]()
 
     async def use() -> None:
         while stage.is_faulty:
-            keys.append(_Shared(stage, gateways, programs, len(keys)))
+            keys.append(SharedKey(stage, gateways, programs, len(keys)))
             await keys[-1].use()
 
-    stage.start_faults(0.7)
-    cluster.start_faults()
-    await asyncio.gather(use(), use())
-    await stage.healed()
+    await cluster.amid_faults(use(), use(), share=0.7)
     await asyncio.gather(*(key.finish() for key in keys))
     await check_pages(cluster)

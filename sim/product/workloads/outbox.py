@@ -218,10 +218,7 @@ async def run(stage: Stage) -> None:
         await site.sleep()
     await site.flush()
     clones = Clones(site.cluster)
-    stage.start_faults(0.3)
-    site.cluster.start_faults()
-    await asyncio.gather(*(clones.use() for _ in range(3)))
-    await stage.healed()
+    await site.cluster.amid_faults(*(clones.use() for _ in range(3)), share=0.3)
     await clones.settle()
     async with asyncio.timeout(HEALING_S_MAX):
         while True:

@@ -74,10 +74,7 @@ async def run(stage: Stage) -> None:
     cluster = Cluster(stage)
     gateways = Gateways(cluster)
     queues = [_Queue(stage, gateways, name) for name in ("mail", "video")]
-    stage.start_faults()
-    cluster.start_faults()
-    await asyncio.gather(*(work() for queue in queues for work in (queue.produce, queue.consume, queue.consume)))
-    await stage.healed()
+    await cluster.amid_faults(*(work() for queue in queues for work in (queue.produce, queue.consume, queue.consume)))
     await asyncio.sleep(1)  # The last pops end.
     for queue in queues:
         await queue.check()

@@ -11,7 +11,7 @@ from quorumcache.errors import Unavailable
 from quorumcache.redis_store.database import Database
 from sim.product.checkers.history import Call
 from sim.product.checkers.pages import check_pages, open_database, read_stored
-from sim.product.workloads.collections import COLLECTION_KINDS, Group
+from sim.product.workloads.groups import COLLECTION_KINDS, Group
 from sim.product.world.cluster import Cluster
 from sim.product.world.environment import FastKey
 from sim.product.world.gateways import Gateways, words

@@ -7,9 +7,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from quorumcache.client import Client
+from quorumcache.client.collections import crowding
+from quorumcache.client.collections import siblings as sibling_handles
 from quorumcache.client.collections.siblings import Found
 from quorumcache.core import messages as m
 from quorumcache.core.client.fields import last_reads
@@ -18,13 +21,13 @@ from quorumcache.core.model import header_slot, header_time, slot_of
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.fields import large_checkpoints
 from quorumcache.core.node.upkeep import anti_entropy
+from quorumcache.core.node.upkeep.compaction import Compaction
 from quorumcache.core.types import FieldType, siblings
 from quorumcache.core.types.base import base_slot_of, is_base_slot
 from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.driver.runtime import increments
 from quorumcache.driver.runtime.requests import RenewNonce
 from sim.product.plan import OP_TIME_US
-from sim.product.workloads.merging import MergedKey
 from sim.product.world.cluster import Cluster
 from sim.product.world.programs import Programs
 from sim.product.world.stage import HEALING_S_MAX, Stage
@@ -32,9 +35,13 @@ from sim.product.world.stage import HEALING_S_MAX, Stage
 _WORN_SPACES: Final = ("counters", "sets", "maps", "siblings")
 #: Each item is one bit of a counter.
 _ITEM_BITS: Final = 46
-_LITTLE_WASTE: Final = 2
+LITTLE_WASTE: Final = 2
 _SHORT_VECTOR: Final = 3
 _HELD_S_MAX: Final = 3.0
+_SMALL_BYTES_MAX: Final = 24
+_SMALL_SETS: Final = 24
+#: §6, checkpoints, rule 11.
+_NEEDLESS_ALLOWED: Final = 16
 
 
 class _Key:
@@ -117,6 +124,31 @@ class _Key:
         self._stage.report.verdict("worn-keys", f"{self.name} {text}" if is_wrong else "")
 
 
+class _MergedKey(_Key):
+    """Siblings that are written with a merge rule, so that the writes merge the key. It only grows."""
+
+    def __init__(self, stage: Stage) -> None:
+        super().__init__(stage, "siblings", "merged")
+        stage.patches.set(crowding, "CROWDED_COUNT", 3)
+        stage.patches.set(crowding, "_LOOK_COUNT", 2)
+        stage.patches.set(crowding, "_CLASS_COUNT", 3)
+        stage.patches.set(crowding, "_CLASS_ENDS", (16 + _SMALL_BYTES_MAX,))
+        stage.patches.set(sibling_handles, "SMALL_BYTES_MAX", _SMALL_BYTES_MAX)
+
+    async def _replace(self, client: Client, number: int) -> None:
+        """Some values repeat their item, so that they count as large."""
+        await client.siblings(self.name, merge=_union).write([number] * self._draw.choice((1, 1, 1, _SMALL_BYTES_MAX)))
+
+    async def read(self, client: Client) -> int:
+        certain = self._certain.copy()
+        self._judge(set(await client.siblings(self.name, merge=_union).value([])), certain, set())
+        return 1
+
+
+def _union(values: list[list[int]]) -> list[int]:
+    return sorted(set[int]().union(*values))
+
+
 def _is_ripe(field: bytes, checkpoint: bytes) -> bool:
     """Return whether `field` is of the checkpoint's key, and long before it."""
     is_old = header_time(field) < header_time(checkpoint) - 3 * OP_TIME_US
@@ -172,22 +204,47 @@ def hold_back_commits(stage: Stage, cluster: Cluster, read: Callable[[], Awaitab
     stage.patches.set(Node, "handle", handle_some)
 
 
-async def _shrinks(stage: Stage, cluster: Cluster, programs: Programs[Client], key: _Key) -> None:
-    slot = slot_of(key.space.encode(), key.name.encode())
+async def check_shrinking(cluster: Cluster, space: str, name: str, read: Callable[[], Awaitable[int]]) -> None:
+    """Check that nodes soon store few more fields of a key than `read` says that it needs."""
+    slot, report = slot_of(space.encode(), name.encode()), cluster.stage.report
     for _ in range(int(HEALING_S_MAX) // 4):
-        needed = await programs.insist(key.read)
+        needed = await read()
         stored = [each for node in cluster.nodes if (each := node.node.slots.keys.get(slot))]
         counts = sorted(len(each.fields) for each in stored if not each.is_unsure)
-        if len(counts) >= 3 and counts[2] <= needed * 3 // 2 + _LITTLE_WASTE:
-            return stage.report.verdict("worn-keys", "")
+        if len(counts) >= 3 and counts[2] <= needed * 3 // 2 + LITTLE_WASTE:
+            return report.verdict("worn-keys", "")
         await asyncio.sleep(1)
-    return stage.report.verdict("worn-keys", f"{key.name} needs {needed} fields at rest, but nodes have {counts}")
+    return report.verdict("worn-keys", f"{name} needs {needed} fields at rest, but nodes have {counts}")
+
+
+async def _propose_needless(stage: Stage, cluster: Cluster, programs: Programs[Client]) -> None:
+    """Let one node propose checkpoints that free nothing. Its peers may store only a few."""
+    names = [f"small {number}" for number in range(_SMALL_SETS)]
+    await programs.insist(lambda client: asyncio.gather(*(client.set_(name).add("member") for name in names)))
+    liar, *peers = stage.world.random("liar").sample([each.node for each in cluster.nodes], len(cluster.nodes))
+    for base_slot in (small := [slot_of(b"sets", name.encode()) for name in names]):
+        if base_slot in liar.slots.keys:
+            liar.slots.track_key(base_slot)
+
+    @stage.patches.around(Compaction, "_look_at")
+    def lying(look_at: Any, job: Compaction, base_slot: bytes, round_us: int, now_us: int) -> Any:
+        key = job.node.slots.keys.get(base_slot)
+        if job.node is not liar or key is None or key.checkpoint_state is None or key.checkpoint is not None:
+            return look_at(job, base_slot, round_us, now_us)
+        if job._may_propose(base_slot, round_us):
+            job._propose_own(base_slot, round_us, now_us)
+        return 0
+
+    await asyncio.sleep(5 * OP_TIME_US / 1e6)
+    count = max(sum(key.checkpoint is not None for x, key in peer.slots.keys.items() if x in small) for peer in peers)
+    text = f"one node has made its peers store {count} checkpoints of keys without waste"
+    stage.report.verdict("needless-checkpoints", text if count > _NEEDLESS_ALLOWED else "")
 
 
 async def run(stage: Stage) -> None:
     """Check that no item is lost, doubled or brought back, and that keys at rest shrink to their content."""
     draw = stage.world.random("workload")
-    stage.patches.set(FieldType, "waste_min", _LITTLE_WASTE)
+    stage.patches.set(FieldType, "waste_min", LITTLE_WASTE)
     stage.patches.set(siblings, "SEEN_MAX", _SHORT_VECTOR)
     stage.patches.set(increments, "_USE_US_MAX", draw.choice((1, 300_000)))
     if draw.random() < 0.3:
@@ -202,25 +259,23 @@ async def run(stage: Stage) -> None:
     cluster, space = Cluster(stage, more=[NamespaceInfo("siblings", type="siblings")]), draw.choice(_WORN_SPACES)
     programs = Programs(cluster, lambda client: client.namespace(space, serializer="json"))
     keys = [_Key(stage, space, f"{space} {number}") for number in range(2)]
+    merged = [_MergedKey(stage)] if space == "siblings" else []
 
-    merged = [MergedKey(stage, programs)] if space == "siblings" else []
-
-    async def use() -> None:
+    async def use(*some: _Key) -> None:
         while stage.is_faulty:
-            key = draw.choice(keys)
+            key = draw.choice(some)
             await programs.call(draw.choice((key.add, key.remove, key.read, key.read)), patience_s=0.2)
             await asyncio.sleep(draw.expovariate(12))
 
-    for add in [key.add for key in keys] + [each.add for each in merged]:
-        await programs.insist(add)
+    for key in (*keys, *merged):
+        await programs.insist(key.add)
     hold_back_commits(stage, cluster, lambda: asyncio.gather(*(programs.call(key.read) for key in keys)))
-    stage.start_faults(0.6)
-    cluster.start_faults()
-    await asyncio.gather(use(), use(), *(each.use() for each in merged))
-    await stage.healed()
+    await cluster.amid_faults(use(*keys), use(*keys), *map(use, merged), share=0.6)
     for each in merged:
         await programs.insist(each.read)
     for key in keys:
         await programs.insist(key.add)
     for key in keys:
-        await _shrinks(stage, cluster, programs, key)
+        await check_shrinking(cluster, space, key.name, partial(programs.insist, key.read))
+    if space == "sets":
+        await _propose_needless(stage, cluster, programs)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from quorumcache.client import Client, DataKeys
@@ -167,6 +167,13 @@ class Cluster:
             self._fault_tasks.append(self.stage.spawn(self._lie(self._machines[faulty])))
         if plan.node_fault_s or plan.node_fault == "wiped":
             self._fault_tasks.append(self.stage.spawn(self._disturb(faulty if plan.node_fault == "wiped" else None)))
+
+    async def amid_faults(self, *users: Awaitable[object], share: float = 1.0) -> None:
+        """Let `users` work during all faults, for this share of the plan's time. Return when the stage is healed."""
+        self.stage.start_faults(share)
+        self.start_faults()
+        await asyncio.gather(*users)
+        await self.stage.healed()
 
     async def stop(self, numbers: Sequence[int], duration_us: int, meanwhile: Callable[[Machine], None]) -> None:
         """Kill nodes, and start them again after a time. `meanwhile` may change their machines."""

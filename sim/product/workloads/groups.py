@@ -1,11 +1,12 @@
-"""Lists, hashes, sets and sorted sets that outgrow a page, change and expire. Some calls are MULTI or scripts."""
+"""Random Redis commands for a few keys of one type, with their history. Several workloads use such groups."""
 
 from __future__ import annotations
 
-import asyncio
+from collections.abc import Sequence
 from itertools import count
-from typing import Final
+from typing import Any, Final
 
+from quorumcache.redis_store.structures import long_string
 from sim.product.checkers.history import History
 from sim.product.checkers.pages import check_pages
 from sim.product.plan import log_uniform
@@ -15,6 +16,9 @@ from sim.product.world.stage import Stage
 
 COLLECTION_KINDS: Final = ("list", "hash", "set", "zset")
 _MEMBERS: Final = 30
+_TINY_PAGE_BYTES: Final = 32
+_SHORT_BYTES_MAX: Final = 64
+_START_MAX: Final = 6 * _TINY_PAGE_BYTES
 
 
 class Group:
@@ -45,6 +49,10 @@ class Group:
         name = {"list": "LRANGE", "hash": "HGETALL", "set": "SMEMBERS", "zset": "ZRANGE"}[self.kind]
         return words(name, key, *((0, -1) if name.endswith("RANGE") else ()))
 
+    def prolong(self, key: bytes) -> Words:
+        """Return a command that gives a key a distant expiry time. No rewrite by the product may change that time."""
+        return words("PEXPIREAT", key, self._stage.world.now_us // 1000 + self._draw.randrange(10**6, 10**8))
+
     def command(self) -> Words:
         """Return any command."""
         draw, keys = self._draw, self.history.keys
@@ -66,6 +74,8 @@ class Group:
             case "expire":
                 ttl_ms = round(log_uniform(draw, 60, self.ttl_ms_max))
                 return words("PEXPIREAT", key, self._stage.world.now_us // 1000 + ttl_ms)
+            case "prolong":
+                return self.prolong(key)
             case "persist":
                 return words("PERSIST", key)
             case "move" if len(keys) > 1:
@@ -88,32 +98,53 @@ class Group:
             await self.history.insist(gateways, self.add(key, 1))
             await self.history.insist(gateways, self.read(key))
 
+    async def read_all(self, gateways: Gateways) -> tuple[Any, ...]:
+        """Return the items of each key, and then the expiry times."""
+        keys = self.history.keys
+        return await self.history.insist(gateways, *map(self.read, keys), *(words("PEXPIRETIME", x) for x in keys))
+
     def _members(self, size: int) -> list[str]:
         return [f"member-{number:05}" for number in self._draw.sample(range(_MEMBERS), size)]
 
 
-async def run(stage: Stage) -> None:
-    """Check that the replies are linearizable, and that exactly the needed pages stay."""
-    cluster, draw = Cluster(stage), stage.world.random("workload")
-    gateways = Gateways(cluster)
-    groups = [
-        Group(
-            stage,
-            f"g{i}",
-            draw.choice(COLLECTION_KINDS),
-            draw.choice((1, 1, 2)),
-            delete=1,
-            expire=draw.choice((0, 3)),
-            move=1,
+class Strings(Group):
+    """Keys with strings. Each write has a text of its own, so that a read shows which writes it has seen."""
+
+    def add(self, key: bytes, size: int) -> Words:
+        """Return a command that writes about `size` times 8 bytes."""
+        draw, text = self._draw, f"<{next(self._numbers):06}>" * size
+        return draw.choice(
+            (
+                words("SET", key, text),
+                words("APPEND", key, text[: 2 * _TINY_PAGE_BYTES]),
+                words("SETRANGE", key, draw.randrange(_START_MAX), text),
+                words("SETRANGE", key, draw.randrange(_START_MAX), text[:8]),
+                words("SETBIT", key, draw.randrange(8 * _START_MAX), draw.randrange(2)),
+            )
         )
-        for i in range(5)
-    ]
-    stage.start_faults()
-    cluster.start_faults()
-    await asyncio.gather(*(group.use(gateways) for group in groups for _ in range(draw.choice((1, 1, 2)))))
-    await stage.healed()
-    await asyncio.gather(*(group.finish(gateways) for group in groups))
+
+    def read(self, key: bytes) -> Words:
+        """Return the command that reads the whole string."""
+        return words("GET", key)
+
+    def command(self) -> Words:
+        """Return any command."""
+        command, draw = super().command(), self._draw
+        if command[0] == b"GET" and draw.random() < 0.3:
+            return words("GETRANGE", command[1], start := draw.randrange(_START_MAX), start + _TINY_PAGE_BYTES)
+        return command
+
+
+def shorten_strings(stage: Stage) -> None:
+    """Let short strings outgrow a record."""
+    stage.patches.set(long_string, "STRING_PAGE_BYTES", _TINY_PAGE_BYTES)
+    stage.patches.set(long_string, "SHORT_BYTES_MAX", _SHORT_BYTES_MAX)
+    stage.patches.set(long_string, "PATCHES_BYTES_MAX", stage.world.random("patches").choice((1, 40, 120)))
+
+
+async def check_groups(cluster: Cluster, gateways: Gateways, groups: Sequence[Group]) -> None:
+    """Check that exactly the needed pages stay, and that the replies are linearizable."""
     await check_pages(cluster)
     for group in groups:
-        await group.history.insist(gateways, *map(group.read, group.history.keys))
+        await group.read_all(gateways)
         group.history.check()

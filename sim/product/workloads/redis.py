@@ -1,8 +1,12 @@
-"""The less common commands of each type, streams, HyperLogLogs, fields that expire, and listings of keys."""
+"""Redis keys of all types that outgrow a page, change and expire. Some calls are MULTI or scripts.
+
+Some groups of keys get the less common commands: those for streams, HyperLogLogs and fields that expire.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from typing import Final
 
@@ -10,13 +14,15 @@ import msgspec
 
 from quorumcache.redis_store.executor.store import write_records
 from sim.product.checkers.history import Call, History
-from sim.product.checkers.pages import check_pages, open_database
+from sim.product.checkers.pages import open_database
 from sim.product.plan import log_uniform
-from sim.product.workloads.collections import Group
+from sim.product.workloads.groups import COLLECTION_KINDS, Group, Strings, check_groups, shorten_strings
 from sim.product.world.cluster import Cluster
 from sim.product.world.gateways import Gateways, Words, words
 from sim.product.world.stage import Stage
 
+#: The sorts of groups. Each is also the name of this workload with only such groups.
+SORTS: Final = ("collections", "strings", "commands")
 #: Type -> commands. `_Varied._words_for` explains the words that begin with a dollar sign.
 _TEMPLATES: Final = {
     "list": (
@@ -68,7 +74,7 @@ class _Varied(Group):
 
     def __init__(self, stage: Stage, name: str, kind: str) -> None:
         removes = 0 if kind in ("stream", "hll") else 1
-        super().__init__(stage, name, kind, 2, remove=removes, read=1, delete=0.2, move=0.3)
+        super().__init__(stage, name, kind, 2, remove=removes, read=1, delete=0.2, move=0.3, prolong=0.5)
         self._last = 0
 
     def add(self, key: bytes, size: int) -> Words:
@@ -146,20 +152,26 @@ async def _check_listings(stage: Stage, gateways: Gateways, keys: list[bytes]) -
         stage.report.verdict("listings", f"{name} {pattern} is wrong about {sorted(wrong)}" if wrong else "")
 
 
-async def run(stage: Stage) -> None:
-    """Check that the replies are linearizable, and that listings have exactly the keys that exist."""
-    cluster = Cluster(stage)
+def _group(stage: Stage, name: str, sort: str) -> Group:
+    draw = stage.world.random(f"sort of {name}")
+    if sort == "commands":
+        return _Varied(stage, name, draw.choice(list(_TEMPLATES)))
+    keys_count, weights = draw.choice((1, 1, 2)), {"expire": draw.choice((0, 0, 3)), "prolong": 1, "move": 1}
+    if sort == "strings":
+        return Strings(stage, name, "string", keys_count, add=6, remove=0, read=4, delete=0.5, **weights)
+    return Group(stage, name, draw.choice(COLLECTION_KINDS), keys_count, delete=1, **weights)
+
+
+async def run(stage: Stage, sorts: Sequence[str] = SORTS) -> None:
+    """Check the replies and the pages, and that listings have exactly the keys that exist."""
+    shorten_strings(stage)
+    cluster, draw = Cluster(stage), stage.world.random("workload")
     gateways = Gateways(cluster)
-    kinds = stage.world.random("workload").sample(list(_TEMPLATES), 4)
-    groups = [_Varied(stage, f"g{i}", kind) for i, kind in enumerate(kinds)]
+    groups = [_group(stage, f"g{i}", draw.choice(sorts)) for i in range(4)]
     for group in groups:
-        await group.fill(cluster, gateways)
-    stage.start_faults(0.7)
-    cluster.start_faults()
-    await asyncio.gather(*(group.use(gateways) for group in groups for _ in range(2)))
-    await stage.healed()
+        if isinstance(group, _Varied):
+            await group.fill(cluster, gateways)
+    await cluster.amid_faults(*(group.use(gateways) for group in groups for _ in range(draw.choice((1, 2, 3)))))
     await asyncio.gather(*(group.finish(gateways) for group in groups))
     await _check_listings(stage, gateways, [key for group in groups for key in group.history.keys])
-    await check_pages(cluster)
-    for group in groups:
-        group.history.check()
+    await check_groups(cluster, gateways, groups)
