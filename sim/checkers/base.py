@@ -128,6 +128,8 @@ class Checker:
     #: True if a client can notice a violation. Only these checkers judge a run with more than f Byzantine nodes. Some
     #: of the others fail in every such run, even if no client is harmed.
     seen_by_clients = False
+    #: The checker applies only to runs with these features.
+    needs: tuple[str, ...] = ()
 
     def __init__(self, view: View) -> None:
         self.view = view
@@ -136,7 +138,7 @@ class Checker:
     @property
     def applies(self) -> bool:
         """Whether the run uses the feature that the checker is about."""
-        return True
+        return all(feature in self.view.features for feature in self.needs)
 
     @property
     def excuse(self) -> str:

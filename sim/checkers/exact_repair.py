@@ -123,12 +123,8 @@ class NoLeftovers(Checker):
     """
 
     name = "no leftovers"
+    needs = ("outage",)
     about = "exact"
-
-    @property
-    def applies(self) -> bool:
-        """See `Checker.applies`."""
-        return "outage" in self.view.features
 
     @property
     def excuse(self) -> str:

@@ -25,11 +25,7 @@ class NodeConvergence(Checker):
     """Compares the entries of correct nodes."""
 
     name = "in step"
-
-    @property
-    def applies(self) -> bool:
-        """See `Checker.applies`."""
-        return "repair" in self.view.features
+    needs = ("repair",)
 
     def healed(self) -> None:
         """Compare all slots. Nodes had time for some rounds with each peer."""

@@ -7,64 +7,55 @@ from typing import Final
 from sim.checkers.base import Checker
 
 
-class _OfLoad(Checker):
-    needs: tuple[str, ...] = ()
-
-    @property
-    def applies(self) -> bool:
-        """See `Checker.applies`."""
-        return all(feature in self.view.features for feature in self.needs)
-
-
-class Watches(_OfLoad):
+class Watches(Checker):
     """A watch reports only real changes, and each complete write, a newer one, or a gap."""
 
     name, needs = "watch", ("watch",)
 
 
-class Audits(_OfLoad):
+class Audits(Checker):
     """No proof, cross-check or testimony convicts a correct node or writer."""
 
     name, needs = "audit", ("audit",)
 
 
-class Fills(_OfLoad):
+class Fills(Checker):
     """A fill loses against each write that began after its computation."""
 
     name, needs = "fills", ("leases",)
 
 
-class Silence(_OfLoad):
+class Silence(Checker):
     """A client proposes nothing to a group with too many silent nodes."""
 
     name, needs = "silence", ("sessions", "exact")
 
 
-class Increments(_OfLoad):
+class Increments(Checker):
     """Each increment counts once, and returns a total of its own."""
 
     name, needs = "increments", ("increments", "exact")
 
 
-class Evictions(_OfLoad):
+class Evictions(Checker):
     """A node keeps and can prove each tombstone for its whole life. Liars cannot make the nodes seem full."""
 
     name, needs = "evictions", ("evictions", "exact")
 
 
-class Rights(_OfLoad):
+class Rights(Checker):
     """Nobody reads or writes without the right."""
 
     name, needs = "rights", ("rights",)
 
 
-class Drafts(_OfLoad):
+class Drafts(Checker):
     """Each draft is a valid successor, and nodes refuse invalid ones."""
 
     name, needs = "drafts", ("drafts",)
 
 
-class ConfirmedCopies(_OfLoad):
+class ConfirmedCopies(Checker):
     """A copy is confirmed only if enough correct nodes have its digest, and it has not expired."""
 
     name, needs = "copies", ("copies",)

@@ -22,6 +22,7 @@ class PrimaryConvergence(Checker):
     """Compares the entries of correct nodes."""
 
     name = "primary in step"
+    needs = ("repair",)
     about = "primary"
 
     def __init__(self, view: View) -> None:
@@ -33,11 +34,6 @@ class PrimaryConvergence(Checker):
         """Record slots that may disappear."""
         if op.kind == "delete" or (op.kind == "write" and "expire" in self.view.features):
             self._mortal.add(op.slot)
-
-    @property
-    def applies(self) -> bool:
-        """See `Checker.applies`."""
-        return "repair" in self.view.features
 
     def quieted(self) -> None:
         """Record the highest entry of each slot."""

@@ -75,12 +75,8 @@ class Serializability(Checker):
     """Searches for an order at the end of the run."""
 
     name = "transactions"
+    needs = ("transactions",)
     seen_by_clients = True
-
-    @property
-    def applies(self) -> bool:
-        """See `Checker.applies`."""
-        return "transactions" in self.view.features
 
     @property
     def _end_us(self) -> int:

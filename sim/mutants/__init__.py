@@ -33,38 +33,20 @@ from sim.mutants import (
     transactions,
     whole_recovery,
 )
-from sim.mutants.base import Mutant, Patches
+from sim.mutants.base import Mutant, Patches, mutants_in
 from sim.settings import BadSetting
 from sim.world.self_check import SelfCheck
 
-MUTANTS: Final[dict[str, Mutant]] = {
-    **nodes.catalogue.mutants,
-    **recovery.catalogue.mutants,
-    **anti_entropy.catalogue.mutants,
-    **clients.catalogue.mutants,
-    **copies.catalogue.mutants,
-    **listings.catalogue.mutants,
-    **fields.catalogue.mutants,
-    **client_fields.catalogue.mutants,
-    **exact.catalogue.mutants,
-    **exact_batches.catalogue.mutants,
-    **exact_repair.catalogue.mutants,
-    **client_exact.catalogue.mutants,
-    **proofs.catalogue.mutants,
-    **primary.catalogue.mutants,
-    **client_primary.catalogue.mutants,
-    **epochs.catalogue.mutants,
-    **client_epochs.catalogue.mutants,
-    **revocation.catalogue.mutants,
-    **joining.catalogue.mutants,
-    **lasting.catalogue.mutants,
-    **loads.catalogue.mutants,
-    **transactions.catalogue.mutants,
-}
+_ALL: Final = mutants_in(
+    *(nodes, recovery, anti_entropy, clients, copies, listings, fields, client_fields),
+    *(exact, exact_batches, exact_repair, client_exact, proofs, primary, client_primary),
+    *(epochs, client_epochs, revocation, joining, lasting, loads, transactions),
+)
 #: Mutants that the search of transactions catches, each in the world that its aim names.
-SEARCHED: Final = transactions.searched.mutants
+SEARCHED: Final = {name: mutant for name, mutant in _ALL.items() if "world" in mutant.aim}
+MUTANTS: Final = {name: mutant for name, mutant in _ALL.items() if name not in SEARCHED}
 #: Mutants that a test catches, because they need real storage or a rare state.
-TESTED: Final = whole_recovery.catalogue.mutants | forgetting.catalogue.mutants | full_nodes.catalogue.mutants
+TESTED: Final = mutants_in(whole_recovery, forgetting, full_nodes)
 
 
 @contextmanager

@@ -16,10 +16,7 @@ from quorumcache.core.node.upkeep import missed_keys
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches, patched
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add, patched
 
 _LIARS: Final[dict[str, Any]] = {"byzantine_nodes": 1, "keys": 3, "shards": 2}
 

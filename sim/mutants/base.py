@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import getattr_static
+from types import ModuleType
 from typing import Any, Final
 
 from quorumcache.core import messages as m
@@ -98,20 +99,19 @@ class Mutant:
     fast: bool = False
 
 
-class Catalogue:
-    """Mutants by name, in the order of their definition."""
+_DECLARED: Final[list[Mutant]] = []
 
-    def __init__(self) -> None:
-        self.mutants: dict[str, Mutant] = {}
 
-    def add(
-        self, rule: str, *, fast: bool = False, **aim: Any
-    ) -> Callable[[Callable[[Patches], None]], Callable[[Patches], None]]:
-        """Add the decorated function as a mutant. The function's name becomes the mutant's name."""
+def add(rule: str, *, fast: bool = False, **aim: Any) -> Callable[[_Function], _Function]:
+    """Declare the decorated function as a mutant. The function's name becomes the mutant's name."""
 
-        def enter(patch: Callable[[Patches], None]) -> Callable[[Patches], None]:
-            name = patch.__name__.strip("_").replace("_", "-")
-            self.mutants[name] = Mutant(name, rule, patch, aim, fast)
-            return patch
+    def declare(patch: _Function) -> _Function:
+        _DECLARED.append(Mutant(patch.__name__.strip("_").replace("_", "-"), rule, patch, aim, fast))
+        return patch
 
-        return enter
+    return declare
+
+
+def mutants_in(*modules: ModuleType) -> dict[str, Mutant]:
+    """Return the mutants of these modules by name, in the order of their definition."""
+    return {each.name: each for module in modules for each in _DECLARED if each.patch.__module__ == module.__name__}

@@ -10,11 +10,8 @@ from quorumcache.core.client.epoch_change import CommittedAgain
 from quorumcache.core.client.exact.draft import ExactItem
 from quorumcache.core.client.pending_write import FieldWrite, PendingWrite
 from quorumcache.core.client.write import WriteBatch
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 from sim.mutants.epochs import EPOCHS
-
-catalogue = Catalogue()
-add = catalogue.add
 
 
 @add(

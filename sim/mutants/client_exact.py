@@ -16,11 +16,8 @@ from quorumcache.core.client.tally import LOST, WON
 from quorumcache.core.model import header_slot
 from quorumcache.core.node.handlers.exact import batch as exact_batch
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches, patched
+from sim.mutants.base import Patches, add, patched
 from sim.mutants.exact import EXACT_FEATURES
-
-catalogue = Catalogue()
-add = catalogue.add
 
 
 @add(

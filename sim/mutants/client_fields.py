@@ -22,11 +22,8 @@ from quorumcache.core.node.upkeep import entry_collector, entry_verdicts
 from quorumcache.core.proofs import evidence
 from quorumcache.core.types import siblings
 from quorumcache.core.types.base import generation_of, is_base_slot
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 from sim.mutants.fields import TYPED
-
-catalogue = Catalogue()
-add = catalogue.add
 
 
 @add("6, rank: a tombstone is above all bases that continue its generation", scenario="deletion_undone")

@@ -10,11 +10,8 @@ from quorumcache.core.client.primary.in_order import InOrder
 from quorumcache.core.client.primary.read import GetBatch
 from quorumcache.core.client.primary.write import PutBatch
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches, patched
+from sim.mutants.base import Patches, add, patched
 from sim.mutants.primary import AIM
-
-catalogue = Catalogue()
-add = catalogue.add
 
 
 def _later_ack(patches: Patches, change: Any) -> None:

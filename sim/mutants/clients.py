@@ -16,11 +16,7 @@ from quorumcache.core.client.read import ReadBatch
 from quorumcache.core.client.write import CERTIFIED, WriteBatch
 from quorumcache.core.client.write_queue import WriteQueue
 from quorumcache.core.model import STAMP_AT, Entry, Malformed, parse_header
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
-
+from sim.mutants.base import Patches, add
 
 # --- reads ---
 

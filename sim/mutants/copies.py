@@ -13,10 +13,7 @@ from quorumcache.core.client.copies import Copies, Copy, Cursor
 from quorumcache.core.client.outcome import Confirmed
 from quorumcache.core.node.store.feed import Feed
 from quorumcache.core.node.store.slots import Slots
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 _HONEST: Final[dict[str, Any]] = {"byzantine_nodes": 0, "byzantine_writers": 0}
 

@@ -17,12 +17,9 @@ from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs import seals
 from quorumcache.core.proofs.seals import Seals
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 from sim.mutants.nodes import commit_rules
 from sim.world.key_record import SealMemory
-
-catalogue = Catalogue()
-add = catalogue.add
 
 EPOCHS: Final = ("epochs",)
 _EXACT: Final = ("epochs", "exact", "contention", "client_crash", "loss")

@@ -18,10 +18,7 @@ from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.exact import recovery as exact_recovery
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches, patched
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add, patched
 
 EXACT_FEATURES: Final = ("exact", "contention", "client_crash", "loss")
 _add_to_rivals = partial(add, features_add=EXACT_FEATURES, features_drop=("revoke",))

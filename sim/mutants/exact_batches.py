@@ -11,10 +11,7 @@ from quorumcache.core.node.handlers.exact import batch as exact_batch
 from quorumcache.core.node.handlers.exact import rules as exact
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.exact.instances import Instances
-from sim.mutants.base import Catalogue, Patches, patched
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add, patched
 
 
 def _aim(scheme: str) -> dict[str, Any]:

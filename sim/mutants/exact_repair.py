@@ -14,10 +14,7 @@ from quorumcache.core.node.upkeep.exact import disputes
 from quorumcache.core.node.upkeep.exact.disputes import Disputes
 from quorumcache.core.node.upkeep.exact.repair import ExactRepair
 from quorumcache.core.quorum import reached_by
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 
 @add("17, obsolete entries, rule 5: a node drops an entry whose deletion it missed", scenario="half_written")

@@ -17,10 +17,7 @@ from quorumcache.core.types import FieldType, siblings
 from quorumcache.core.types.base import base_slot_of, generation_of
 from quorumcache.core.types.counter import Counter
 from quorumcache.core.types.siblings import Siblings
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 TYPED = ("types",)
 

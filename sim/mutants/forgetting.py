@@ -20,21 +20,15 @@ from quorumcache.core.node.upkeep.catch_up import CatchUp
 from quorumcache.core.node.upkeep.leftovers import Leftovers
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 from sim.mutants.nodes import commit_rules
-
-catalogue = Catalogue()
-add = catalogue.add
 
 
 @add("7, floor 6: a comparison covers only writes that had ended when it began")
 def _compares_without_waiting(patches: Patches) -> None:
-    compared = CatchUp.compared
-
-    def mutant(self: CatchUp, number: int, peer: int, began_us: int) -> None:
+    @patches.around(CatchUp, "compared")
+    def mutant(compared: Any, self: CatchUp, number: int, peer: int, began_us: int) -> None:
         compared(self, number, peer, began_us + self._node.slots.promise_age_us)
-
-    patches.set(CatchUp, "compared", mutant)
 
 
 @add("7, floor 6: a comparison with a recovering peer does not count")
@@ -54,23 +48,17 @@ def _young_entries_fetched(patches: Patches) -> None:
 
 @add("8, rule 5: a node fetches a young entry that may hide a missed write")
 def _young_entries_skipped(patches: Patches) -> None:
-    want = AntiEntropy._want
-
-    def mutant(self: AntiEntropy, item: m.Named, now_us: int) -> None:
+    @patches.around(AntiEntropy, "_want")
+    def mutant(want: Any, self: AntiEntropy, item: m.Named, now_us: int) -> None:
         if item.time_us <= now_us - self.node.configuration.op_time_us:
             want(self, item, now_us)
-
-    patches.set(AntiEntropy, "_want", mutant)
 
 
 @add("8, rule 11: a recovering peer gives no evidence")
 def _recovering_peer_is_evidence(patches: Patches) -> None:
-    take = Leftovers.take
-
-    def mutant(self: Leftovers, peer: int, reply: m.Reply, now_us: int) -> None:
+    @patches.around(Leftovers, "take")
+    def mutant(take: Any, self: Leftovers, peer: int, reply: m.Reply, now_us: int) -> None:
         take(self, peer, replace(reply, clock_us=TIME_US_MAX), now_us)  # By this clock, no floor means "unknown".
-
-    patches.set(Leftovers, "take", mutant)
 
 
 @add("8, rule 11: a full node needs the evidence of only one peer")

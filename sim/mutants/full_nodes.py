@@ -15,10 +15,7 @@ from quorumcache.core.node.upkeep import used_keys
 from quorumcache.core.node.upkeep.catch_up import CatchUp
 from quorumcache.core.node.upkeep.entry_collector import EntryCollector
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 
 @add("7, floor 9: an eviction raises only the key's own floor until the node has caught up")

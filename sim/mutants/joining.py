@@ -15,10 +15,7 @@ from quorumcache.core.node.upkeep import epoch_state
 from quorumcache.core.node.upkeep.exact import recovery as exact_recovery
 from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.node.upkeep.recovery import Recovery
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 
 @add("7, joining rule 4: a node that joins asks a second time", fast=True, scenario="written_while_joining")

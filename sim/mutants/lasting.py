@@ -18,11 +18,8 @@ from quorumcache.core.node.upkeep.leftovers import Leftovers
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
 from quorumcache.core.types.base import base_slot_of
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 from sim.world import disk
-
-catalogue = Catalogue()
-add = catalogue.add
 
 
 @add("7, floor 6: a node reaps only what it has caught up on", scenario="reaped_while_behind")

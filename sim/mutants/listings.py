@@ -8,10 +8,7 @@ from quorumcache.core.client.listing import ScanPart
 from quorumcache.core.client.outcome import Listed
 from quorumcache.core.client.tally import WON
 from quorumcache.core.node.store.index import SlotIndex
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 
 @add("4, scan 3: a key on which fewer than q nodes agree is read before it is listed", byzantine_nodes=1)

@@ -20,10 +20,7 @@ from quorumcache.core.node.store.exact import tombstone_batch
 from quorumcache.core.node.store.exact.instances import Instances
 from quorumcache.core.node.store.exact.tombstone_batches import TombstoneBatches
 from quorumcache.core.proofs import evidence, seals
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 _LIAR: Final[dict[str, Any]] = {"byzantine_nodes": 1, "lies": ("gossip",), "byzantine_writers": 0}
 

@@ -17,10 +17,7 @@ from quorumcache.core.node.store.records import Promise, StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs import certificate
 from quorumcache.core.proofs.certificate import Verifier, grant_string, intent_string
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 
 @add("1: a quorum is 2f+1", fast=True)

@@ -8,10 +8,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.node.forwarding import Forwarding
 from quorumcache.core.node.handlers import admission, primary
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches, patched
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add, patched
 
 AIM: Final[dict[str, Any]] = {"features_add": ("primary",), "keys": 1}
 

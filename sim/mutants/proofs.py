@@ -9,10 +9,7 @@ from typing import Any, Final
 from quorumcache.core import merkle
 from quorumcache.core.proofs import ballots
 from quorumcache.core.proofs.certificate import Verifier
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 _AIM: Final[dict[str, Any]] = {
     "features_add": ("exact", "burst"),

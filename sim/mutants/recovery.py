@@ -8,12 +8,9 @@ from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.recovery import Recovery
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 from sim.world.disk import Disk
 from sim.world.nodes import NodeProcess
-
-catalogue = Catalogue()
-add = catalogue.add
 
 
 @add("7: a node waits 2 op_time before it asks for reports", fast=True, scenario="answered_then_forgot")

@@ -17,10 +17,7 @@ from quorumcache.core.node.store.exact.instances import Instances
 from quorumcache.core.node.store.records import Instance
 from quorumcache.core.node.upkeep import epoch_state
 from quorumcache.core.types.revoked import is_dropped
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 
 @add("17, epoch rule 14: nodes keep and take a revoked writer's exact entries", scenario="revoked_at_one_node")

@@ -11,10 +11,7 @@ from quorumcache.core.node.store.memory import Memory
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.node.upkeep.shard_reports import PeerReport, ReportCollector
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 
 @add("7, recovery 4: a value that can move to the disk needs no memory")

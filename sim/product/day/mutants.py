@@ -11,18 +11,17 @@ from quorumcache.driver.exact.transaction import WAIT_S, Retries
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime import engine
 from quorumcache.driver.runtime.window import Window
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 
-catalogue = Catalogue()
-add = partial(catalogue.add, workload="day")
+_add = partial(add, workload="day")
 
 
-@add("17, turns: the time in line counts as a transaction's conflicts", activity="transactions", key_count=1)
+@_add("17, turns: the time in line counts as a transaction's conflicts", activity="transactions", key_count=1)
 def _line_uses_up_transaction(patches: Patches) -> None:
     patches.wrap(Retries, "__init__", lambda own: lambda self, operations, wait: own(self, operations, wait or WAIT_S))
 
 
-@add("17, turns: a time to live begins with the call", activity="expiries")
+@_add("17, turns: a time to live begins with the call", activity="expiries")
 def _ttl_runs_in_line(patches: Patches) -> None:
     def make(expiry: Any) -> Any:
         return lambda self, ttl: expiry_at(expiry(self, ttl), self.cluster_us())
@@ -30,16 +29,16 @@ def _ttl_runs_in_line(patches: Patches) -> None:
     patches.wrap(Operations, "expiry", make)
 
 
-@add("14b: changes that wait for their key keep their places in the window", activity="expiries", task_count=300)
+@_add("14b: changes that wait for their key keep their places in the window", activity="expiries", task_count=300)
 def _waiters_fill_window(patches: Patches) -> None:
     patches.set(Window, "excuse", lambda self, count: False)
 
 
-@add("17, turns: a timeout in line is an unknown outcome", activity="expiries", impatience="timeout")
+@_add("17, turns: a timeout in line is an unknown outcome", activity="expiries", impatience="timeout")
 def _unsent_write_unknown(patches: Patches) -> None:
     patches.set(engine, "note_queued", lambda token, is_queued: None)
 
 
-@add("17, locks: a cancelled call leaves its lock", activity="locks", impatience="scope", key_count=1000)
+@_add("17, locks: a cancelled call leaves its lock", activity="locks", impatience="scope", key_count=1000)
 def _cancelled_lock_stays(patches: Patches) -> None:
     patches.set(Lock, "_queue_release", lambda self, hold: None)

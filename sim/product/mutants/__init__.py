@@ -1,5 +1,25 @@
-"""Deliberate bugs in the product. If the checkers find each one, they would also find a real bug of that kind."""
+"""Lists the deliberate bugs (mutants) that prove that the simulator's checks can find real ones.
 
-from sim.product.mutants.catalogue import PRODUCT_MUTANTS
+A mutant is a function that patches the product for one run. It names a test scenario (*workload*), which must then
+report a broken guarantee for some random seed. Each seed chooses the settings of its run, a `Plan`. The other arguments
+of `add` restrict the search to seeds with those settings.
+"""
 
-__all__ = ["PRODUCT_MUTANTS"]
+from sim.mutants.base import mutants_in
+from sim.product.day import mutants as day
+from sim.product.mutants import (
+    agents,
+    catalogue,
+    checkpoints,
+    lasting,
+    load,
+    loaders,
+    outbox,
+    revocation,
+    scopes,
+    verify,
+)
+
+PRODUCT_MUTANTS = mutants_in(
+    checkpoints, lasting, agents, day, load, loaders, outbox, revocation, scopes, verify, catalogue
+)

@@ -21,24 +21,23 @@ from quorumcache.driver.runtime.requests import ReadCopy
 from quorumcache.driver.worker import engine
 from quorumcache.driver.worker.channel import AgentChannel
 from quorumcache.driver.worker.view import AgentView
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 from sim.product.world.process import current
 
-catalogue = Catalogue()
-add = partial(catalogue.add, workload="agents")
+_add = partial(add, workload="agents")
 
 
-@add("agent: workers write siblings of one key at once")
+@_add("agent: workers write siblings of one key at once")
 def _agent_overlaps_siblings(patches: Patches) -> None:
     patches.set(WorkerSession, "_key_of_sibling", lambda self, slot: b"")
 
 
-@add("agent: a worker's result replaces any entry", workload="workers", action="exact.update")
+@_add("agent: a worker's result replaces any entry", workload="workers", action="exact.update")
 def _agent_replaces_blindly(patches: Patches) -> None:
     patches.set(InPlaceOf, "__call__", lambda self, header, salted, cluster_us: self.change)
 
 
-@add("agent: a worker sends its open requests to the next agent")
+@_add("agent: a worker sends its open requests to the next agent")
 def _worker_sends_again(patches: Patches) -> None:
     @patches.around(AgentChannel, "_lose")
     def lose_and_repeat(lose: Any, self: AgentChannel, connection: object) -> None:
@@ -48,37 +47,37 @@ def _worker_sends_again(patches: Patches) -> None:
             self.ask(*asked)
 
 
-@add("agent: a request is sent however long it has lain in the socket")
+@_add("agent: a request is sent however long it has lain in the socket")
 def _agent_sends_old_requests(patches: Patches) -> None:
     patches.set(WorkerSession, "_obstacle", lambda self, sent_us: self.shared.problem)
 
 
-@add("agent: a closed socket keeps its places in lines")
+@_add("agent: a closed socket keeps its places in lines")
 def _agent_keeps_dead_places(patches: Patches) -> None:
     patches.set(WorkerTurns, "leave_all", lambda self: None)
 
 
-@add("agent: values are not encrypted")
+@_add("agent: values are not encrypted")
 def _agent_does_not_seal(patches: Patches) -> None:
     patches.wrap(Requests, "_write", lambda write: lambda *given: replace(write(*given), seal=None))
 
 
-@add("agent: a worker's wish for verify is ignored")
+@_add("agent: a worker's wish for verify is ignored")
 def _agent_ignores_verify(patches: Patches) -> None:
     patches.wrap(WorkerSession, "_refusal_of", lambda own: lambda self, hello: own(self, replace(hello, verify=False)))
 
 
-@add("agent: a worker keeps its copy whatever the agent has read")
+@_add("agent: a worker keeps its copy whatever the agent has read")
 def _worker_trusts_copy(patches: Patches) -> None:
     patches.wrap(engine, "outcome_of", lambda own: lambda x, y: x.copy.data if type(x) is ReadCopy else own(x, y))
 
 
-@add("agent: a worker takes its own clock for cluster time")
+@_add("agent: a worker takes its own clock for cluster time")
 def _worker_uses_own_clock(patches: Patches) -> None:
     patches.set(AgentView, "cluster_us", lambda self: current().world.now_us + current().offset_us)
 
 
-@add("agent: a worker keeps the window until its backlog is empty")
+@_add("agent: a worker keeps the window until its backlog is empty")
 def _agent_serves_greedy_first(patches: Patches) -> None:
     @patches.around(RoundRobin, "begin")
     def begin_and_stay(begin: Any, self: RoundRobin) -> None:

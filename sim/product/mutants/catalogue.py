@@ -1,10 +1,4 @@
-"""Lists the deliberate bugs (mutants) that prove that the simulator's checks can find real ones.
-
-A mutant is a function that patches the product for one run. It names a test scenario (*workload*), which must then
-report a broken guarantee for some random seed. Each seed chooses the settings of its run, a `Plan`. The other arguments
-of `_mutant` restrict the search to seeds with those settings. `PRODUCT_MUTANTS` has the mutants of this module, of the
-others in this package, and of day/mutants.py.
-"""
+"""The deliberate bugs (mutants) of the subjects that have no file of their own, such as Redis keys and backups."""
 
 from __future__ import annotations
 
@@ -45,37 +39,12 @@ from quorumcache.redis_store.executor.store import read_record
 from quorumcache.redis_store.keyspace import pages
 from quorumcache.redis_store.records import Record
 from quorumcache.redis_store.structures.long_string import LongString
-from sim.mutants.base import Catalogue, Patches
-from sim.product.day import mutants as day_mutants
-from sim.product.mutants import agents as agent_mutants
-from sim.product.mutants import checkpoints as checkpoint_mutants
-from sim.product.mutants import lasting as lasting_mutants
-from sim.product.mutants import load as load_mutants
-from sim.product.mutants import loaders as loader_mutants
-from sim.product.mutants import outbox as outbox_mutants
-from sim.product.mutants import revocation as revocation_mutants
-from sim.product.mutants import scopes as scope_mutants
-from sim.product.mutants import verify as verify_mutants
+from sim.mutants.base import Patches, add
 from sim.product.world import nodes
 from sim.product.world.process import current
 
-_CATALOGUE: Final = Catalogue()
-_mutant: Final = _CATALOGUE.add
 #: For a bug that needs a gateway or program that fails in the middle of its work.
-_amid_stops: Final = partial(_mutant, stop_chance=0.8, node_fault_s=0)
-PRODUCT_MUTANTS: Final = _CATALOGUE.mutants
-PRODUCT_MUTANTS.update(
-    checkpoint_mutants.catalogue.mutants
-    | lasting_mutants.catalogue.mutants
-    | agent_mutants.catalogue.mutants
-    | day_mutants.catalogue.mutants
-    | load_mutants.catalogue.mutants
-    | loader_mutants.catalogue.mutants
-    | outbox_mutants.catalogue.mutants
-    | revocation_mutants.catalogue.mutants
-    | scope_mutants.catalogue.mutants
-    | verify_mutants.catalogue.mutants
-)
+_amid_stops: Final = partial(add, stop_chance=0.8, node_fault_s=0)
 
 
 async def _succeed(*_arguments: object) -> bool:
@@ -125,7 +94,7 @@ def _new_root_ignores_owner(patches: Patches) -> None:
     patches.set(commits, "_owners_of_new_keys", lambda view: [])
 
 
-@_mutant(
+@add(
     "redis-storage, pages 4: no sweep frees the pages of dead gateways",
     workload="collections",
     stop_chance=0.8,
@@ -135,16 +104,14 @@ def _no_sweep(patches: Patches) -> None:
     patches.set(sweeper.Sweeper, "sweep", _succeed)
 
 
-@_mutant(
-    "redis-storage, pages 2: a commit that lost a conflict is acknowledged", workload="queues", think_s=0.4, load_s=6
-)
+@add("redis-storage, pages 2: a commit that lost a conflict is acknowledged", workload="queues", think_s=0.4, load_s=6)
 def _conflict_acknowledged(patches: Patches) -> None:
     @patches.around(batch, "commit_view")
     async def commit(commit_view: Any, *arguments: Any, **options: Any) -> Any:
         return await commit_view(*arguments, **options) or {}
 
 
-@_mutant("redis-storage, pages 6: a sweep frees all pages that have no owner record", workload="revocation")
+@add("redis-storage, pages 6: a sweep frees all pages that have no owner record", workload="revocation")
 def _ownerless_pages_freed(patches: Patches) -> None:
     async def free(self: sweeper.Sweeper, database: Database, ownerless: set[bytes]) -> None:
         listed = self._listed[database.strings.namespace]
@@ -154,17 +121,17 @@ def _ownerless_pages_freed(patches: Patches) -> None:
     patches.set(checks, "keep_owner", _succeed)
 
 
-@_mutant("redis-storage, pages 5: nobody checks the pages after a revocation", workload="revocation")
+@add("redis-storage, pages 5: nobody checks the pages after a revocation", workload="revocation")
 def _no_check_after_revocation(patches: Patches) -> None:
     patches.set(checks.Checks, "is_whole", lambda *_: True)
 
 
-@_mutant("redis-storage, strings: a sweep does not know the pages of a string", workload="strings")
+@add("redis-storage, strings: a sweep does not know the pages of a string", workload="strings")
 def _string_pages_swept(patches: Patches) -> None:
     patches.set(pages.ValuePages, "numbers", lambda self, body: [])
 
 
-@_mutant(
+@add(
     "redis-storage, strings: a page that is written again keeps its patches",
     workload="strings",
     stop_chance=0.15,
@@ -210,7 +177,7 @@ def _write_during_move_lost(patches: Patches) -> None:
     patches.set(SharedHandle, "_stand", _succeed)
 
 
-@_mutant(
+@add(
     "backup: each key is read once, so a transaction may be there in part",
     workload="backups",
     stop_chance=0.15,
@@ -224,7 +191,7 @@ def _backup_without_cut(patches: Patches) -> None:
     patches.set(backup._ExactCopy, "_find_cut", only_pages)
 
 
-@_mutant(
+@add(
     "backup: it has the pages that it has listed, and not those that its roots name",
     workload="backups",
     stop_chance=0.15,
@@ -239,7 +206,7 @@ def _backup_of_listed_pages(patches: Patches) -> None:
     patches.set(backup._ExactCopy, "run", copy_once)
 
 
-@_mutant(
+@add(
     "17, obsolete entries, rule 5: an entry stays at a node that has missed its deletion",
     workload="queues",
     node_fault_s=3,
@@ -251,7 +218,7 @@ def _missed_deletion_stays(patches: Patches) -> None:
     patches.set(Disputes, "_drop_if_obsolete", lambda self, slot, answers, now_us: None)
 
 
-@_mutant(
+@add(
     "storage: nodes run with the durability `process`, so a power cut empties them",
     workload="queues",
     power_cut_share=0.3,
@@ -261,7 +228,7 @@ def _power_cut_empties_nodes(patches: Patches) -> None:
     patches.set(nodes, "DURABILITY", "process")
 
 
-@_mutant("leaked-key: a restore leaves out all keys of a revoked writer, even if it is trusted", workload="leak")
+@add("leaked-key: a restore leaves out all keys of a revoked writer, even if it is trusted", workload="leak")
 def _restore_never_trusts(patches: Patches) -> None:
     def make(init: Any) -> Any:
         return lambda self, file, client, distrusted, *rest, **options: init(
@@ -271,33 +238,33 @@ def _restore_never_trusts(patches: Patches) -> None:
     patches.wrap(Restorer, "__init__", make)
 
 
-@_mutant("leaked-key: `keep-data` signs the root of a collection again, but not its pages", workload="leak")
+@add("leaked-key: `keep-data` signs the root of a collection again, but not its pages", workload="leak")
 def _keep_data_skips_pages(patches: Patches) -> None:
     patches.set(Keeper, "_keep_pages", lambda *_: asyncio.sleep(0, []))
 
 
-@_mutant("leaked-key: `keep-data` trusts the thief's values", workload="leak")
+@add("leaked-key: `keep-data` trusts the thief's values", workload="leak")
 def _keep_data_trusts_all(patches: Patches) -> None:
     patches.set(Keeper, "_doubts", lambda self, entries: [])
 
 
-@_mutant("leaked-key: `keep-data` finishes a thief's transaction when it sets a key back", workload="leak")
+@add("leaked-key: `keep-data` finishes a thief's transaction when it sets a key back", workload="leak")
 def _keep_data_ends_any_mark(patches: Patches) -> None:
     patches.set(Keeper, "_trusts_mark", lambda self, header: True)
     patches.wrap(Restorer, "restore_one", lambda restore: lambda self, key, replaces: restore(self, key))
 
 
-@_mutant("redis-databases: gateways evict the exact values of Python programs", workload="full")
+@add("redis-databases: gateways evict the exact values of Python programs", workload="full")
 def _python_value_evicted(patches: Patches) -> None:
     patches.set(victims, "is_evictable", lambda salted: True)
 
 
-@_mutant("locks: a late holder releases the next holder's lock through a shared object", workload="locks")
+@add("locks: a late holder releases the next holder's lock through a shared object", workload="locks")
 def _late_holder_releases(patches: Patches) -> None:
     patches.set(Lock, "_hold_of", lambda self, caller, is_told=False: self._hold)
 
 
-@_mutant("loaders: a loader's result replaces a newer write or delete", workload="cached")
+@add("loaders: a loader's result replaces a newer write or delete", workload="cached")
 def _loader_without_lease(patches: Patches) -> None:
     async def store(self: Lease, values: dict[bytes, tuple[bytes, int]]) -> None:
         for slot, (data, expires_at_us) in values.items():
@@ -306,37 +273,37 @@ def _loader_without_lease(patches: Patches) -> None:
     patches.set(Lease, "store", store)
 
 
-@_mutant("redis-storage, large values 2: a client frees the pages of a root that is current", workload="large")
+@add("redis-storage, large values 2: a client frees the pages of a root that is current", workload="large")
 def _large_value_freed_unread(patches: Patches) -> None:
     patches.set(large_values, "_is_replaced", lambda *_: True)
 
 
-@_mutant("redis-storage, large values 3: a client's sweep does not wait for slow writers", workload="large")
+@add("redis-storage, large values 3: a client's sweep does not wait for slow writers", workload="large")
 def _large_value_swept_early(patches: Patches) -> None:
     patches.set(large_sweep, "_may_be_staging", lambda *_: False)
 
 
-@_mutant("frameworks: `touch` takes no lock", workload="backends")
+@add("frameworks: `touch` takes no lock", workload="backends")
 def _backend_touches_without_lock(patches: Patches) -> None:
     patches.set(Entries, "touch", lambda self, key, ttl: self.twin.touch(key, ttl))
 
 
-@_mutant("frameworks: a loader's result is stored without the lock", workload="backends")
+@add("frameworks: a loader's result is stored without the lock", workload="backends")
 def _backend_loads_without_lock(patches: Patches) -> None:
     patches.set(Entries, "_store_loaded", lambda self, lease, values: lease.store(values))
 
 
-@_mutant("frameworks: changes take turns only within one process", workload="backends")
+@add("frameworks: changes take turns only within one process", workload="backends")
 def _backend_locks_one_process(patches: Patches) -> None:
     patches.wrap(claims, "name_for", lambda name_for: lambda *given: name_for(*given) + current().name.encode())
 
 
-@_mutant("frameworks: a claim is taken over before its holder has written", workload="backends", latency_us=4000)
+@add("frameworks: a claim is taken over before its holder has written", workload="backends", latency_us=4000)
 def _backend_takes_any_claim(patches: Patches) -> None:
     patches.set(claims, "_is_outdated", lambda held, seen: True)
 
 
-@_mutant("18, rule 3: a transaction does not validate the keys that it only read", workload="skew")
+@add("18, rule 3: a transaction does not validate the keys that it only read", workload="skew")
 def _read_keys_not_validated(patches: Patches) -> None:
     patches.wrap(TransactionCommit, "_validate", lambda validate: lambda self, slots: validate(self, []))
 
@@ -347,19 +314,17 @@ def _expecting_only_written(commit: Any) -> Any:
     )
 
 
-@_mutant(
-    "18, rule 1: a Python transaction forgets the keys that it only read", workload="whole", action="exact.transact"
-)
+@add("18, rule 1: a Python transaction forgets the keys that it only read", workload="whole", action="exact.transact")
 def _python_forgets_read_keys(patches: Patches) -> None:
     patches.wrap(transaction, "commit", _expecting_only_written)
 
 
-@_mutant("redis-gateway: a commit forgets the keys that its commands only read", workload="skew")
+@add("redis-gateway: a commit forgets the keys that its commands only read", workload="skew")
 def _gateway_forgets_read_keys(patches: Patches) -> None:
     patches.wrap(commits, "commit", _expecting_only_written)
 
 
-@_mutant("redis-gateway: EXEC ignores the watched keys", workload="skew")
+@add("redis-gateway: EXEC ignores the watched keys", workload="skew")
 def _exec_ignores_watch(patches: Patches) -> None:
     patches.wrap(transactions, "_commit", lambda commit: lambda session, calls, watched: commit(session, calls, {}))
 
@@ -368,12 +333,12 @@ def _lasting(kind: int, value: bytes = b"", _expires_at_us: int = 0, salt: bytes
     return Replacement(kind, value, 0, salt)
 
 
-@_mutant("redis-storage, pages 4: a rewrite drops the time to live", workload="lifetimes", stop_chance=0.8)
+@add("redis-storage, pages 4: a rewrite drops the time to live", workload="lifetimes", stop_chance=0.8)
 def _fence_drops_expiry(patches: Patches) -> None:
     patches.set(sweeper, "Replacement", _lasting)
 
 
-@_mutant("redis-storage: the move of a map or set drops the time to live", workload="members")
+@add("redis-storage: the move of a map or set drops the time to live", workload="members")
 def _move_drops_expiry(patches: Patches) -> None:
     def make(merged: Any) -> Any:
         return lambda record, *rest: merged(record._replace(expires_at_us=0), *rest)
@@ -381,7 +346,7 @@ def _move_drops_expiry(patches: Patches) -> None:
     patches.wrap(location, "merged", make)
 
 
-@_mutant("18, rule 6: the value that replaces a mark has no time to live", workload="redis")
+@add("18, rule 6: the value that replaces a mark has no time to live", workload="redis")
 def _release_drops_expiry(patches: Patches) -> None:
     def make(change_to: Any) -> Any:
         return lambda content, **options: change_to(content and Content(content.salted, 0), **options)
@@ -389,17 +354,17 @@ def _release_drops_expiry(patches: Patches) -> None:
     patches.wrap(steps, "change_to", make)
 
 
-@_mutant("leaked-key: keep-data drops the time to live", workload="leak")
+@add("leaked-key: keep-data drops the time to live", workload="leak")
 def _keep_data_drops_expiry(patches: Patches) -> None:
     patches.set(revocation, "Replacement", _lasting)
 
 
-@_mutant("backup: a restore drops the time to live", workload="leak")
+@add("backup: a restore drops the time to live", workload="leak")
 def _restore_drops_expiry(patches: Patches) -> None:
     patches.set(rewrite, "Replacement", _lasting)
 
 
-@_mutant("database: nobody takes over the queue file of a dead process", workload="behind", stop_chance=0.8)
+@add("database: nobody takes over the queue file of a dead process", workload="behind", stop_chance=0.8)
 def _queue_file_orphaned(patches: Patches) -> None:
     patches.set(WriteBehind, "_adopt_all", _succeed)
 
@@ -411,26 +376,26 @@ def _late_replies_set_time_back(patches: Patches) -> None:
     patches.wrap(ClusterClock, "__init__", lambda init: lambda self, q, guess_us, late_us: init(self, q, guess_us))
 
 
-@_mutant("9, former keys 2: a node confirms an orphan that it does not hold", workload="former")
+@add("9, former keys 2: a node confirms an orphan that it does not hold", workload="former")
 def _orphan_confirmed(patches: Patches) -> None:
     patches.set(commit, "offer", lambda *arguments, is_urgent=False: commit.store(*arguments))
 
 
-@_mutant("9, former keys 3: a node takes an orphan from one peer", workload="former")
+@add("9, former keys 3: a node takes an orphan from one peer", workload="former")
 def _orphan_of_one_peer(patches: Patches) -> None:
     patches.set(adoption, "vouched_entry", lambda header, shown, f: shown[-1])
 
 
-@_mutant("9, former keys 4: a node takes an orphan from one report", workload="former")
+@add("9, former keys 4: a node takes an orphan from one report", workload="former")
 def _orphan_of_one_report(patches: Patches) -> None:
     patches.set(ReportCollector, "_is_orphan", lambda self, entry: False)
 
 
-@_mutant("9, former keys 5: a node takes an orphaned lock from one report", workload="former")
+@add("9, former keys 5: a node takes an orphaned lock from one report", workload="former")
 def _orphaned_lock_taken(patches: Patches) -> None:
     patches.set(exact_recovery, "is_orphan_lock", lambda verifier, locked, since: False)
 
 
-@_mutant("9, former keys 6: a reader waits for a forged field", workload="former")
+@add("9, former keys 6: a reader waits for a forged field", workload="former")
 def _orphan_blocks_reads(patches: Patches) -> None:
     patches.set(FullKeyRead, "_doubt", lambda self, digest, node: None)

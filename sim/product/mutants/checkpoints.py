@@ -37,33 +37,32 @@ from quorumcache.core.types.ranges import contents_at
 from quorumcache.ops import shared_keys
 from quorumcache.ops.revocation import Keeper
 from quorumcache.redis_store.keyspace.sets import Members
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 
-catalogue = Catalogue()
-add = partial(catalogue.add, workload="wear")
+_add = partial(add, workload="wear")
 
 
-@add("6, checkpoints: a node grants a checkpoint without comparing it with its own")
+@_add("6, checkpoints: a node grants a checkpoint without comparing it with its own")
 def _checkpoint_unchecked(patches: Patches) -> None:
     patches.set(checkpoints, "is_same", lambda node, header, own: True)
 
 
-@add("6, checkpoints: a node takes void entries again")
+@_add("6, checkpoints: a node takes void entries again")
 def _void_entry_stored(patches: Patches) -> None:
     patches.set(checkpoints, "is_void", lambda kind, key, raw: False)
 
 
-@add("6, checkpoints: a node keeps void entries")
+@_add("6, checkpoints: a node keeps void entries")
 def _void_entry_kept(patches: Patches) -> None:
     patches.set(Slots, "drop_void_fields", Slots.note_waste)
 
 
-@add("6, checkpoints: a node grants any number of checkpoints without waste")
+@_add("6, checkpoints: a node grants any number of checkpoints without waste")
 def _needless_checkpoints_granted(patches: Patches) -> None:
     patches.set(Rounds, "spend_needless", lambda self, proposer, now_us: True)
 
 
-@add("6, checkpoints: a node that works in pieces lists only the fields of the first piece")
+@_add("6, checkpoints: a node that works in pieces lists only the fields of the first piece")
 def _draft_ends_early(patches: Patches) -> None:
     def first_piece(items: list[object]) -> list[object]:
         piece = take_piece(items)
@@ -73,7 +72,7 @@ def _draft_ends_early(patches: Patches) -> None:
     patches.set(large_checkpoints, "take_piece", first_piece)
 
 
-@add("6, checkpoints: a node that works in pieces drops listed fields too")
+@_add("6, checkpoints: a node that works in pieces drops listed fields too")
 def _sweep_drops_all(patches: Patches) -> None:
     def step(self: Sweep, fields: Mapping[bytes, StoredEntry]) -> list[bytes]:
         return [slot for slot in take_piece(self.slots) if slot in fields]
@@ -81,23 +80,23 @@ def _sweep_drops_all(patches: Patches) -> None:
     patches.set(Sweep, "step", step)
 
 
-@add("6, checkpoints: a grant does not bind")
+@_add("6, checkpoints: a grant does not bind")
 def _grant_does_not_bind(patches: Patches) -> None:
     patches.set(checkpoints, "is_doomed", lambda kind, key, header: False)
     patches.set(Key, "is_unsure", False)
 
 
-@add("6, siblings: a node drops a hidden sibling at once, and its vector with it")
+@_add("6, siblings: a node drops a hidden sibling at once, and its vector with it")
 def _hidden_sibling_dropped(patches: Patches) -> None:
     patches.set(siblings, "covers", lambda seen, raw: seen.get(siblings.author_of(raw), 0) >= header_time(raw))
 
 
-@add("6, siblings: a write replaces a large value that it has not merged")
+@_add("6, siblings: a write replaces a large value that it has not merged")
 def _large_value_left_out(patches: Patches) -> None:
     patches.set(crowding, "with_earlier", lambda chosen, headers: set(chosen))
 
 
-@add("6, read by difference: a hint counts although fewer than q nodes show it")
+@_add("6, read by difference: a hint counts although fewer than q nodes show it")
 def _hint_needs_no_quorum(patches: Patches) -> None:
     @patches.around(comparison, "_compare_fields")
     def mutant(compare: Callable[..., Any], holders: Any) -> Any:
@@ -106,49 +105,49 @@ def _hint_needs_no_quorum(patches: Patches) -> None:
         return settled | hints, {slot: top for slot, top in tops.items() if slot not in hints}
 
 
-@add("6, expiry: a count includes expired members", workload="members")
+@_add("6, expiry: a count includes expired members", workload="members")
 def _expired_member_counted(patches: Patches) -> None:
     patches.set(field_keys, "EXPIRIES_MARK", b"")
 
 
-@add("6, expiry: a full read shows expired members", workload="members")
+@_add("6, expiry: a full read shows expired members", workload="members")
 def _expired_member_shown(patches: Patches) -> None:
     patches.set(full_read, "contents_at", lambda fields, time_us, revoked: contents_at(fields, 0, revoked))
 
 
-@add("6, expiry: a checkpoint drops members that have yet to expire", workload="members")
+@_add("6, expiry: a checkpoint drops members that have yet to expire", workload="members")
 def _expiring_member_dropped(patches: Patches) -> None:
     patches.set(named, "is_dead", lambda raw, time_us: is_dead(raw, TIME_US_MAX))
 
 
-@add("6, expiry: expired members are no waste", workload="members")
+@_add("6, expiry: expired members are no waste", workload="members")
 def _expired_member_kept(patches: Patches) -> None:
     patches.set(named, "is_dead", lambda raw, time_us: is_dead(raw, 0))
 
 
-@add("a moved set loses the expiry times of its members", workload="members")
+@_add("a moved set loses the expiry times of its members", workload="members")
 def _moved_member_eternal(patches: Patches) -> None:
     patches.set(Members, "set", lambda self, member, expires_at_ms: self.put(member))
 
 
-@add("a watch misses the expiry of members that are older than itself", workload="members")
+@_add("a watch misses the expiry of members that are older than itself", workload="members")
 def _older_member_unwatched(patches: Patches) -> None:
     patches.set(TimesInFields, "of_key", lambda self, slot: asyncio.sleep(0, {}))
 
 
-@add("keep-data sets a whole key back, with the later fields of other writers", workload="cheat")
+@_add("keep-data sets a whole key back, with the later fields of other writers", workload="cheat")
 def _shared_key_set_back(patches: Patches) -> None:
     patches.set(Keeper, "_is_shared", lambda self, key: False)
 
 
-@add("keep-data misses the part of a writer's share that is in a checkpoint", workload="cheat")
+@_add("keep-data misses the part of a writer's share that is in a checkpoint", workload="cheat")
 def _compacted_share_kept(patches: Patches) -> None:
     patches.set(
         shared_keys, "share_of", lambda writer, fields: share_of(writer, (x for x in fields if not is_checkpoint(x[0])))
     )
 
 
-@add("6, revoked fields: nodes drop a whole key with any entry of a revoked writer", workload="cheat")
+@_add("6, revoked fields: nodes drop a whole key with any entry of a revoked writer", workload="cheat")
 def _revocation_drops_shared_key(patches: Patches) -> None:
     def uncounted(old: Slots, after: Configuration, counting: object) -> dict[bytes, None]:
         theirs = (slot for slot, entry in old.current.items() if after.is_revoked(header_writer(entry.header)))
@@ -157,16 +156,16 @@ def _revocation_drops_shared_key(patches: Patches) -> None:
     patches.set(epoch_state, "_uncounted", uncounted)
 
 
-@add("6, revoked fields: readers show them", workload="cheat")
+@_add("6, revoked fields: readers show them", workload="cheat")
 def _revoked_field_shown(patches: Patches) -> None:
     patches.set(revoked, "tombstone_of", lambda raw: raw)
 
 
-@add("6, revoked fields: readers count the writer's share of a checkpoint", workload="cheat")
+@_add("6, revoked fields: readers count the writer's share of a checkpoint", workload="cheat")
 def _revoked_share_counted(patches: Patches) -> None:
     patches.set(Counter, "without_writers", lambda self, checkpoint, writers: checkpoint)
 
 
-@add("6, revoked fields: nodes count them as live, and never free them", workload="cheat")
+@_add("6, revoked fields: nodes count them as live, and never free them", workload="cheat")
 def _revoked_field_lives_at_nodes(patches: Patches) -> None:
     patches.set(Key, "one_as_read", lambda self, raw: raw)

@@ -18,11 +18,8 @@ from quorumcache.core.node.upkeep.shard_reports import ReportCollector
 from quorumcache.core.proofs import certificate, orphans
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.storage.progress import DatabaseProgress, why_behind
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 from sim.product.world import nodes
-
-catalogue = Catalogue()
-add = catalogue.add
 
 
 @add("7, kinds of start 4: a node trusts a database that lacks its last transactions", workload="disks")

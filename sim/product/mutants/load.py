@@ -15,11 +15,10 @@ from quorumcache.driver.runtime import call_queue, window
 from quorumcache.driver.runtime.bulk import QueuedBulk
 from quorumcache.driver.runtime.delay import Delay
 from quorumcache.driver.runtime.pacing import Pace
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 
-catalogue = Catalogue()
-add = partial(catalogue.add, workload="peaks")
-add_to_high_peak = partial(add, peak_factor=10, peak_variant="crowd", crowd_size=16)
+_add = partial(add, workload="peaks")
+add_to_high_peak = partial(_add, peak_factor=10, peak_variant="crowd", crowd_size=16)
 
 
 @add_to_high_peak("14b: a batch never waits for the previous one", crowd_call="set")
@@ -51,17 +50,17 @@ def _refused_write_sent(patches: Patches) -> None:
         refuse(self)
 
 
-@add("14b: the slowest node decides the delay", peak_variant="slow-node", crowd_call="bulk")
+@_add("14b: the slowest node decides the delay", peak_variant="slow-node", crowd_call="bulk")
 def _slowest_node_believed(patches: Patches) -> None:
     patches.set(Delay, "_has_enough_answers", lambda self, timed: not timed.silent)
 
 
-@add("14b: the way to the nodes counts as delay", peak_variant="distant", crowd_call="bulk", distance_us=150_000)
+@_add("14b: the way to the nodes counts as delay", peak_variant="distant", crowd_call="bulk", distance_us=150_000)
 def _distance_taken_for_load(patches: Patches) -> None:
     patches.set(Delay, "_distance_s", lambda self, node: 0.0)
 
 
-@add(
+@_add(
     "14b: the farthest node's distance counts for all",
     peak_variant="distant-node",
     crowd_call="incr",

@@ -15,52 +15,51 @@ from quorumcache.client.loaders.run import LoaderRun
 from quorumcache.driver.namespace.lease import Lease
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
 from quorumcache.driver.runtime.single_flight import SingleFlight
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 
-catalogue = Catalogue()
-add = partial(catalogue.add, workload="cached")
+_add = partial(add, workload="cached")
 
 
-@add("loaders: a loader goes on for the waiters after its caller's timeout")
+@_add("loaders: a loader goes on for the waiters after its caller's timeout")
 def _loader_never_abandoned(patches: Patches) -> None:
     patches.set(SingleFlight, "abandon", lambda self, key, call: None)
 
 
-@add("loaders: a caller leaves while its cancelled loader still cleans up")
+@_add("loaders: a caller leaves while its cancelled loader still cleans up")
 def _caller_leaves_before_loader(patches: Patches) -> None:
     patches.set(LoaderRun, "_outlast_loader", lambda self: asyncio.sleep(0))
 
 
-@add("loaders: a waiter fails if the loader's caller leaves")
+@_add("loaders: a waiter fails if the loader's caller leaves")
 def _waiter_never_takes_over(patches: Patches) -> None:
     patches.set(get_or_set, "Abandoned", NotImplementedError)
 
 
-@add("loaders: a background run has no time limit")
+@_add("loaders: a background run has no time limit")
 def _background_run_unlimited(patches: Patches) -> None:
     patches.set(LoaderRun, "_end_overdue", lambda self: None)
 
 
-@add("loaders: a cached value hides an error without a trace")
+@_add("loaders: a cached value hides an error without a trace")
 def _hidden_error_uncounted(patches: Patches) -> None:
     patches.set(LoaderLimit, "note_hidden", lambda self, call, error: None)
 
 
-@add("loaders: a run does not connect if a blocking driver has read the key", workload="hits")
+@_add("loaders: a run does not connect if a blocking driver has read the key", workload="hits")
 def _run_without_connection(patches: Patches) -> None:
     patches.set(get_or_set, "_needs_connection", lambda operations, read: False)
 
 
-@add("loaders: the result of a late run is dropped", workload="hits")
+@_add("loaders: the result of a late run is dropped", workload="hits")
 def _late_result_dropped(patches: Patches) -> None:
     patches.set(SingleFlight, "make_late", SingleFlight.abandon)
 
 
-@add("loaders: a key has any number of late runs", workload="hits")
+@_add("loaders: a key has any number of late runs", workload="hits")
 def _late_runs_unlimited(patches: Patches) -> None:
     patches.set(get_or_set, "LATE_RUNS_MAX", 1000)
 
 
-@add("loaders: a refresh that finds nothing leaves the old value", workload="hits")
+@_add("loaders: a refresh that finds nothing leaves the old value", workload="hits")
 def _old_value_outlasts_refresh(patches: Patches) -> None:
     patches.set(Lease, "drop", lambda self, slot: asyncio.sleep(0))

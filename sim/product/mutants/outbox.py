@@ -18,10 +18,7 @@ from quorumcache.client.outbox.outbox import Outbox
 from quorumcache.client.outbox.receipts import Receipts
 from quorumcache.client.outbox.rounds import Round
 from quorumcache.client.outbox.tables import Tables
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 
 def _forget_send(self: CounterDelivery, share: Any, *_send: object) -> None:

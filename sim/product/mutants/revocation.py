@@ -15,10 +15,7 @@ from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.node.handlers import commit, listing
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.upkeep import epoch_state
-from sim.mutants.base import Catalogue, Patches, patched
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add, patched
 
 
 @add("6, read 2: a node that has reaped an ended key counts for no good set", workload="interrupted")

@@ -22,13 +22,12 @@ from quorumcache.driver.namespace.scope import Scope
 from quorumcache.driver.namespace.scope_memory import ScopeMemory
 from quorumcache.driver.runtime.recent import RecentReads
 from quorumcache.frameworks.claims import Claim
-from sim.mutants.base import Catalogue, Patches
+from sim.mutants.base import Patches, add
 
-catalogue = Catalogue()
-add = partial(catalogue.add, workload="scopes")
+_add = partial(add, workload="scopes")
 
 
-@add("scopes 1: a copy counts although the nodes have not confirmed it")
+@_add("scopes 1: a copy counts although the nodes have not confirmed it")
 def _scope_takes_unconfirmed_copy(patches: Patches) -> None:
     def make(confirmed: Any) -> Any:
         return lambda series, copies, wanted, outcome: confirmed(series, copies, wanted, Confirmed(len(wanted), []))
@@ -36,52 +35,52 @@ def _scope_takes_unconfirmed_copy(patches: Patches) -> None:
     patches.wrap(scoped, "_confirmed", make)
 
 
-@add("scopes 1: a read from memory hides the scope's own write")
+@_add("scopes 1: a read from memory hides the scope's own write")
 def _scope_hides_own_write(patches: Patches) -> None:
     patches.set(ScopeMemory, "note_written", lambda self, slots: None)
 
 
-@add("scopes 1: a read from memory hides the scope's deferred write")
+@_add("scopes 1: a read from memory hides the scope's deferred write")
 def _scope_hides_deferred_write(patches: Patches) -> None:
     patches.wrap(
         ScopeMemory, "_last_of", lambda last_of: lambda self, slot: self._reads.get(slot) or last_of(self, slot)
     )
 
 
-@add("scopes 1: an uncertain miss is kept")
+@_add("scopes 1: an uncertain miss is kept")
 def _scope_keeps_uncertain_miss(patches: Patches) -> None:
     patches.wrap(
         scoped, "_is_certain", lambda is_certain: lambda *given: type(given[1]) is Missed or is_certain(*given)
     )
 
 
-@add("scopes 2: a read is kept for the whole scope")
+@_add("scopes 2: a read is kept for the whole scope")
 def _scope_read_never_ages(patches: Patches) -> None:
     patches.set(scope_memory, "AGE_US_MAX", 3_600_000_000)
 
 
-@add("scopes 2: a read from memory shows an expired value")
+@_add("scopes 2: a read from memory shows an expired value")
 def _scope_shows_expired_value(patches: Patches) -> None:
     patches.set(scope_memory, "_has_expired", lambda operations, outcome: False)
 
 
-@add("scopes 3: reads after a barrier come from memory")
+@_add("scopes 3: reads after a barrier come from memory")
 def _barrier_keeps_reads(patches: Patches) -> None:
     patches.set(ScopeMemory, "forget", lambda self: None)
 
 
-@add("scopes 3: a barrier does not wait for the deferred writes")
+@_add("scopes 3: a barrier does not wait for the deferred writes")
 def _barrier_does_not_wait(patches: Patches) -> None:
     for module in (scope, client):
         patches.set(module, "settle", lambda operations: asyncio.sleep(0))
 
 
-@add("scopes 3: a lock is released before the deferred writes have ended")
+@_add("scopes 3: a lock is released before the deferred writes have ended")
 def _release_does_not_wait(patches: Patches) -> None:
     patches.set(locks, "settle", lambda operations: asyncio.sleep(0))
 
 
-@add("scopes 3: a new epoch is no barrier", admin_command="revocation")
+@_add("scopes 3: a new epoch is no barrier", admin_command="revocation")
 def _scope_ignores_epoch(patches: Patches) -> None:
     def make(check: Any) -> Any:
         return lambda self, origin, engine, *_: check(self, origin._replace(configuration=engine.configuration), engine)
@@ -89,27 +88,27 @@ def _scope_ignores_epoch(patches: Patches) -> None:
     patches.wrap(ScopeMemory, "is_current", make)
 
 
-@add("scopes 3: a loader computes its result from the scope's older reads")
+@_add("scopes 3: a loader computes its result from the scope's older reads")
 def _loader_runs_in_scope(patches: Patches) -> None:
     patches.set(get_or_set, "outside_scopes", nullcontext)
 
 
-@add("scopes 4: the end of a scope does not wait for its writes")
+@_add("scopes 4: the end of a scope does not wait for its writes")
 def _scope_end_does_not_wait(patches: Patches) -> None:
     patches.wrap(Scope, "close", lambda close: lambda self: close(self)[:0])
 
 
-@add("scopes 4: a deferred write does not wait for the earlier one of its key")
+@_add("scopes 4: a deferred write does not wait for the earlier one of its key")
 def _deferred_writes_race(patches: Patches) -> None:
     patches.wrap(ScopeMemory, "add", lambda add: lambda *given: add(*given)[:0])
 
 
-@add("scopes 4: the error of a deferred write is lost")
+@_add("scopes 4: the error of a deferred write is lost")
 def _deferred_error_lost(patches: Patches) -> None:
     patches.set(Scope, "note_failures", lambda self, failed: None)
 
 
-@catalogue.add("frameworks: the claim of a delete is taken over after an older miss", workload="backends")
+@add("frameworks: the claim of a delete is taken over after an older miss", workload="backends")
 def _backend_trusts_older_miss(patches: Patches) -> None:
     async def read(self: Claim, cache: Operations) -> list[Outcome]:
         self.since_us = cache.cluster_us()
@@ -120,6 +119,6 @@ def _backend_trusts_older_miss(patches: Patches) -> None:
     patches.set(Claim, "read", read)
 
 
-@add("scopes: the first read confirms no copies")
+@_add("scopes: the first read confirms no copies")
 def _scope_confirms_nothing(patches: Patches) -> None:
     patches.set(RecentReads, "to_confirm", lambda self, now_us: [])

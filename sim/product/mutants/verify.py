@@ -13,10 +13,7 @@ from quorumcache.core.client.verifying.authors import AuthorVerifier
 from quorumcache.core.client.verifying.coordinator import VerifyingCoordinator
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types.digests import slot_in
-from sim.mutants.base import Catalogue, Patches
-
-catalogue = Catalogue()
-add = catalogue.add
+from sim.mutants.base import Patches, add
 
 
 @add("4, verified reads 2: a fast read does not check the writer's signature", workload="takeover")

@@ -35,10 +35,13 @@ _TRIES: Final = 3
 _REAPING_OP_TIMES: Final = 12
 
 
-class _Key(NamedTuple):
+class Key(NamedTuple):
+    """A key of one of `_KINDS`, with one of `_CALLS` that the leaving writer makes, and the time that it may give."""
+
     kind: str
     call: str
     name: str
+    ttl_s: float = _LONG_S
 
 
 class _Interrupting(Behaviour):
@@ -47,20 +50,23 @@ class _Interrupting(Behaviour):
     def __init__(self, sign: Callable[[bytes], bytes], lost: tuple[type[m.Request], ...]) -> None:
         super().__init__(sign)
         self._lost = lost
+        self.missed: list[m.Request] = []
 
     def answer(self, node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply | None:
         is_lost = isinstance(request, self._lost) and client == FastKey("leaked").public
+        self.missed += [request] * is_lost
         return None if is_lost or isinstance(request, m.ShardSums) else node.handle(request, now_us, client)
 
 
-async def _write(client: Client, key: _Key, call: str = "change", value: bytes = b"of the others") -> None:
+async def write(client: Client, key: Key, call: str = "change", value: bytes = b"of the others") -> None:
+    """Make a call that changes the key. A set or map gets `value` as a name."""
     ttl = _LONG_S if call == "create" else None
     if key.kind == "exact":
         exact = client.namespace("exact")
         await (exact.delete(key.name) if call == "delete" else exact.set(key.name, value, ttl=ttl))
     elif call in ("delete", "expire"):
         handle = {"counter": client.counter, "set": client.set_, "map": client.map_}[key.kind](key.name)
-        await (handle.delete() if call == "delete" else handle.expire(_LONG_S))
+        await (handle.delete() if call == "delete" else handle.expire(key.ttl_s))
     elif key.kind == "counter":
         await client.counter(key.name, ttl=ttl).add()
     elif key.kind == "set":
@@ -69,7 +75,7 @@ async def _write(client: Client, key: _Key, call: str = "change", value: bytes =
         await client.map_(key.name, ttl=ttl).set(value.decode(), value)
 
 
-async def _read(client: Client, key: _Key) -> object:
+async def _read(client: Client, key: Key) -> object:
     if key.kind == "exact":
         return await client.namespace("exact", strict=True).get(key.name)
     if key.kind == "counter":
@@ -77,15 +83,21 @@ async def _read(client: Client, key: _Key) -> object:
     return await (client.set_ if key.kind == "set" else client.map_)(key.name).snapshot()
 
 
-async def _interrupt(cluster: Cluster, keys: Collection[_Key], reached: Collection[int], *, locks: bool) -> None:
-    """Let a process begin the calls of `keys`, and die. Only the nodes `reached` get its commits, or its `locks`."""
-    stage, lost = cluster.stage, (m.Commit, m.CommitAll, *((m.Lock, m.LockAll) if locks else ()))
-    for number, node in enumerate(cluster.nodes):
-        node.machine.behaviour = _Interrupting(node.machine.key.sign, () if number in reached else lost)
+async def interrupt(
+    cluster: Cluster, keys: Collection[Key], reached: Collection[int], *, locks: bool = False
+) -> list[m.Request]:
+    """Let a process begin the calls of `keys`, and die. Return the requests that nodes have missed.
 
-    async def call(client: Client, key: _Key) -> None:
+    Only the nodes `reached` get its commits, or its `locks`.
+    """
+    stage, lost = cluster.stage, (m.Commit, m.CommitAll, *((m.Lock, m.LockAll) if locks else ()))
+    nodes = [_Interrupting(x.machine.key.sign, () if at in reached else lost) for at, x in enumerate(cluster.nodes)]
+    for node, behaviour in zip(cluster.nodes, nodes, strict=True):
+        node.machine.behaviour = behaviour
+
+    async def call(client: Client, key: Key) -> None:
         with suppress(OutcomeUnknown, Unavailable, PermissionDenied):
-            await _write(client, key, key.call, _THEIRS)
+            await write(client, key, key.call, _THEIRS)
 
     async def begin() -> None:
         client = cluster.client("leaked")
@@ -94,6 +106,7 @@ async def _interrupt(cluster: Cluster, keys: Collection[_Key], reached: Collecti
 
     await stage.run_in(process := stage.process("leaver"), begin)
     stage.kill(process)
+    return [request for each in nodes for request in each.missed]
 
 
 async def _failure_of(work: Callable[[], Awaitable[object]], tries: int) -> str:
@@ -108,20 +121,20 @@ async def _failure_of(work: Callable[[], Awaitable[object]], tries: int) -> str:
     return ""
 
 
-async def _check_keys(stage: Stage, client: Client, keys: list[_Key], *, is_revoked: bool) -> None:
-    async def use(key: _Key) -> None:
+async def _check_keys(stage: Stage, client: Client, keys: list[Key], *, is_revoked: bool) -> None:
+    async def use(key: Key) -> None:
         if await _read(client, key) == _THEIRS and is_revoked:
             stage.report.verdict("revocation", f"{key.name} has the value of the revoked writer")
-        await _write(client, key)
+        await write(client, key)
 
     failures = await asyncio.gather(*(_failure_of(partial(use, key), _TRIES) for key in keys))
     failed = [(key, failure) for key, failure in zip(keys, failures, strict=True) if failure]
     stage.report.verdict(_CHECKER, f"{len(failed)} keys are blocked: {failed[:3]}" if failed else "")
 
 
-async def _check_ended(stage: Stage, client: Client, keys: list[_Key]) -> None:
+async def _check_ended(stage: Stage, client: Client, keys: list[Key]) -> None:
     """Delete counters, and read them while the nodes reap them."""
-    await asyncio.gather(*(_write(client, key, "delete") for key in keys))
+    await asyncio.gather(*(write(client, key, "delete") for key in keys))
     for _ in range(4 * _REAPING_OP_TIMES):
         failures = await asyncio.gather(*(_failure_of(client.counter(key.name).value, 1) for key in keys))
         stage.report.verdict(_CHECKER, next((f"a deleted counter fails: {each}" for each in failures if each), ""))
@@ -142,14 +155,14 @@ async def run(stage: Stage) -> None:
     cluster, draw = Cluster(stage), stage.world.random("workload")
     is_revoked, down = draw.random() < 0.7, draw.randrange(len(cluster.nodes))
     others = [number for number in range(len(cluster.nodes)) if number != down]
-    waves = [[_Key(*each, f"{wave} {' '.join(each)}") for each in product(_KINDS, _CALLS)] for wave in range(4)]
+    waves = [[Key(*each, f"{wave} {' '.join(each)}") for each in product(_KINDS, _CALLS)] for wave in range(4)]
     keys = [key for wave in waves for key in wave]
     in_app = partial(stage.run_in, stage.process("app"))
 
     async def prepare() -> tuple[Client, NearCache]:
         client = cluster.client()
         near = client.namespace("exact").near(staleness=0)
-        await asyncio.gather(*(_write(client, key) for key in keys if key.call != "create"))
+        await asyncio.gather(*(write(client, key) for key in keys if key.call != "create"))
         await cluster.client("leaked", "exact").set("theirs", _THEIRS)
         assert [await near.get("theirs") for _ in range(3)] == [_THEIRS] * 3
         return client, near
@@ -158,11 +171,11 @@ async def run(stage: Stage) -> None:
     client, near = await in_app(prepare)
     if is_down_early := draw.random() < 0.3:
         stage.kill(cluster.nodes[down].process)
-    await _interrupt(cluster, waves[0], draw.sample(others, 1), locks=False)
-    await _interrupt(cluster, waves[1], draw.sample(range(len(cluster.nodes)), draw.randint(0, 3)), locks=True)
+    await interrupt(cluster, waves[0], draw.sample(others, 1))
+    await interrupt(cluster, waves[1], draw.sample(range(len(cluster.nodes)), draw.randint(0, 3)), locks=True)
     await asyncio.sleep(draw.uniform(2, 6) * _OP_TIME_S)
-    await _interrupt(cluster, waves[2], draw.sample(others, 2), locks=False)
-    await _interrupt(cluster, waves[3], draw.sample(others, 1), locks=False)
+    await interrupt(cluster, waves[2], draw.sample(others, 2))
+    await interrupt(cluster, waves[3], draw.sample(others, 1))
     leave = amend.revoke_writer if is_revoked else partial(amend.rotate_key, key=FastKey("new").public)
     await cluster.change(lambda last: leave(last, "leaked"))
     stage.report.event(f"the writer is {'revoked' if is_revoked else 'rotated'}", "revocations" * is_revoked)

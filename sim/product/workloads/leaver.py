@@ -3,25 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from quorumcache.client import Client
-from quorumcache.client.collections.handle import Handle
 from quorumcache.core import messages as m
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.config.amend import retire_writer
 from quorumcache.core.merkle import path_of
 from quorumcache.core.model import Entry, header_expires_at, header_is_delete, header_slot
-from quorumcache.core.node.node import Node
-from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.ops.sessions import open_sessions
-from quorumcache.testing.behaviours import Behaviour
 from sim.adversary.former_keys import plant
 from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
+from sim.product.workloads.interrupted import Key, interrupt, write
 from sim.product.world.cluster import Cluster
 from sim.product.world.environment import FastKey
 from sim.product.world.programs import Programs
@@ -36,39 +31,22 @@ _YOUNG_S: Final = (OP_TIME_US + 4 * CLOCK_SKEW_US) / 1e6
 _DELAY_US: Final = 120_000
 
 
-class _HeldBack(Behaviour):
-    """A correct node to which the writer sends no commit that ends a key. `kept` gets these entries instead."""
-
-    def __init__(self, sign: Callable[[bytes], bytes], kept: dict[bytes, Entry]) -> None:
-        super().__init__(sign)
-        self._kept = kept
-
-    def answer(self, node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply | None:
-        ends = {
-            header_slot(x.header): Entry(
-                x.header, x.salted, bundle.certificate, x.position, x.path or path_of(bundle.leaves, x.position)
-            )
-            for bundle in (request.bundles if isinstance(request, m.Commit) else ())
-            for x in bundle.items
-            if header_is_delete(x.header) or header_expires_at(x.header)
-        }
-        self._kept.update(ends)
-        return None if ends else node.handle(request, now_us, client)
-
-
-def _handle(client: Client, kind: str) -> Handle:
-    return {"map": client.map_, "set": client.set_, "counter": client.counter}[kind](kind)
-
-
-async def _end(client: Client, kind: str, ttl_s: float | None) -> None:
-    with suppress(OutcomeUnknown, Unavailable):
-        await (_handle(client, kind).delete() if ttl_s is None else _handle(client, kind).expire(ttl_s))
+def _ends_in(requests: list[m.Request]) -> dict[bytes, Entry]:
+    """Return the entries of these commits that end a key, by slot."""
+    return {
+        header_slot(x.header): Entry(
+            x.header, x.salted, bundle.certificate, x.position, x.path or path_of(bundle.leaves, x.position)
+        )
+        for request in requests
+        for bundle in (request.bundles if isinstance(request, m.Commit) else ())
+        for x in bundle.items
+        if header_is_delete(x.header) or header_expires_at(x.header)
+    }
 
 
 async def _add(name: str, client: Client) -> None:
-    await client.map_("map").set(name, b"")
-    await client.set_("set").add(name)
-    await client.counter("counter").add()
+    for kind in _KINDS:
+        await write(client, Key(kind, "change", kind), value=name.encode())
 
 
 async def _check(stage: Stage, names: set[str], client: Client) -> None:
@@ -82,17 +60,14 @@ async def _check(stage: Stage, names: set[str], client: Client) -> None:
 
 async def run(stage: Stage) -> None:
     """Check that shared keys keep all their items, at readers and at the liar's successor."""
-    stage.plan = replace(stage.plan, node_fault="correct")  # The leaver has the one faulty node.
+    # The leaver has the one faulty node, and little time to get its certificates.
+    stage.plan = replace(stage.plan, node_fault="correct", latency_us=min(stage.plan.latency_us, 1000))
     cluster, draw = Cluster(stage), stage.world.random("workload")
-    programs, kept = Programs(cluster, lambda client: client), dict[bytes, Entry]()
+    programs = Programs(cluster, lambda client: client)
     await programs.insist(partial(_add, "early"))
-    for node in cluster.nodes:
-        node.machine.behaviour = _HeldBack(node.machine.key.sign, kept)
-    leaver, ttls_s = stage.process("leaver"), [None, _TTL_S, draw.choice((None, _TTL_S))]
-    draw.shuffle(ttls_s)
-    await stage.run_in(leaver, lambda: asyncio.gather(*map(partial(_end, cluster.client("leaked")), _KINDS, ttls_s)))
-    stage.kill(leaver)
-    await asyncio.sleep(0.1)
+    calls = draw.sample(["delete", "expire", draw.choice(("delete", "expire"))], len(_KINDS))
+    keys = [Key(kind, call, kind, _TTL_S) for kind, call in zip(_KINDS, calls, strict=True)]
+    kept = _ends_in(await interrupt(cluster, keys, reached=()))
     assert len(kept) == len(_KINDS), "the leaver has a certificate for each key"
     for node in cluster.nodes:
         node.machine.behaviour = None

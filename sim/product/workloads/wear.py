@@ -139,6 +139,11 @@ class _MergedKey(_Key):
         """Some values repeat their item, so that they count as large."""
         await client.siblings(self.name, merge=_union).write([number] * self._draw.choice((1, 1, 1, _SMALL_BYTES_MAX)))
 
+    async def remove(self, client: Client) -> None:
+        """Crowd the key instead, before the next read merges it."""
+        for _ in range(3):
+            await self.add(client)
+
     async def read(self, client: Client) -> int:
         certain = self._certain.copy()
         self._judge(set(await client.siblings(self.name, merge=_union).value([])), certain, set())
