@@ -15,8 +15,6 @@ Four cases are allowed:
 
 from __future__ import annotations
 
-from typing import Final
-
 from quorumcache.core.model import KIND_AT, STAMP_AT, header_is_delete, header_slot
 from quorumcache.core.types.base import generation_of, is_base_slot, rank_of
 from quorumcache.core.types.siblings import covers, seen_of
@@ -24,8 +22,6 @@ from sim.checkers.base import Checker, View, describe
 from sim.checkers.waste import is_waste
 from sim.world.field_client import named
 from sim.world.record import MISS, OK, Op
-
-_TIME: Final = slice(3, 11)
 
 
 class KeyState:

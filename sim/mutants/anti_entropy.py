@@ -17,6 +17,8 @@ from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.proofs.certificate import Verifier
 from sim.mutants.base import Patches, add, patched
+from sim.mutants.nodes import slots_with
+from sim.mutants.recovery import store_unchecked
 
 _LIARS: Final[dict[str, Any]] = {"byzantine_nodes": 1, "keys": 3, "shards": 2}
 
@@ -37,10 +39,7 @@ def _storing(patches: Patches, rule: Any) -> None:
         node = self.node
         header = node.verifier.check_entry(entry)
         if node.slots.type_of(header.slot) is None and rule(node, header):
-            batch = node.verifier.batch_of(entry)
-            stored = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
-            if node.slots.store(header.slot, stored, now_us):
-                node.slots.settle_promises(header.slot, header.stamp)
+            store_unchecked(node, header, entry, now_us)
         else:
             store(self, entry, slot, now_us)
 
@@ -120,9 +119,7 @@ def _repair_skips_buckets(patches: Patches) -> None:
 
 @add("7: a recovering node does not confirm entries that it has lost", features_add=("rolling", "repair"), keys=3)
 def _restart_without_floor(patches: Patches) -> None:
-    @patches.around(Slots, "__init__")
-    def mutant(init: Any, self: Slots, configuration: Any, *, floor_us: int, **options: Any) -> None:
-        init(self, configuration, floor_us=0, **options)
+    slots_with(patches, lambda floor_us, configuration: 0)
 
 
 @add("storage: a value leaves memory only after it is stored", fast=True, features_add=("cold",))

@@ -43,14 +43,11 @@ def _decided_by_2f(patches: Patches) -> None:
         method(self, *arguments)
 
 
-def _one_node_is_enough(method: Any) -> Any:
-    """Return a method of `ExactBatch` that takes one answer for a quorum."""
-
-    def mutant(self: ExactBatch, *arguments: Any) -> None:
+def _take_one_for_quorum(patches: Patches, name: str) -> None:
+    @patches.around(ExactBatch, name)
+    def mutant(method: Any, self: ExactBatch, *arguments: Any) -> None:
         self._tally.needed = 1
         method(self, *arguments)
-
-    return mutant
 
 
 @add(
@@ -60,7 +57,7 @@ def _one_node_is_enough(method: Any) -> Any:
     features_drop=("revoke",),
 )
 def _batch_reads_one_node(patches: Patches) -> None:
-    patches.wrap(ExactBatch, "_take_read", _one_node_is_enough)
+    _take_one_for_quorum(patches, "_take_read")
 
 
 @add(
@@ -71,7 +68,7 @@ def _batch_reads_one_node(patches: Patches) -> None:
     op_time_ms=5_000,
 )
 def _batch_stored_by_one_node(patches: Patches) -> None:
-    patches.wrap(ExactBatch, "_take_committed", _one_node_is_enough)
+    _take_one_for_quorum(patches, "_take_committed")
 
 
 @add(

@@ -100,7 +100,9 @@ def _floor_goes_down(patches: Patches) -> None:
     patches.set(NodeFloors, "raise_plain", mutant)
 
 
-def _slots_with(patches: Patches, floor: Callable[[int, Configuration], int]) -> None:
+def slots_with(patches: Patches, floor: Callable[[int, Configuration], int]) -> None:
+    """Let nodes start with another floor."""
+
     @patches.around(Slots, "__init__")
     def mutant(init: Any, self: Slots, configuration: Configuration, *, floor_us: int, **rest: Any) -> None:
         init(self, configuration, floor_us=floor(floor_us, configuration), **rest)
@@ -108,12 +110,12 @@ def _slots_with(patches: Patches, floor: Callable[[int, Configuration], int]) ->
 
 @add("7: a start without stored state raises the floor", features_add=("wipe",))
 def _restart_floor_zero(patches: Patches) -> None:
-    _slots_with(patches, lambda floor_us, configuration: 0)
+    slots_with(patches, lambda floor_us, configuration: 0)
 
 
 @add("7: a start without stored state raises the floor to now + 2 max_skew, not to now", scenario="edge_of_the_clock")
 def _restart_floor_now(patches: Patches) -> None:
-    _slots_with(patches, lambda floor_us, configuration: max(0, floor_us - 2 * configuration.max_skew_us))
+    slots_with(patches, lambda floor_us, configuration: max(0, floor_us - 2 * configuration.max_skew_us))
 
 
 @add(
@@ -122,7 +124,7 @@ def _restart_floor_now(patches: Patches) -> None:
     scenario="edge_of_the_clock",
 )
 def _restart_floor_one_skew(patches: Patches) -> None:
-    _slots_with(patches, lambda floor_us, configuration: max(0, floor_us - configuration.max_skew_us))
+    slots_with(patches, lambda floor_us, configuration: max(0, floor_us - configuration.max_skew_us))
 
 
 @add("3: nodes drop old promises")

@@ -42,8 +42,8 @@ def _recovery_from_f_plus_1(patches: Patches) -> None:
         self._q = node.configuration.f + 1
 
 
-def _store(self: Recovery, header: Any, entry: Any, now_us: int) -> None:
-    node = self.node
+def store_unchecked(node: Any, header: Any, entry: Any, now_us: int) -> None:
+    """Store an entry without the rules of a commit."""
     batch = node.verifier.batch_of(entry)
     stored = StoredEntry(header.digest, header.raw, entry.salted, batch, entry.position, entry.path)
     if node.slots.store(header.slot, stored, now_us):
@@ -61,7 +61,7 @@ def _recovering(patches: Patches, rights: str) -> None:
             return
         header, entry = max(found, key=lambda pair: pair[0].stamp)
         if not any(slot not in r.entries and r.floor_us >= header.time_us for r in reports):
-            _store(self, header, entry, now_us)
+            store_unchecked(self.node, header, entry, now_us)
 
     patches.set(Recovery, "_recover", mutant)
 
@@ -90,7 +90,7 @@ def _recovery_takes_any(patches: Patches) -> None:
         if slot not in self.node.slots.current:
             header, entry = next(report.entries[slot] for report in reports if slot in report.entries)
             if not any(slot not in r.entries and r.floor_us >= header.time_us for r in reports):
-                _store(self, header, entry, now_us)
+                store_unchecked(self.node, header, entry, now_us)
 
     patches.set(Recovery, "_recover", mutant)
 

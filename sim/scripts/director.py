@@ -62,8 +62,6 @@ class Director:
         self.role = Role(slot)
         self.set_role(self.role)
         self.over = False
-        #: For scripts about compare-and-set: the header of the entry that is there at the start.
-        self.first_header = b""
         self._cuts: list[list[tuple[int, int]]] = []
         self._holds: list[tuple[int, int]] = []
 

@@ -38,15 +38,14 @@ def locked(director: Director, header: bytes, nodes: list[int] | None = None) ->
     return proposal
 
 
-def write_first_entry(director: Director) -> Iterator[int]:
-    """Write an entry to all nodes. `director.first_header` is then its header, or empty if the write failed."""
-    director.first_header = b""
+def write_first_entry(director: Director) -> Generator[int, None, bytes]:
+    """Write an entry to all nodes. Return its header, which is empty if the write failed."""
     director.lie_only("votes_for_all", "hides_locks")
     op = director.start_exact(director.writer, "set")
     yield from director.ended(op)
-    if op.outcome == OK:
-        director.first_header = op.fields[0][0]
+    header = op.fields[0][0] if op.outcome == OK else b""
     yield director.between(20_000, 60_000)
+    return header
 
 
 def pass_over_key(director: Director) -> None:
@@ -82,10 +81,9 @@ def lock_forgotten(director: Director) -> Iterator[int]:
 
     One of these nodes loses its state. When it may vote again, a client proposes another header for the same slot.
     """
-    yield from write_first_entry(director)
-    if not director.first_header:
+    if not (first := (yield from write_first_entry(director))):
         return
-    yield from locked(director, director.first_header, [node.index for node in (director.forgetful, *director.keepers)])
+    yield from locked(director, first, [node.index for node in (director.forgetful, *director.keepers)])
     yield from director.wipe()
     yield from _votes_again(director)
     yield from director.ended(director.start_exact(director.reader, "set"))
@@ -97,10 +95,9 @@ def old_ballot(director: Director) -> Iterator[int]:
 
     The others decide another header. Nodes that missed this decision are then shown the old votes.
     """
-    yield from write_first_entry(director)
-    if not director.first_header:
+    if not (first := (yield from write_first_entry(director))):
         return
-    proposal, ballot = proposed(director, director.first_header)
+    proposal, ballot = proposed(director, first)
     yield director.between(4_000, 10_000)
     proposal.lock(ballot, [director.forgetful.index])
     yield director.between(4_000, 10_000)
@@ -217,10 +214,9 @@ def decide(director: Director, header: bytes, granters: list[int], holders: list
 @script("exact", shards=1)
 def false_lock_reported(director: Director) -> Iterator[int]:
     """A liar reports a lock to a recovering node. Its quorum is the liar's own vote, repeated."""
-    yield from write_first_entry(director)
-    if not director.first_header:
+    if not (first := (yield from write_first_entry(director))):
         return
-    proposal, ballot = proposed(director, director.first_header)
+    proposal, ballot = proposed(director, first)
     yield director.between(4_000, 10_000)
     votes = (proposal.votes[ballot][director.liars[0].index],) * director.cluster.configuration.q
     forged = director.role.lock = m.Locked(proposal.header, proposal.salted, proposal.signature, ballot, votes)

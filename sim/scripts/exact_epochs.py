@@ -130,10 +130,9 @@ def revoked_lock(director: Director) -> Iterator[int]:
     Nobody may finish this header, and it must not block other clients.
     """
     here, _, behind, _ = roles_of(director)
-    yield from write_first_entry(director)
-    if not director.first_header:
+    if not (first := (yield from write_first_entry(director))):
         return
-    yield from locked(director, director.first_header, [here.index, behind.index])
+    yield from locked(director, first, [here.index, behind.index])
     yield from _revoke(director, here, for_old_versions=True)
     # The lock must not block this write, so it has to succeed unless other faults disturb it.
     phase = "final" if set(director.cluster.features) <= {"epochs"} else "faults"
@@ -143,10 +142,9 @@ def revoked_lock(director: Director) -> Iterator[int]:
 def _revoke_amid_write(director: Director, *, is_committed: bool) -> Iterator[int]:
     """Let the Byzantine writer replace an entry. Its commit reaches one node, or all nodes after the next write."""
     here, *_ = roles_of(director)
-    yield from write_first_entry(director)
-    if not director.first_header:
+    if not (first := (yield from write_first_entry(director))):
         return
-    proposal = yield from locked(director, director.first_header)
+    proposal = yield from locked(director, first)
     if is_committed:
         proposal.commit([here.index])
         yield director.between(4_000, 10_000)

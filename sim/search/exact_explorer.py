@@ -38,7 +38,7 @@ from quorumcache.core.model import (
 from quorumcache.core.proofs.ballots import signed_together
 from quorumcache.core.proofs.certificate import exact_grant_string, vote_string
 from quorumcache.core.proofs.lineage import lineage_of
-from sim.mutants.base import Patches
+from sim.mutants.base import patched
 from sim.search.copying import clone
 from sim.search.explorer import (
     LIAR,
@@ -84,14 +84,6 @@ def _append(number: int) -> Changer:
     return Creating(lambda header, salted, _now_us: Replacement(PUT, salted[16:] + b"%d" % number))
 
 
-def _without_a_look(pause: Any) -> Any:
-    def hasty(self: ExactWrite, now_us: int) -> None:
-        self._reads_first = False
-        pause(self, now_us)
-
-    return hasty
-
-
 class ExactExplorer(Explorer):
     """Searches the runs of one slot that is written by compare-and-set.
 
@@ -107,13 +99,14 @@ class ExactExplorer(Explorer):
 
     def run(self) -> Result:
         """Search, and return the result."""
-        patches = Patches()
-        if self._hasty:
-            patches.wrap(ExactWrite, "_pause", _without_a_look)
-        try:
+        pause = ExactWrite._pause
+
+        def without_a_look(write: ExactWrite, now_us: int) -> None:
+            write._reads_first = False
+            pause(write, now_us)
+
+        with patched(ExactWrite, "_pause", without_a_look if self._hasty else pause):
             return super().run()
-        finally:
-            patches.undo()
 
     def _first(self, plan: tuple[bool, bool, str]) -> _ExactState:
         first = super()._first(plan)

@@ -16,12 +16,13 @@ from sim.product.__main__ import main
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.runner import run_seed
 from sim.product.workloads import WITHOUT_FAULTS, WORKLOADS
+from sim.product.workloads.redis import SORTS
 from tests.sim.likely_seeds import LISTINGS
 from tests.sim.product.scripted import SCRIPTED
 
 CHECKERS = {
     "whole": {"model", "results", "usefulness"},
-    "collections": {"linearizable", "pages-whole", "pages-freed"},
+    **{name: {"linearizable", "listings", "pages-whole", "pages-freed"} for name in ("redis", "expiries", *SORTS)},
     "lifetimes": {"linearizable", "pages-whole", "pages-freed"},
     "queues": {"jobs", "linearizable"},
     "maps": {"shared-maps"},
@@ -30,24 +31,20 @@ CHECKERS = {
     "full": {"eviction"},
     "in-use": {"in-use", "ready"},
     "redis-in-use": {"in-use", "ready"},
-    "expiries": {"expiries", "pages-whole"},
     "locks": {"locks"},
     "large": {"model", "pages-freed"},
     "behind": {"write-behind"},
     "outbox": {"outbox"},
     "leak": {"leaked-key", "pages-whole"},
-    "commands": {"linearizable", "listings"},
     "journal": {"journal", "pages-whole", "pages-freed"},
     "former": {"former-keys"},
     "leaver": {"held-back-ends"},
     "interrupted": {"no-blocked-key", "revocation"},
     "roots": {"late-roots", "pages-freed"},
-    "members": {"members"},
+    "members": {"members", "worn-keys"},
     "takeover": {"no-forgery"},
     "cheat": {"shared-keys"},
     "wear": {"worn-keys"},
-    "windows": {"new-keys", "needless-checkpoints"},
-    "disks": {"old-disks"},
     "peaks": {"below-capacity", "successes", "known-outcomes", "recovery", "refusals"},
     "day": {"no-failure", "time-to-live", "round-trips", "true-outcomes", "nothing-held"},
     "faulty-day": {"no-failure", "time-to-live", "round-trips", "true-outcomes", "nothing-held"},
@@ -55,7 +52,6 @@ CHECKERS = {
     "agents": {"agent"},
     "recipes": {"purpose"},
     "hits": {"hits"},
-    "strings": {"linearizable", "pages-whole", "pages-freed"},
 }
 QUICK = ("whole", "behind", "day", "in-use")
 
