@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from inspect import getattr_static
+from types import ModuleType
 from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.node import ANSWERS, ANSWERS_BY_CLIENT
 
 _MISSING: Final = object()
+_Function = Callable[..., Any]
+
+
+def _put_around(wrap: Callable[[_Function], None], function: _Function) -> _Function:
+    # Unlike a `partial`, a lambda becomes a method in a class.
+    wrap(lambda replaced: lambda *arguments, **options: function(replaced, *arguments, **options))
+    return function
 
 
 class Patches:
@@ -41,6 +51,14 @@ class Patches:
         self._answers.append((table, kind, table[kind]))
         table[kind] = make(table[kind])
 
+    def around(self, owner: Any, name: str) -> Callable[[_Function], _Function]:
+        """Return a decorator that does `wrap`. Its function gets the replaced one, and then the call's arguments."""
+        return partial(_put_around, partial(self.wrap, owner, name))
+
+    def around_answer(self, kind: type[m.Request]) -> Callable[[_Function], _Function]:
+        """Do `around` for a node's handler."""
+        return partial(_put_around, partial(self.wrap_answer, kind))
+
     def undo(self) -> None:
         """Restore everything."""
         while self._undo:
@@ -52,6 +70,16 @@ class Patches:
         while self._answers:
             table, kind, answer = self._answers.pop()
             table[kind] = answer
+
+
+@contextmanager
+def patched(owner: Any, name: str, value: Any) -> Iterator[None]:
+    """Replace an attribute until the block ends."""
+    (patches := Patches()).set(owner, name, value)
+    try:
+        yield
+    finally:
+        patches.undo()
 
 
 @dataclass(frozen=True)
@@ -71,20 +99,19 @@ class Mutant:
     fast: bool = False
 
 
-class Catalogue:
-    """Mutants by name, in the order of their definition."""
+_DECLARED: Final[list[Mutant]] = []
 
-    def __init__(self) -> None:
-        self.mutants: dict[str, Mutant] = {}
 
-    def add(
-        self, rule: str, *, fast: bool = False, **aim: Any
-    ) -> Callable[[Callable[[Patches], None]], Callable[[Patches], None]]:
-        """Add the decorated function as a mutant. The function's name becomes the mutant's name."""
+def add(rule: str, *, fast: bool = False, **aim: Any) -> Callable[[_Function], _Function]:
+    """Declare the decorated function as a mutant. The function's name becomes the mutant's name."""
 
-        def enter(patch: Callable[[Patches], None]) -> Callable[[Patches], None]:
-            name = patch.__name__.strip("_").replace("_", "-")
-            self.mutants[name] = Mutant(name, rule, patch, aim, fast)
-            return patch
+    def declare(patch: _Function) -> _Function:
+        _DECLARED.append(Mutant(patch.__name__.strip("_").replace("_", "-"), rule, patch, aim, fast))
+        return patch
 
-        return enter
+    return declare
+
+
+def mutants_in(*modules: ModuleType) -> dict[str, Mutant]:
+    """Return the mutants of these modules by name, in the order of their definition."""
+    return {each.name: each for module in modules for each in _DECLARED if each.patch.__module__ == module.__name__}

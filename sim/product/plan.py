@@ -26,12 +26,15 @@ FOCUSES: Final = (
 )
 #: Seeds take turns, so that a few of them reach each feature. The larger features come twice.
 _FOCUS_ROTATION: Final = (*FOCUSES, *FOCUSES[1:8])
+ADMIN_COMMANDS: Final = (
+    *("nothing", "settings", "nodes", "rotation", "revocation"),
+    *("rights", "namespaces", "backup", "disks"),
+)
 #: The faults of duels, each with its usual weight.
 MISHAPS: Final = {"none": 2, "delay": 2, "cut": 1, "kill": 1, "cancel": 1, "failure": 4, "epoch": 1, "lag": 2}
 #: In `whole`: the share of the seeds that play duels, and how many each plays.
 _DUELS_SHARE: Final = 0.6
 _DUELS_COUNT: Final = 60
-ADMIN_COMMANDS: Final = ("nothing", "settings", "nodes", "rotation", "revocation", "rights", "namespaces", "backup")
 #: The calls of the workload `day`, and the recipes of the manual.
 _IN_TURNS: Final = ("changes", "calculations", "expiries", "transactions", "locks", "mixed")
 ACTIVITIES: Final = (*_IN_TURNS, "plain", "bulk", "loaders", "watches", "collections")
@@ -119,7 +122,7 @@ class Plan:
     #: For duels: the share that ignore `focus` and `action`, and the one of MISHAPS that is the most frequent.
     stray_share: float = 0.5
     mishap: str = ""
-    #: For `whole`: the chance that an operation fails by itself, for the kinds of operations that the seed chooses.
+    #: For `whole`: the chance that an operation fails by itself. The seed chooses which kinds of operations may.
     failure_chance: float = 0
     #: For `whole`: the nodes are kept full of values that they may evict, in this many KiB. With 0, they have room.
     ballast_kib: int = 0
@@ -188,7 +191,7 @@ def plan_of(seed: int) -> Plan:
         distance_us=draw.choice((40_000, 150_000)),
         focus=_FOCUS_ROTATION[seed % len(_FOCUS_ROTATION)],
         failure_chance=draw.choice((0, 0, 0, 0.02, 0.05, 0.05, 0.1, 0.1, 0.2, 0.2)),
-        admin_command=draw.choice((*ADMIN_COMMANDS, "nothing", "nothing")),
+        admin_command=draw.choice((*ADMIN_COMMANDS, "nothing")),
         roomy_percent=draw.choice((50, 0)),
         route=random.Random(f"{seed} route").choice(("direct", "direct", "direct", "agent")),
         driver=random.Random(f"{seed} driver").choice(("asyncio", "asyncio", "blocking", "both")),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import header_slot, header_stamp, header_time, header_writer, stamp_of, stamp_time
@@ -29,16 +29,23 @@ def proposed(director: Director, header: bytes) -> tuple[ExactProposal, bytes]:
     return proposal, ballot
 
 
-def write_first_entry(director: Director) -> Iterator[int]:
-    """Write an entry to all nodes. `director.first_header` is then its header, or empty if the write failed."""
-    director.first_header = b""
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, ("votes_for_all", "hides_locks"), 100
+def locked(director: Director, header: bytes, nodes: list[int] | None = None) -> Generator[int, None, ExactProposal]:
+    """Do `proposed`, and then ask `nodes`, or else all nodes, for a lock. Return the proposal."""
+    proposal, ballot = proposed(director, header)
+    yield director.between(4_000, 10_000)
+    proposal.lock(ballot, nodes or list(proposal.group.members))
+    yield director.between(4_000, 10_000)
+    return proposal
+
+
+def write_first_entry(director: Director) -> Generator[int, None, bytes]:
+    """Write an entry to all nodes. Return its header, which is empty if the write failed."""
+    director.lie_only("votes_for_all", "hides_locks")
     op = director.start_exact(director.writer, "set")
     yield from director.ended(op)
-    if op.outcome == OK:
-        director.first_header = op.fields[0][0]
+    header = op.fields[0][0] if op.outcome == OK else b""
     yield director.between(20_000, 60_000)
+    return header
 
 
 def pass_over_key(director: Director) -> None:
@@ -74,13 +81,9 @@ def lock_forgotten(director: Director) -> Iterator[int]:
 
     One of these nodes loses its state. When it may vote again, a client proposes another header for the same slot.
     """
-    yield from write_first_entry(director)
-    if not director.first_header:
+    if not (first := (yield from write_first_entry(director))):
         return
-    proposal, ballot = proposed(director, director.first_header)
-    yield director.between(4_000, 10_000)
-    proposal.lock(ballot, [node.index for node in (director.forgetful, *director.keepers)])
-    yield director.between(4_000, 10_000)
+    yield from locked(director, first, [node.index for node in (director.forgetful, *director.keepers)])
     yield from director.wipe()
     yield from _votes_again(director)
     yield from director.ended(director.start_exact(director.reader, "set"))
@@ -92,10 +95,9 @@ def old_ballot(director: Director) -> Iterator[int]:
 
     The others decide another header. Nodes that missed this decision are then shown the old votes.
     """
-    yield from write_first_entry(director)
-    if not director.first_header:
+    if not (first := (yield from write_first_entry(director))):
         return
-    proposal, ballot = proposed(director, director.first_header)
+    proposal, ballot = proposed(director, first)
     yield director.between(4_000, 10_000)
     proposal.lock(ballot, [director.forgetful.index])
     yield director.between(4_000, 10_000)
@@ -113,8 +115,7 @@ def lost_and_back(director: Director) -> Iterator[int]:
 
     When the winner's entry has expired and is forgotten, the Byzantine writer proposes the loser's header again.
     """
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
+    director.lie_only("votes_for_all")
     correct = [director.forgetful, *director.keepers, *director.behind]
     director.hold(m.Commit, [director.writer], correct, m.CommitAll)
     first = director.start_exact(
@@ -150,8 +151,7 @@ def read_then_forgotten(director: Director) -> Iterator[int]:
     The others forget its expired predecessor, and their floors refuse the header. A client reads, but its write-back
     does not reach the node with the lock. When that node has forgotten the slot too, the Byzantine writer starts over.
     """
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
+    director.lie_only("votes_for_all")
     op_time_us, kept_us = director.op_time_us, 3 * director.op_time_us + 4 * director.skew_us
     first = director.start_exact(director.writer, "set", ttl_us=op_time_us)
     yield from director.ended(first)
@@ -186,8 +186,7 @@ def deleted_for_good(director: Director) -> Iterator[int]:
 
 def _let_behind_miss(director: Director, word: str, *held: type[m.Reply], first_ttl_us: int) -> Iterator[int]:
     """Write an entry to all nodes, and keep the next operation from the nodes that are behind. Then read for long."""
-    for liar in director.liars:
-        liar.role, liar.lies, liar.percent = None, ("votes_for_all",), 100
+    director.lie_only("votes_for_all")
     yield from director.ended(director.start_exact(director.writer, "set", ttl_us=first_ttl_us))
     yield director.between(20_000, 60_000)
     director.cut([director.writer, director.reader], director.behind)
@@ -215,15 +214,13 @@ def decide(director: Director, header: bytes, granters: list[int], holders: list
 @script("exact", shards=1)
 def false_lock_reported(director: Director) -> Iterator[int]:
     """A liar reports a lock to a recovering node. Its quorum is the liar's own vote, repeated."""
-    yield from write_first_entry(director)
-    if not director.first_header:
+    if not (first := (yield from write_first_entry(director))):
         return
-    proposal, ballot = proposed(director, director.first_header)
+    proposal, ballot = proposed(director, first)
     yield director.between(4_000, 10_000)
     votes = (proposal.votes[ballot][director.liars[0].index],) * director.cluster.configuration.q
     forged = director.role.lock = m.Locked(proposal.header, proposal.salted, proposal.signature, ballot, votes)
-    for liar in director.liars:
-        liar.role = director.role
+    director.set_role(director.role)
     yield from director.wipe()
     for _ in range(24):
         yield director.op_time_us // 2

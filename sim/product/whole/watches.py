@@ -1,4 +1,4 @@
-"""A program that watches keys during the whole run, and often goes on from its token."""
+"""A program watches keys during the whole run. It often starts a new watch from its last token."""
 
 from __future__ import annotations
 
