@@ -1,15 +1,17 @@
 """Lets the calls of a backend fail at once while the nodes are known to be silent.
 
 After a call that failed or was slow, a task reads a few keys. If no group answers, the nodes count as silent until one
-does. So no request of the site has to find out when they are back. The task also reads the site's latest keys, because
-a liar may be honest about keys without a value.
+does. So no request of the site has to find out when they are back. In doubt, the task also reads the site's latest
+keys, because a liar may be honest about keys without a value.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
+from contextlib import suppress
 from typing import Final
 
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome
@@ -38,6 +40,8 @@ class Outage:
 
     def __init__(self, space: Operations) -> None:
         self._space = space.with_settings(attempts=1)
+        #: Gives each read its `op_time`. The site's `timeout` is meant for one call, and not for many large values.
+        self._patient = self._space.with_settings(timeout=math.inf)
         #: The process that runs a probe, and the one that has found silence. A forked one has to look for itself.
         self._probing_in: int | None = None
         self._silent_in: int | None = None
@@ -59,24 +63,31 @@ class Outage:
             return
         self._probing_in = this_process()
         try:
-            while await self._are_silent():
-                if not self.is_on:
-                    _log.warning("too few nodes answer, so calls fail at once: check `quorumcache status`")
-                self._silent_in = this_process()
-                await asyncio.sleep(PROBE_PAUSE_S)
+            with unrefused():  # Overload is no silence.
+                while not await self._is_all_well() and await self._are_silent():
+                    if not self.is_on:
+                        _log.warning("too few nodes answer, so calls fail at once: check `quorumcache status`")
+                    self._silent_in = this_process()
+                    await asyncio.sleep(PROBE_PAUSE_S)
             if self.is_on:
                 _log.warning("the nodes answer again")
         finally:
             self._probing_in = self._silent_in = None
             self._failed = []
 
+    async def _is_all_well(self) -> bool:
+        """Return whether no node is away, and a quorum answers. This reads no values, because they may be large."""
+        with suppress(Unavailable):
+            if not (space := self._space).engine.unreachable:
+                reads = [ReadEntry(space.slot(key), is_probe=True) for key in _PROBE_KEYS]
+                return not all(map(self._lacks_quorum, await space.run_many(reads, is_write=False)))
+        return False
+
     async def _are_silent(self) -> bool:
-        space = self._space
+        space = self._patient
         try:
-            with unrefused():  # Overload is no silence.
-                keys = (*_PROBE_KEYS, *self.recent_keys.copy())
-                slots = list(dict.fromkeys([*self._failed, *map(space.slot, keys)]))
-                outcomes = await space.run_many([ReadEntry(slot, is_probe=True) for slot in slots], is_write=False)
+            slots = list(dict.fromkeys([*self._failed, *map(space.slot, (*_PROBE_KEYS, *self.recent_keys.copy()))]))
+            outcomes = await space.run_many([ReadEntry(slot, is_probe=True) for slot in slots], is_write=False)
         except Unavailable:
             self.are_reads_missing = False
             return True

@@ -11,6 +11,7 @@ import pytest
 from quorumcache import PrometheusCollector, Unavailable
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.driver.namespace.runners import DirectRunner
 from quorumcache.frameworks import django, flask
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.outage import NodesSilent, Outage
@@ -111,6 +112,31 @@ async def test_one_unreadable_key_is_no_outage(cluster: LocalCluster, monkeypatc
     await cluster.kill(0)
     await until(lambda: bool(client.unreachable))
     assert not await outage._are_silent()
+
+
+@pytest.mark.parametrize("is_node_away", [False, True])
+async def test_values_that_outlast_the_timeout_are_no_outage(
+    cluster: LocalCluster, is_node_away: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A probe reads values only beside a node that is away, and then it gives them their time."""
+    client, some, value_reads = await cluster.client(), DirectRunner.some, []
+    await client.set("page", b"large")
+    outage = Outage(client._operations.with_settings(timeout=0.3))
+    outage.recent_keys.append(b"page")
+
+    async def slowly(runner: DirectRunner, requests: Any, *rest: Any) -> Any:
+        if any(b"page" in each.slot for each in requests):
+            assert not value_reads, "the first read counted as silence"
+            value_reads.append(requests)
+            await asyncio.sleep(0.35)
+        return await some(runner, requests, *rest)
+
+    monkeypatch.setattr(DirectRunner, "some", slowly)
+    if is_node_away:
+        await cluster.kill(0)
+    await until(lambda: bool(client.unreachable) == is_node_away)
+    await outage.probe()
+    assert len(value_reads) == is_node_away
 
 
 async def test_one_uncertain_miss_beside_a_stopped_node_is_no_outage(cluster: LocalCluster) -> None:
