@@ -5,14 +5,15 @@ from __future__ import annotations
 import logging
 import pickle
 import time
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Mapping
+from contextvars import Token
 from functools import partial
 from typing import Any, Final
 
 from quorumcache.client import Client
 from quorumcache.driver.namespace.scope import SCOPE, Scope, barrier_blocking, barrier_in_any_loop, is_deferred
 from quorumcache.driver.namespace.scope_block import AsyncBlock, BlockingBlock
-from quorumcache.driver.namespace.scoped import EXCUSE
+from quorumcache.driver.namespace.scoped import EXCUSE, IS_DIRECT
 from quorumcache.driver.values.serializers import Serializer, serializer_of
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 from quorumcache.frameworks.clients import check_options, entries_for
@@ -37,20 +38,23 @@ class _Pickle:
 class _Guard:
     """The context of one call. If it hides an outage, the code after the block returns an empty cache's answer."""
 
-    __slots__ = ("_backend", "_began_s", "_is_read", "_keys", "_may_defer", "_token")
+    __slots__ = ("_backend", "_began_s", "_is_read", "_keys", "_may_defer", "_tokens")
 
-    def __init__(self, backend: Backend, is_read: bool, may_defer: bool, keys: Iterable[bytes]) -> None:
+    def __init__(self, backend: Backend, is_read: bool, may_defer: bool, keys: Mapping[bytes, Any]) -> None:
         self._backend, self._is_read, self._may_defer, self._keys = backend, is_read, may_defer, keys
 
     def __enter__(self) -> None:
         self._began_s = time.monotonic()
-        self._token = EXCUSE.set(self._backend._excuses) if self._may_defer and SCOPE.get() is not None else None
+        self._tokens: tuple[Token[Any], ...] = ()
+        if SCOPE.get() is not None and (self._keys or self._may_defer):
+            is_direct = any(map(self._backend._is_written_back, self._keys.values()))
+            self._tokens = IS_DIRECT.set(is_direct), EXCUSE.set(self._backend._excuses if self._may_defer else None)
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
         backend = self._backend
-        if self._token is not None:
-            EXCUSE.reset(self._token)
-        if backend._opened is not None:
+        for token in self._tokens:
+            token.var.reset(token)
+        if self._is_read and backend._opened is not None:
             backend._opened.outage.recent_keys.extend(self._keys)
         if error is not None and is_deferred(error):
             return False  # The backend that made those writes does not ignore outages.
@@ -129,8 +133,13 @@ class Backend:
         entries.check_nodes()
         return entries
 
-    def _guard(self, *, is_read: bool = False, may_defer: bool = False, keys: Iterable[bytes] = ()) -> _Guard:
+    def _guard(self, *, is_read: bool = False, may_defer: bool = False, keys: Mapping[bytes, Any] = {}) -> _Guard:
+        """`keys` has the framework's keys by those in the cluster."""
         return _Guard(self, is_read, may_defer, keys)
+
+    def _is_written_back(self, key: Any) -> bool:
+        """Return whether the framework writes what it has just read of `key`. A scope must not widen that race."""
+        raise NotImplementedError
 
     def _counted(self, data: bytes | None, default: Any) -> Any:
         """Return the value in the `data` of a key that a program has asked for, and count a hit or a miss."""

@@ -22,8 +22,6 @@ from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperatio
 
 from quorumcache.client import Client
 from quorumcache.client.loaders.run import loader_in_this_loop
-from quorumcache.driver.namespace.scope import SCOPE
-from quorumcache.driver.namespace.scoped import forget_read
 from quorumcache.driver.values.arguments import key_bytes, seconds_of
 from quorumcache.errors import Misuse
 from quorumcache.frameworks.backend import Backend, BackendScope
@@ -50,13 +48,6 @@ def _computes(name: bytes) -> Iterator[None]:
         _computing.reset(token)
 
 
-def _is_of_session(key: object) -> bool:
-    """Return whether `key` has the prefix of the site's session engine, or else that of Django's own."""
-    engine = sys.modules.get(settings.SESSION_ENGINE) if settings.configured else None
-    own_prefix = getattr(getattr(engine, "SessionStore", None), "cache_key_prefix", None)
-    return isinstance(key, str) and key.startswith(own_prefix if isinstance(own_prefix, str) else _SESSION_PREFIX)
-
-
 class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     """The methods are those of Django's `BaseCache`. docs/reference/frameworks.md has the options."""
 
@@ -71,10 +62,10 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     # --- reading ---
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        return self._counted(self._read(self._key(key, version)), default)
+        return self._counted(self._read(key, version), default)
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        return self._counted(await self._aread(self._key(key, version)), default)
+        return self._counted(await self._aread(key, version), default)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = self._keys(keys, version)
@@ -89,13 +80,13 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         return self._values(names, {})
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
-        with self._guard(is_read=True):
-            return self._live.client._dispatcher.run_in_scope(self._left_s(key, version)) is not None
+        with self._guard(is_read=True, keys={(name := self._key(key, version)): key}):
+            return self._live.client._dispatcher.run_in_scope(self._left_s(name)) is not None
         return False
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
-        with self._guard(is_read=True):
-            return await self._live.read(self._left_s(key, version)) is not None
+        with self._guard(is_read=True, keys={(name := self._key(key, version)): key}):
+            return await self._live.read(self._left_s(name)) is not None
         return False
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
@@ -105,8 +96,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
             if (value := self.get(key, _MISSING, version)) is not _MISSING:
                 return value
             self.add(key, value := default() if callable(default) else default, timeout, version)
-            return value_of(self._read(name), self.serializer.loads, value)  # Another call may have come first.
-        with self._guard(is_read=True, may_defer=True, keys=(name,)):
+            return value_of(self._read(key, version), self.serializer.loads, value)  # Another call may have won.
+        with self._guard(is_read=True, may_defer=True, keys={name: key}):
             data = self._live.client._dispatcher.run_in_scope(partial(progress.read, name))
             if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
                 self._entries.count_hits(1)
@@ -137,8 +128,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
             if (value := await self.aget(key, _MISSING, version)) is not _MISSING:
                 return value
             await self.aadd(key, default, timeout, version)
-            return value_of(await self._aread(name), self.serializer.loads, default)
-        with self._guard(is_read=True, may_defer=True, keys=(name,)):
+            return value_of(await self._aread(key, version), self.serializer.loads, default)
+        with self._guard(is_read=True, may_defer=True, keys={name: key}):
             data = await self._live.read(partial(progress.read, name))
             if (value := value_of(data, self.serializer.loads, _MISSING)) is not _MISSING:
                 entries.count_hits(1)
@@ -169,8 +160,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         """With `nx`, do `add` and return its result, as in django-redis."""
         if nx:
             return self.add(key, value, timeout, version)
-        with self._guard(may_defer=True):
-            self._live.set(self._key(key, version), self.serializer.dumps(value), self._ttl(timeout))
+        with self._guard(may_defer=True, keys={(name := self._key(key, version)): key}):
+            self._live.set(name, self.serializer.dumps(value), self._ttl(timeout))
         return None
 
     async def aset(
@@ -186,7 +177,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     ) -> list[Any]:
         names = self._keys(data, version)
         items = {name: self.serializer.dumps(data[key]) for name, key in names.items()}
-        with self._guard(may_defer=True):
+        with self._guard(may_defer=True, keys=names):
             return [names[name] for name in self._live.set_many_blocking(items, self._ttl(timeout))]
         return list(data)
 
@@ -195,7 +186,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     ) -> list[Any]:
         names = self._keys(data, version)
         items = {name: await self._adumps(data[key]) for name, key in names.items()}
-        with self._guard(may_defer=True):
+        with self._guard(may_defer=True, keys=names):
             return [
                 names[name] for name in await self._live.wait_for(self._entries.set_many(items, self._ttl(timeout)))
             ]
@@ -232,6 +223,14 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         with self._guard():
             return await self._live.wait_for(self._incr(key, delta, version, self._entries))
         return None
+
+    def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
+        self.barrier()  # Django copies the value that it reads.
+        return super().incr_version(key, delta, version)
+
+    async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
+        await self.abarrier()
+        return await super().aincr_version(key, delta, version)
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         with self._guard():
@@ -281,8 +280,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     def ttl(self, key: Any, version: int | None = None) -> int | None:
         """Return the seconds until the key expires, None if it never does, or 0 if it does not exist."""
-        with self._guard(is_read=True):
-            left_s = self._live.client._dispatcher.run_in_scope(self._left_s(key, version))
+        with self._guard(is_read=True, keys={(name := self._key(key, version)): key}):
+            left_s = self._live.client._dispatcher.run_in_scope(self._left_s(name))
             return None if left_s == math.inf else math.ceil(left_s or 0)
         return 0
 
@@ -313,8 +312,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     # --- calls for which a lock is a key too ---
 
-    def _left_s(self, key: Any, version: int | None) -> Callable[[Client], Coroutine[Any, Any, float | None]]:
-        return partial(self._entries.lock_keys.left_s, self._key(key, version))
+    def _left_s(self, name: bytes) -> Callable[[Client], Coroutine[Any, Any, float | None]]:
+        return partial(self._entries.lock_keys.left_s, name)
 
     async def _clear(self) -> None:
         await self._entries.clear(self._prefix, self._is_own)
@@ -322,13 +321,13 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
 
     # --- internals ---
 
-    def _read(self, name: bytes) -> bytes | None:
-        with self._guard(is_read=True, keys=(name,)):
+    def _read(self, key: Any, version: int | None) -> bytes | None:
+        with self._guard(is_read=True, keys={(name := self._key(key, version)): key}):
             return self._live.client.get(name)
         return None
 
-    async def _aread(self, name: bytes) -> bytes | None:
-        with self._guard(is_read=True, keys=(name,)):
+    async def _aread(self, key: Any, version: int | None) -> bytes | None:
+        with self._guard(is_read=True, keys={(name := self._key(key, version)): key}):
             return await self._live.read(lambda client: client.get(name))
         return None
 
@@ -351,12 +350,13 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         return key_of(DJANGO_PREFIX + (f"{self.key_prefix}:" if self.key_func is default_key_func else ""))
 
     def _key(self, key: Any, version: int | None) -> bytes:
-        """Return the key in the cluster, for a call that is about to use it."""
-        name = key_of(DJANGO_PREFIX + self.make_and_validate_key(key, version=version))
-        # Before Django saves a session, it reads it again to notice a logout. A scope must not answer that read.
-        if SCOPE.get() is not None and _is_of_session(key):
-            forget_read(self._entries.twin._operations, name)
-        return name
+        return key_of(DJANGO_PREFIX + self.make_and_validate_key(key, version=version))
+
+    def _is_written_back(self, key: object) -> bool:
+        """Before Django saves a session, it reads it again to notice a logout. An engine may have its own prefix."""
+        engine = sys.modules.get(settings.SESSION_ENGINE) if settings.configured else None
+        own_prefix = getattr(getattr(engine, "SessionStore", None), "cache_key_prefix", None)
+        return isinstance(key, str) and key.startswith(own_prefix if isinstance(own_prefix, str) else _SESSION_PREFIX)
 
     def _keys(self, keys: Iterable[Any], version: int | None) -> dict[Any, Any]:
         """Return each of Django's `keys` by its key in the cluster."""

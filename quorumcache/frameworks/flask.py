@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterable
 from datetime import timedelta
 from functools import partial
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from flask import Flask, Response
 from flask_caching.backends.base import BaseCache
@@ -21,6 +21,8 @@ from quorumcache.frameworks.backend import Backend, BackendScope
 from quorumcache.frameworks.entries import key_of
 
 Timeout = int | timedelta | None
+#: Ends the key under which `memoize` keeps a function's version. `delete_memoized` changes that version.
+_VERSION_SUFFIX: Final = "_memver"
 
 
 class QuorumCache(Backend, BaseCache):
@@ -47,13 +49,13 @@ class QuorumCache(Backend, BaseCache):
 
     def get(self, key: str) -> Any:
         name, data = self._key(key), None
-        with self._guard(is_read=True, keys=(name,)):
+        with self._guard(is_read=True, keys={name: key}):
             data = self._live.client.get(name)
         return self._counted(data, None)
 
     def get_many(self, *keys: str) -> list[Any]:
         names, found = [self._key(key) for key in keys], {}
-        with self._guard(is_read=True, keys=names):
+        with self._guard(is_read=True, keys=dict(zip(names, keys, strict=True))):
             found = self._live.client.get_many(names)
         return [self._counted(found.get(name), None) for name in names]
 
@@ -63,13 +65,13 @@ class QuorumCache(Backend, BaseCache):
         return False
 
     def set(self, key: str, value: Any, timeout: Timeout = None) -> bool:
-        with self._guard(may_defer=True):
-            return self._live.set(self._key(key), self._dumps(value), self._ttl(timeout))
+        with self._guard(may_defer=True, keys={(name := self._key(key)): key}):
+            return self._live.set(name, self._dumps(value), self._ttl(timeout))
         return False
 
     def set_many(self, mapping: dict[str, Any], timeout: Timeout = None) -> list[Any]:
         items = {self._key(key): self._dumps(value) for key, value in mapping.items()}
-        with self._guard(may_defer=True):
+        with self._guard(may_defer=True, keys={self._key(key): key for key in mapping}):
             refused = set(self._live.set_many_blocking(items, self._ttl(timeout)))
             return [key for key in mapping if self._key(key) not in refused]
         return []
@@ -109,6 +111,9 @@ class QuorumCache(Backend, BaseCache):
 
     def _key(self, key: str) -> bytes:
         return key_of(f"{self.key_prefix}{key}")
+
+    def _is_written_back(self, key: object) -> bool:
+        return str(key).endswith(_VERSION_SUFFIX)
 
     def _dumps(self, value: Any) -> bytes:
         data: object = self.serializer.dumps(value)

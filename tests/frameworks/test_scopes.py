@@ -19,7 +19,7 @@ from django.contrib.sessions.backends.base import UpdateError
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed
 from quorumcache.driver.namespace import scope_memory
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.namespace.scope import context_without_scope
+from quorumcache.driver.namespace.scope import SCOPE, context_without_scope
 from quorumcache.errors import Misuse, Unavailable
 from quorumcache.frameworks import asgi
 from quorumcache.frameworks.clients import close_all
@@ -211,6 +211,63 @@ def _flask_site(cluster: LocalCluster) -> tuple[flask.Flask, flask_caching.Cache
     app = flask.Flask("site")
     settings = {"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CACHE_OPTIONS": _options(cluster)}
     return app, flask_caching.Cache(app, config=settings)
+
+
+@pytest.mark.parametrize("defers", [False, True])
+async def test_memoize_does_not_undo_a_concurrent_delete_memoized(cluster: LocalCluster, defers: bool) -> None:
+    """After a miss, Flask-Caching reads the function's version again, and writes it back."""
+    (app, cache), roles = _flask_site(cluster), {"ada": "admin", "bob": "user"}
+
+    @cache.memoize(600)
+    def role(user: str) -> str:
+        if user == "bob":
+            roles["ada"] = "user"
+            elsewhere(cache.delete_memoized, role)
+        return roles[user]
+
+    def work() -> str:
+        assert role("ada") == "admin"
+        with cache.cache.scope(defer_writes=defers):
+            role("bob")
+        return role("ada")
+
+    with app.app_context():
+        assert await asyncio.to_thread(work) == "user"
+
+
+async def test_a_write_back_is_not_deferred(cluster: LocalCluster) -> None:
+    """It could overtake a later logout, or a later `delete_memoized`."""
+    django, memoizing, session = _alias(cluster), _flask_site(cluster)[1].cache, "django.contrib.sessions.cache7"
+    writes = [
+        (django, session, django.set),
+        (django, session, lambda *given: asyncio.run(django.aset(*given))),
+        (memoizing, "role_memver", memoizing.set),
+        (memoizing, "role_memver", lambda *given: memoizing.set_many(dict([given]))),
+    ]
+
+    def work() -> None:
+        for number, (cache, key, write) in enumerate(writes):
+            with cache.scope(defer_writes=True):
+                write(key, number)
+                assert not SCOPE.get().memory.has_running
+                assert elsewhere(cache.get, key) == number
+
+    await asyncio.to_thread(work)
+
+
+async def test_a_new_version_does_not_bring_back_a_deleted_value(cluster: LocalCluster) -> None:
+    cache = _alias(cluster)
+
+    def work() -> None:
+        for move in (cache.incr_version, lambda key: asyncio.run(cache.aincr_version(key))):
+            cache.set("menu", "tea")
+            with cache.scope():
+                assert cache.get("menu") == "tea"
+                elsewhere(cache.delete_many, ["menu"])
+                with pytest.raises(ValueError, match="not found"):
+                    move("menu")
+
+    await asyncio.to_thread(work)
 
 
 async def test_the_failed_write_of_a_flask_session_reaches_the_handler_for_errors(cluster: LocalCluster) -> None:

@@ -40,6 +40,8 @@ _NO_STAMP: Final = stamp_of(0, bytes(32), 0)
 _BEGUN: Final = Written(_NO_STAMP)
 #: Takes the error of a write that the running code defers, and returns whether to ignore it. Any thread may call it.
 EXCUSE: Final[ContextVar[Callable[[QuorumCacheError], bool] | None]] = ContextVar("quorumcache excuse", default=None)
+#: If set, the running code's calls go to the nodes: no read comes from memory, and no write is deferred.
+IS_DIRECT: Final = ContextVar("quorumcache direct", default=False)
 
 
 # --- reads ---
@@ -50,7 +52,7 @@ async def read(operations: Operations, slots: Sequence[bytes], *, trusts_misses:
     if (scope := scope_of(operations)) is None:
         await await_own_writes(operations, slots)
         return [await operations.read(slots[0])] if len(slots) == 1 else await operations.read_many(slots)
-    known = scope.memory.recall(operations, slots)
+    known = {} if IS_DIRECT.get() else scope.memory.recall(operations, slots)
     if 0 < len(known) < len(slots):  # The others are read anyway, so add those that would become too old meanwhile.
         known = scope.memory.recall(operations, known, operations.main.engine.recent.trip_us * 3 // 2)
     if not trusts_misses:
@@ -74,12 +76,6 @@ async def read_values(operations: Operations, slots: Sequence[bytes]) -> list[Ou
 def read_for_loader(operations: Operations, slot: bytes) -> Awaitable[Outcome]:
     """Do `read` for one slot, but take no miss from memory. A loader's lease begins with a real read (§4, write 7)."""
     return operations.read(slot) if SCOPE.get() is None else _first(read(operations, [slot], trusts_misses=False))
-
-
-def forget_read(operations: Operations, key: Key) -> None:
-    """Let the running code's next read of `key` ask the nodes."""
-    if (scope := scope_of(operations)) is not None and operations.knows_cluster:
-        scope.memory.note_written([operations.slot(key)])
 
 
 async def await_own_writes(operations: Operations, slots: Sequence[bytes]) -> None:
@@ -242,7 +238,7 @@ async def write(
     operations.main.engine.recent.note_written(slots)
     informed = None
     try:
-        if scope is not None and scope.defers and _can_defer(operations, writes):
+        if scope is not None and scope.defers and not IS_DIRECT.get() and _can_defer(operations, writes):
             if (scope.memory.is_full or scope.has_many_failures) and (running := scope.memory.running()):
                 await operations.wait_in_loop(ended(running))
             if scope.has_many_failures:
