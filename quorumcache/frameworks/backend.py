@@ -141,10 +141,15 @@ class Backend:
         """Return whether the framework writes what it has just read of `key`. A scope must not widen that race."""
         raise NotImplementedError
 
-    def _counted(self, data: bytes | None, default: Any) -> Any:
+    def _is_bookkeeping(self, key: Any, is_hit: bool) -> bool:
+        """Return whether a read only leads the framework to another key, whose read counts in its place."""
+        raise NotImplementedError
+
+    def _counted(self, key: Any, data: bytes | None, default: Any) -> Any:
         """Return the value in the `data` of a key that a program has asked for, and count a hit or a miss."""
         value = value_of(data, self.serializer.loads, _MISSING)
-        self._entries.count_hits(value is not _MISSING)
+        if not self._is_bookkeeping(key, value is not _MISSING):
+            self._entries.count_hits(value is not _MISSING)
         return default if value is _MISSING else value
 
     async def _add_to(

@@ -35,6 +35,8 @@ _IGNORED: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
 _MISSING: Final = object()
 #: The keys of Django's session engines `cache` and `cached_db` begin with this.
 _SESSION_PREFIX: Final = "django.contrib.sessions.cache"
+#: Begins the key of the headers on which a cached page depends. Only if it has a value does Django look for the page.
+_HEADERS_PREFIX: Final = "views.decorators.cache.cache_header."
 #: The keys whose functions of `get_or_set` have led to the running code.
 _computing: Final[ContextVar[tuple[bytes, ...]]] = ContextVar("quorumcache get_or_set", default=())
 
@@ -62,10 +64,10 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
     # --- reading ---
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        return self._counted(self._read(key, version), default)
+        return self._counted(key, self._read(key, version), default)
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        return self._counted(await self._aread(key, version), default)
+        return self._counted(key, await self._aread(key, version), default)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = self._keys(keys, version)
@@ -358,12 +360,15 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         own_prefix = getattr(getattr(engine, "SessionStore", None), "cache_key_prefix", None)
         return isinstance(key, str) and key.startswith(own_prefix if isinstance(own_prefix, str) else _SESSION_PREFIX)
 
+    def _is_bookkeeping(self, key: object, is_hit: bool) -> bool:
+        return is_hit and isinstance(key, str) and key.startswith(_HEADERS_PREFIX)
+
     def _keys(self, keys: Iterable[Any], version: int | None) -> dict[Any, Any]:
         """Return each of Django's `keys` by its key in the cluster."""
         return {self._key(key, version): key for key in keys}
 
     def _values(self, names: Mapping[Any, Any], found: Mapping[Any, bytes]) -> dict[Any, Any]:
-        values = ((key, self._counted(found.get(name), _MISSING)) for name, key in names.items())
+        values = ((key, self._counted(key, found.get(name), _MISSING)) for name, key in names.items())
         return {key: value for key, value in values if value is not _MISSING}
 
     def _ttl(self, timeout: Any) -> float:

@@ -51,13 +51,13 @@ class QuorumCache(Backend, BaseCache):
         name, data = self._key(key), None
         with self._guard(is_read=True, keys={name: key}):
             data = self._live.client.get(name)
-        return self._counted(data, None)
+        return self._counted(key, data, None)
 
     def get_many(self, *keys: str) -> list[Any]:
-        names, found = [self._key(key) for key in keys], {}
-        with self._guard(is_read=True, keys=dict(zip(names, keys, strict=True))):
+        names, found = {self._key(key): key for key in keys}, {}
+        with self._guard(is_read=True, keys=names):
             found = self._live.client.get_many(names)
-        return [self._counted(found.get(name), None) for name in names]
+        return [self._counted(key, found.get(self._key(key)), None) for key in keys]
 
     def has(self, key: str) -> bool:
         with self._guard(is_read=True):
@@ -113,6 +113,9 @@ class QuorumCache(Backend, BaseCache):
         return key_of(f"{self.key_prefix}{key}")
 
     def _is_written_back(self, key: object) -> bool:
+        return str(key).endswith(_VERSION_SUFFIX)
+
+    def _is_bookkeeping(self, key: object, is_hit: bool) -> bool:
         return str(key).endswith(_VERSION_SUFFIX)
 
     def _dumps(self, value: Any) -> bytes:

@@ -4,9 +4,13 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
+import flask_caching
 import pytest
+from django.utils import cache as pages
+from flask import Flask
 
 from quorumcache import PrometheusCollector, Unavailable
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed
@@ -69,6 +73,31 @@ async def test_flask_counts_each_key_once(cluster: LocalCluster) -> None:
     assert await asyncio.to_thread(cache.get_many, "one", "none", "missing") == [1, None, None]
     assert await asyncio.to_thread(cache.get, "missing") is None
     assert lookups(cache) == (2, 2)
+
+
+async def test_a_call_of_a_memoized_function_counts_once(cluster: LocalCluster) -> None:
+    settings = {"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CACHE_OPTIONS": options_of(cluster)}
+    cache = flask_caching.Cache(app := Flask("site"), config=settings)
+    double = cache.memoize(600)(lambda number: 2 * number)
+    with app.app_context():
+        assert await asyncio.to_thread(list, map(double, (1, 2, 3, 1))) == [2, 4, 6, 2]
+        assert lookups(cache.cache) == (1, 3)
+
+
+async def test_a_cached_page_of_django_counts_once(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Django first reads on which headers the page depends. If that misses, it does not look for the page."""
+    monkeypatch.setattr(pages, "settings", SimpleNamespace(USE_I18N=False, USE_TZ=False))
+    cache = django.QuorumCache("", {"OPTIONS": options_of(cluster)})
+    request = SimpleNamespace(build_absolute_uri=lambda: "http://site.invalid/", method="GET")
+
+    def work() -> None:
+        assert (pages.get_cache_key(request, "", cache=cache), lookups(cache)) == (None, (0, 1))
+        key = pages.learn_cache_key(request, SimpleNamespace(has_header=lambda name: False), 600, "", cache)
+        assert (cache.get(pages.get_cache_key(request, "", cache=cache)), lookups(cache)) == (None, (0, 2))
+        cache.set(key, "page")
+        assert (cache.get(pages.get_cache_key(request, "", cache=cache)), lookups(cache)) == ("page", (1, 2))
+
+    await asyncio.to_thread(work)
 
 
 @pytest.mark.parametrize("has_agent", [False, True])
