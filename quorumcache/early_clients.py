@@ -1,6 +1,7 @@
 """Lets a test suite import a module with `Client()` before any cluster exists. Such a client raises at its calls.
 
 pytest loads this module through an entry point, before `conftest.py`. So it imports nothing of weight.
+The word PYTEST_DONT_REWRITE allows the plugin to import it first.
 """
 
 from __future__ import annotations

@@ -49,13 +49,9 @@ def warn_if_no_lie(node: int, behaviour: str, told: int) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Begin to judge the lying nodes of all clusters, and hide the shell's cluster if the project wants that."""
     LIAR_JUDGES.append(warn_if_no_lie)
+    config.add_cleanup(lambda: LIAR_JUDGES.remove(warn_if_no_lie))
     if config.getini(HIDE_OPTION):
         config.add_cleanup(Redirect().begin().end)
-
-
-def pytest_unconfigure() -> None:
-    """Stop judging lying nodes."""
-    LIAR_JUDGES.remove(warn_if_no_lie)
 
 
 @pytest.hookimpl(tryfirst=True)

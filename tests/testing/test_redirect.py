@@ -187,6 +187,15 @@ def test_pytest_loads_the_early_module_by_itself(pytestconfig):
     assert pytestconfig.pluginmanager.get_plugin(ENTRY_POINT) is early_clients
 
 
+def test_pytest_may_load_the_plugin_before_the_early_module(tmp_path):
+    """In an editable install, pytest has not marked the module for rewriting before the plugin imports it."""
+    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"} | PATH
+    (tmp_path / "test_nothing.py").write_text("def test_nothing(): pass")
+    command = [sys.executable, "-m", "pytest", "-Werror", "-p", PLUGIN]
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 EARLIER_PLUGIN = """
 import pytest
 from app import cache
