@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from quorumcache.driver.runtime.process import this_process
+from quorumcache.driver.runtime.process import for_threads, this_process
 
 T = TypeVar("T")
 
@@ -31,7 +31,7 @@ class SqliteThread:
         self.busy = threading.RLock()
         self._name = name
         self._before_fork = None if before_fork is None else weakref.WeakMethod(before_fork)
-        self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._jobs: queue.SimpleQueue[Callable[[], None] | None] = for_threads(queue, "SimpleQueue")()
         self._has_begun = False
         _all.add(self)
 

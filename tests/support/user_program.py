@@ -33,9 +33,12 @@ def write_cluster_files(cluster: LocalCluster, directory: Path) -> None:
     write_key_file(directory / "writer.key", cluster.writers["default"], role="writer")
 
 
-def run_program(directory: Path, text: str, *, gevent: bool = False) -> list[Any]:
-    """Return the values that the program gave to `say`. Fail if it prints an error or a warning."""
-    patch = "from gevent import monkey; monkey.patch_all()\n" if gevent else ""
+def run_program(directory: Path, text: str, *, gevent: bool | str = False) -> list[Any]:
+    """Return the values that the program gave to `say`. Fail if it prints an error or a warning.
+
+    `gevent` may be the arguments of `patch_all`.
+    """
+    patch = f"from gevent import monkey; monkey.patch_all({'' if gevent is True else gevent})\n" if gevent else ""
     (directory / "program.py").write_text(patch + PRELUDE + textwrap.dedent(text), encoding="utf-8")
     command = [sys.executable, "-W", "default::ResourceWarning", "-W", "ignore::DeprecationWarning", "program.py"]
     ended = subprocess.run(command, cwd=directory, env=ENVIRONMENT, capture_output=True, text=True, timeout=90)

@@ -14,6 +14,7 @@ from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any
 
+from quorumcache.driver.runtime.process import for_threads
 from quorumcache.driver.runtime.single_flight import Abandoned
 from quorumcache.driver.values.interrupts import is_time_limit
 
@@ -27,7 +28,7 @@ def run_with_blocking_loader(ask: Ask, loader: Callable[..., Any], submit: Submi
 
     The loader cannot be interrupted.
     """
-    jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()  # gevent may replace the class after the import.
+    jobs: queue.SimpleQueue[_Job | None] = for_threads(queue, "SimpleQueue")()
     requested: list[asyncio.Future[Any]] = []
     is_gone = threading.Event()
 

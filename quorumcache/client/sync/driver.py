@@ -25,6 +25,7 @@ from quorumcache.core.client.outcome import Outcome
 from quorumcache.driver.runtime.bulk import Many, Part
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.engine import LOOK_ROUNDS, Engine
+from quorumcache.driver.runtime.process import for_threads
 from quorumcache.driver.runtime.requests import Request
 from quorumcache.errors import Misuse
 from quorumcache.net.blocking_session import SESSION_ERRORS, BlockingSession
@@ -80,7 +81,7 @@ class BlockingDriver:
         self._changes_count = main.changes_count
         self._sessions: dict[int, BlockingSession] = {}
         self._by_descriptor: dict[int, BlockingSession] = {}
-        self._poll = select.poll()  # gevent may replace it after this module was imported.
+        self._poll = for_threads(select, "poll")()
         #: The requests of the current operation without an answer, by node and id.
         self._unanswered: dict[tuple[int, int], m.Request] = {}
         self._has_quorum = True

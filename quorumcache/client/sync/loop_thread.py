@@ -5,17 +5,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import queue
+import selectors
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, InvalidStateError, ThreadPoolExecutor
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
 from quorumcache.client.sandbox import current_sandbox
 from quorumcache.client.sync.greenlets import new_green_loop, own_running_loop
 from quorumcache.client.sync.uwsgi import SleepingSelector, is_uwsgi_master
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.process import are_threads_green, leave_to_parent, this_process
+from quorumcache.driver.runtime.process import are_threads_green, for_threads, leave_to_parent, this_process
 from quorumcache.errors import Misuse
 
 P = ParamSpec("P")
@@ -34,6 +36,9 @@ class _Own:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.thread: threading.Thread | None = None
         self._sleeping: SleepingSelector | None = None
+        #: The calls that have not ended, and the error that has ended the thread.
+        self.waiting: set[Future[Any] | _Call[Any]] = set()
+        self.crash: BaseException | None = None
 
     def waking(self, schedule: Callable[[], T]) -> T:
         """Call `schedule`, which gives the loop a call, and make sure that the loop runs."""
@@ -46,16 +51,17 @@ class _Own:
 
     def running_loop(self) -> asyncio.AbstractEventLoop:
         if self.loop is None:
-            is_green = are_threads_green()
-            if is_green:
+            if are_threads_green():
                 loop = new_green_loop()
             elif is_uwsgi_master():
                 self._sleeping = SleepingSelector()
                 loop = self._sleeping.loop
+            elif (selector := for_threads(selectors, "DefaultSelector")) is not selectors.DefaultSelector:
+                loop = asyncio.SelectorEventLoop(selector())
             else:
                 loop = asyncio.new_event_loop()
-            loop.set_default_executor(_Executor(thread_name_prefix="quorumcache"))
-            self.thread = threading.Thread(target=_serve, args=(loop, is_green), name="quorumcache client", daemon=True)
+            loop.set_default_executor(_Executor())
+            self.thread = threading.Thread(target=self._serve, args=(loop,), name="quorumcache client", daemon=True)
             try:
                 self.thread.start()
             except BaseException as error:
@@ -69,6 +75,17 @@ class _Own:
                 raise
             self.loop = loop
         return self.loop
+
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        try:
+            _run_to_end(loop)
+        except BaseException as error:
+            with self.gate:
+                self.crash = error
+            for each in self.waiting.copy():
+                with contextlib.suppress(InvalidStateError):  # It has just ended.
+                    each.set_exception(_crashed(error))
+            raise
 
 
 class LoopThread:
@@ -100,7 +117,10 @@ class LoopThread:
         own = self._own
         with own.gate:
             loop = self._loop_for(own, coroutine)
-            return own.waking(lambda: asyncio.run_coroutine_threadsafe(self._explaining_close(coroutine), loop))
+            future = own.waking(lambda: asyncio.run_coroutine_threadsafe(self._explaining_close(coroutine), loop))
+            own.waiting.add(future)
+        future.add_done_callback(own.waiting.discard)
+        return future
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run `coroutine` in the loop, and return its result. An interrupt of the caller cancels it."""
@@ -111,6 +131,7 @@ class LoopThread:
         try:
             with own.gate:
                 loop = self._loop_for(own, coroutine)
+                own.waiting.add(call)
                 own.waking(lambda: loop.call_soon_threadsafe(call.begin))
             call.ended.acquire()
         except BaseException:
@@ -118,6 +139,8 @@ class LoopThread:
                 with contextlib.suppress(RuntimeError):  # The loop has ended, and the call with it.
                     own.loop.call_soon_threadsafe(call.cancel)
             raise
+        finally:
+            own.waiting.discard(call)
         if self._is_ending and isinstance(call.error, asyncio.CancelledError):
             raise closed_meanwhile()
         return call.result()
@@ -128,7 +151,7 @@ class LoopThread:
         own = self._own
         with own.gate:
             loop, thread = own.loop, own.thread
-            is_running = loop is not None and not sys.is_finalizing()
+            is_running = loop is not None and own.crash is None and not sys.is_finalizing()
             closing = self.submit(last()) if last is not None and is_running and not self._is_ending else None
             is_first, self._is_ending = not self._is_ending, True
         if loop is None or thread is None or not is_running:
@@ -159,6 +182,8 @@ class LoopThread:
                 raise Misuse("a blocking call from the client's own loop would never end: use Client there")
             if self._is_ending:
                 raise Misuse("this client is closed")
+            if own.crash is not None:
+                raise _crashed(own.crash)
             if sys.is_finalizing():
                 raise Misuse("Python has stopped the client's thread: call the client from atexit, not from __del__")
             return own.running_loop()
@@ -189,6 +214,10 @@ def closed_meanwhile() -> Misuse:
     return Misuse("this client was closed while the call ran: a write may have taken effect or not")
 
 
+def _crashed(error: BaseException) -> Misuse:
+    return Misuse(f"the client's thread has died of {error!r}: restart the program. A write may have taken effect")
+
+
 class _Call(Generic[T]):
     """A coroutine for which another thread waits.
 
@@ -215,6 +244,13 @@ class _Call(Generic[T]):
         if self._task is not None:
             self._task.cancel()
 
+    def set_exception(self, error: BaseException) -> None:
+        """End the wait, because the loop will never run again."""
+        if self._task is None or not self._task.done() or self._task.cancelled():
+            self.error = error
+        if self.ended.locked():
+            self.ended.release()
+
     def result(self) -> T:
         if self.error is None:
             return self._value
@@ -239,6 +275,10 @@ class _Call(Generic[T]):
 class _Executor(ThreadPoolExecutor):
     """Runs the loop's blocking work, such as looking up a host name, also while the functions of `atexit` run."""
 
+    def __init__(self) -> None:
+        super().__init__(thread_name_prefix="quorumcache")
+        self._work_queue = for_threads(queue, "SimpleQueue")()
+
     def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         try:
             return super().submit(function, *args, **kwargs)
@@ -261,8 +301,8 @@ class _Executor(ThreadPoolExecutor):
         return future
 
 
-def _serve(loop: asyncio.AbstractEventLoop, is_green: bool) -> None:
-    with own_running_loop() if is_green else contextlib.nullcontext():
+def _run_to_end(loop: asyncio.AbstractEventLoop) -> None:
+    with own_running_loop() if are_threads_green() else contextlib.nullcontext():
         loop.run_forever()
         while left := asyncio.all_tasks(loop):
             for task in left:

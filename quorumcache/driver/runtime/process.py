@@ -9,7 +9,7 @@ from __future__ import annotations
 import atexit
 import os
 import sys
-from typing import Final
+from typing import Any, Final
 
 _PID_BITS: Final = 32
 _forks = 0
@@ -26,6 +26,14 @@ def are_threads_green() -> bool:
     """Return whether gevent has replaced the threads of this process by greenlets."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def for_threads(module: Any, name: str) -> Any:
+    """Return a class that threads can share. gevent's work in one real thread only, and replace them at any time."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is not None and monkey.is_anything_patched() and not are_threads_green():
+        return monkey.get_original(module.__name__, name)
+    return getattr(module, name)
 
 
 def leave_to_parent(copy: object) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.runtime.process import for_threads
 from quorumcache.driver.worker import messages as w
 from quorumcache.driver.worker.view import AgentClock, AgentView
 
@@ -28,7 +29,7 @@ class BlockingSocket:
         self._view = view
         self._frames, self.clock = w.Frames(), AgentClock()
         self._news: list[w.Epoch | w.State] = []
-        self._poll = select.poll()
+        self._poll = for_threads(select, "poll")()
         try:
             self._socket = view.address.open()
         except OSError as error:

@@ -17,6 +17,7 @@ import pytest
 import uvloop
 
 from quorumcache.client import Change, Client, SyncClient
+from quorumcache.client.sync.loop_thread import LoopThread
 from quorumcache.errors import Misuse
 from quorumcache.testing import LocalCluster
 from tests.support.user_program import run_program, write_cluster_files
@@ -201,6 +202,47 @@ def test_other_greenlets_do_not_see_the_clients_loop(directory: Path) -> None:
         gevent=True,
     )
     assert said == [[7, 7, 7], "a loop of its own", 350, 7]
+
+
+def test_a_client_works_under_gevent_with_real_threads(directory: Path) -> None:
+    """The selector, poll and queue of gevent work in one thread only. Shared ones hung, or crashed the process."""
+    said = run_program(
+        directory,
+        """
+        cache, deadline_s = connect(serializer="json"), time.monotonic() + 30
+        cache.set("green", 7)
+        while cache._dispatcher.keeper.calls_count < 50 and time.monotonic() < deadline_s:
+            assert cache.get("green") == 7
+        say(cache._dispatcher.keeper.calls_count >= 50)
+        say([cache.get_or_set(f"green {number}", lambda: number) for number in range(3)])
+        say([cache._run(asyncio.to_thread(int, text)) for text in "123"])
+        cache.close()
+        """,
+        gevent="thread=False",
+    )
+    assert said == [True, [0, 1, 2], [1, 2, 3]]
+
+
+def test_callers_get_an_error_if_the_clients_thread_dies(monkeypatch: pytest.MonkeyPatch) -> None:
+    thread, reported = LoopThread(), []
+    monkeypatch.setattr(threading, "excepthook", reported.append)
+
+    async def crash() -> None:
+        asyncio.get_running_loop().call_soon(sys.exit, "a callback")
+        await asyncio.Event().wait()
+
+    waiting = thread.submit(asyncio.Event().wait())
+    for call in (lambda: thread.run(crash()), lambda: waiting.result(30), lambda: thread.run(asyncio.sleep(0))):
+        with pytest.raises(Misuse, match=r"thread has died of SystemExit"):
+            call()
+    thread.end(lambda: asyncio.sleep(0))
+    own = thread._own
+    own.thread.join()
+    assert [each.exc_type for each in reported] == [SystemExit]
+    for task in (left := asyncio.all_tasks(own.loop)):
+        task.cancel()
+    own.loop.run_until_complete(asyncio.gather(*left, return_exceptions=True))
+    own.loop.close()
 
 
 @pytest.mark.thorough
