@@ -10,7 +10,7 @@ from types import SimpleNamespace, TracebackType
 from typing import Any, Final, Self
 
 from quorumcache.client.sync.handles import SyncLock
-from quorumcache.driver.exact.locks import REVOKED, LockBusy
+from quorumcache.driver.exact.locks import LockBusy
 from quorumcache.driver.namespace.scope import outside_scopes
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.driver.values.envelope import present
@@ -43,11 +43,11 @@ class CacheLockLost(LockLost, _of_redis("LockNotOwnedError")):  # type: ignore[m
 
 
 @contextmanager
-def _as_in_redis() -> Iterator[None]:
+def _as_in_redis(lock: SyncLock) -> Iterator[SyncLock]:
     try:
-        yield
-    except LockLost as error:
-        raise CacheLockLost(REVOKED if str(error) == REVOKED else _ENDED) from None
+        yield lock
+    except LockLost:
+        raise lock._twin._lost(_ENDED, CacheLockLost) from None
 
 
 class CacheLock:
@@ -94,23 +94,21 @@ class CacheLock:
         self._local.lock = lock
         return True
 
-    @_as_in_redis()
     def release(self) -> None:
         """Give the lock up. Raises LockLost if its time was over."""
         lock, self._local.lock = self._taken(), None
         if not lock.release():
-            raise lock._twin._lost(_ENDED)
+            raise lock._twin._lost(_ENDED, CacheLockLost)
 
-    @_as_in_redis()
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         """Hold the lock for longer, or with `replace_ttl` for `additional_time` from now on. Raises LockLost."""
-        lock = self._taken()
-        return bool(lock.extend(additional_time + self._skew_s + (0 if replace_ttl else lock.left)))
+        with _as_in_redis(self._taken()) as lock:
+            return bool(lock.extend(additional_time + self._skew_s + (0 if replace_ttl else lock.left)))
 
-    @_as_in_redis()
     def reacquire(self) -> bool:
         """Hold the lock for its whole timeout again. Raises LockLost."""
-        return bool(self._taken().extend())
+        with _as_in_redis(self._taken()) as lock:
+            return bool(lock.extend())
 
     def locked(self) -> bool:
         """Return whether anybody holds the lock."""
@@ -130,12 +128,12 @@ class CacheLock:
             raise CacheLockBusy("others hold the lock: try again, or give a longer blocking_timeout")
         return self
 
-    @_as_in_redis()
     def __exit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
-        lock, self._local.lock = self._taken(), None
-        lock.__exit__(kind, value, trace)
+        with _as_in_redis(self._taken()) as lock:
+            self._local.lock = None
+            lock.__exit__(kind, value, trace)
 
     def _taken(self) -> SyncLock:
         lock: SyncLock | None = getattr(self._local, "lock", None)

@@ -10,8 +10,9 @@ import asyncio
 import json
 import re
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import aiohttp
 
@@ -57,16 +58,14 @@ def number_of(status: dict[K, Any], name: K) -> float:
     return value if isinstance(value, int | float) and abs(value) < 1e18 else 0
 
 
-def table_of(status: NodeStatus, name: StatusField) -> dict[str, Any]:
-    """Return a dict by names, such as those of peers, or an empty one if the node sent anything else."""
-    value = status.get(name)
-    return value if isinstance(value, dict) else {}
-
-
 def record_of(status: dict[K, Any], name: K) -> StatusRecord:
     """Return a dict with fixed keys, such as "sessions", or an empty one if the node sent anything else."""
     value = status.get(name)
     return value if isinstance(value, dict) else {}
+
+
+#: Does `record_of` for a dict whose keys are any names, such as those of peers.
+table_of: Final = cast("Callable[[NodeStatus, StatusField], dict[str, Any]]", record_of)
 
 
 async def ask_node(http: Http, configuration: Configuration, node: NodeInfo, timeout_s: float) -> NodeReport:

@@ -186,7 +186,7 @@ def test_without_a_quorum_a_part_fails_within_op_time_and_says_why() -> None:
 def test_more_than_f_that_refuse_or_send_nonsense_end_a_part_at_once() -> None:
     cluster, _ = filled(KEYS[:3])
     lies = Lies(cluster)
-    for broken in (lies.rejects, lies.stands_still):
+    for broken, text in ((lies.rejects, "2 of 4"), (lies.stands_still, "n0, n2 sent an invalid answer")):
         cluster.lies = {0: lying(broken), 2: lying(broken)}
         client = cluster.client(None)
         before_us = cluster.now_us
@@ -194,7 +194,7 @@ def test_more_than_f_that_refuse_or_send_nonsense_end_a_part_at_once() -> None:
         client.run()
         outcome = client.outcomes[token]
         assert isinstance(outcome, Failed), broken
-        assert "2 of 4" in outcome.detail or "n0, n2 sent an invalid answer" in outcome.detail
+        assert text in outcome.detail
         assert cluster.now_us == before_us
         assert is_quiet(client)
 

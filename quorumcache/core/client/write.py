@@ -212,15 +212,15 @@ class WriteBatch(Operation):
         undecided = [i for i in asked if tally.result_for(self._granted(i)) == PENDING]
         if undecided and all(self._may_outbid(i, now_us) for i in undecided):
             straggler_wait.plan_optional(tally, m.Prepare, self._asked_us, grace_us)
-        elif self._are_all_plain(asked):
+        elif asked and not self._has_fields(asked):
             straggler_wait.plan_after_refusal(tally, max(self._writes[i].deadline_us for i in asked))
         else:
             straggler_wait.plan_needed(tally, grace_us)  # The rivals of a field often need several attempts.
         return straggler_wait.runs_out(tally, now_us)
 
-    def _are_all_plain(self, asked: list[int]) -> bool:
-        """Return whether there are headers at the positions `asked`, and none is a field or begins a generation."""
-        return bool(asked) and not any(self._writes[i].metadata or self._writes[i].begins for i in asked)
+    def _has_fields(self, asked: list[int]) -> bool:
+        """Return whether a header at the positions `asked` is a field, or begins a generation."""
+        return False
 
     def _may_outbid(self, i: int, now_us: int) -> bool:
         """Return whether a higher stamp is likely to succeed without the silent nodes.

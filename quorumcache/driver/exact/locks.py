@@ -69,7 +69,7 @@ _LOOK_S: Final = 0.05
 _RELEASE_PAUSE_S_MIN: Final = 0.05
 _RELEASE_PAUSE_S_MAX: Final = 1.0
 
-REVOKED: Final = (
+_REVOKED: Final = (
     "the lock has ended because this client's writer was revoked, so others may have worked at the same time: check "
     "the work that was done under it, and give the client a new key"
 )
@@ -515,9 +515,9 @@ class Lock:
         hold.token = 0
         raise self._lost("the lock is not held any more: its time was over, or it was released")
 
-    def _lost(self, usual_cause: str) -> LockLost:
+    def _lost(self, usual_cause: str, kind: type[LockLost] = LockLost) -> LockLost:
         """Return the error for a lost lock. It has `usual_cause`, unless the client's writer is revoked."""
-        return LockLost(REVOKED if self._is_revoked else usual_cause)
+        return kind(_REVOKED if self._is_revoked else usual_cause)
 
     @property
     def _is_revoked(self) -> bool:

@@ -67,6 +67,9 @@ class FieldBatch(WriteBatch):
         self._follow_races([i for i in asked if self._writes[i].begins and self._states[i] == ASKED], now_us)
         return len(self._certified_bases) > bases_count and ASKED in self._states
 
+    def _has_fields(self, asked: list[int]) -> bool:
+        return any(self._writes[i].metadata or self._writes[i].begins for i in asked)
+
     def _follow_races(self, bases: list[int], now_us: int) -> None:
         """Plan to ask again soon if rivals hold back some of the new `bases`. A race ends within round trips."""
         configuration, tally = self._context.configuration, self._tally
