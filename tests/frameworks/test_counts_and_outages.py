@@ -4,13 +4,18 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
+import flask_caching
 import pytest
+from django.utils import cache as pages
+from flask import Flask
 
 from quorumcache import PrometheusCollector, Unavailable
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.driver.namespace.runners import DirectRunner
 from quorumcache.frameworks import django, flask
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.outage import NodesSilent, Outage
@@ -70,6 +75,31 @@ async def test_flask_counts_each_key_once(cluster: LocalCluster) -> None:
     assert lookups(cache) == (2, 2)
 
 
+async def test_a_call_of_a_memoized_function_counts_once(cluster: LocalCluster) -> None:
+    settings = {"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CACHE_OPTIONS": options_of(cluster)}
+    cache = flask_caching.Cache(app := Flask("site"), config=settings)
+    double = cache.memoize(600)(lambda number: 2 * number)
+    with app.app_context():
+        assert await asyncio.to_thread(list, map(double, (1, 2, 3, 1))) == [2, 4, 6, 2]
+        assert lookups(cache.cache) == (1, 3)
+
+
+async def test_a_cached_page_of_django_counts_once(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Django first reads on which headers the page depends. If that misses, it does not look for the page."""
+    monkeypatch.setattr(pages, "settings", SimpleNamespace(USE_I18N=False, USE_TZ=False))
+    cache = django.QuorumCache("", {"OPTIONS": options_of(cluster)})
+    request = SimpleNamespace(build_absolute_uri=lambda: "http://site.invalid/", method="GET")
+
+    def work() -> None:
+        assert (pages.get_cache_key(request, "", cache=cache), lookups(cache)) == (None, (0, 1))
+        key = pages.learn_cache_key(request, SimpleNamespace(has_header=lambda name: False), 600, "", cache)
+        assert (cache.get(pages.get_cache_key(request, "", cache=cache)), lookups(cache)) == (None, (0, 2))
+        cache.set(key, "page")
+        assert (cache.get(pages.get_cache_key(request, "", cache=cache)), lookups(cache)) == ("page", (1, 2))
+
+    await asyncio.to_thread(work)
+
+
 @pytest.mark.parametrize("has_agent", [False, True])
 @pytest.mark.parametrize("cluster", [{"op_time": 1.0}], indirect=True)
 async def test_an_outage_counts_the_calls_of_the_program_and_no_probes(cluster: LocalCluster, has_agent: bool) -> None:
@@ -111,6 +141,31 @@ async def test_one_unreadable_key_is_no_outage(cluster: LocalCluster, monkeypatc
     await cluster.kill(0)
     await until(lambda: bool(client.unreachable))
     assert not await outage._are_silent()
+
+
+@pytest.mark.parametrize("is_node_away", [False, True])
+async def test_values_that_outlast_the_timeout_are_no_outage(
+    cluster: LocalCluster, is_node_away: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A probe reads values only beside a node that is away, and then it gives them their time."""
+    client, some, value_reads = await cluster.client(), DirectRunner.some, []
+    await client.set("page", b"large")
+    outage = Outage(client._operations.with_settings(timeout=0.3))
+    outage.recent_keys.append(b"page")
+
+    async def slowly(runner: DirectRunner, requests: Any, *rest: Any) -> Any:
+        if any(b"page" in each.slot for each in requests):
+            assert not value_reads, "the first read counted as silence"
+            value_reads.append(requests)
+            await asyncio.sleep(0.35)
+        return await some(runner, requests, *rest)
+
+    monkeypatch.setattr(DirectRunner, "some", slowly)
+    if is_node_away:
+        await cluster.kill(0)
+    await until(lambda: bool(client.unreachable) == is_node_away)
+    await outage.probe()
+    assert len(value_reads) == is_node_away
 
 
 async def test_one_uncertain_miss_beside_a_stopped_node_is_no_outage(cluster: LocalCluster) -> None:
