@@ -64,7 +64,7 @@ class Outage:
         self._probing_in = this_process()
         try:
             with unrefused():  # Overload is no silence.
-                while not await self._is_all_well() and await self._are_silent():
+                while await self._are_silent():
                     if not self.is_on:
                         _log.warning("too few nodes answer, so calls fail at once: check `quorumcache status`")
                     self._silent_in = this_process()
@@ -76,16 +76,24 @@ class Outage:
             self._failed = []
 
     async def _is_all_well(self) -> bool:
-        """Return whether no node is away, and a quorum answers. This reads no values, because they may be large."""
-        with suppress(Unavailable):
-            if not (space := self._space).engine.unreachable:
-                reads = [ReadEntry(space.slot(key), is_probe=True) for key in _PROBE_KEYS]
+        """Return whether no node is away, and a quorum answers. This reads no values, because they may be large.
+
+        Raises Unavailable if even these reads miss the site's `timeout`.
+        """
+        space = self._space
+        reads = [ReadEntry(space.slot(key), is_probe=True) for key in _PROBE_KEYS]
+        if space.engine.unreachable:
+            return False
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SLOW_CALL_S if space.settings.timeout is None else None):
                 return not all(map(self._lacks_quorum, await space.run_many(reads, is_write=False)))
         return False
 
     async def _are_silent(self) -> bool:
         space = self._patient
         try:
+            if await self._is_all_well():
+                return False
             slots = list(dict.fromkeys([*self._failed, *map(space.slot, (*_PROBE_KEYS, *self.recent_keys.copy()))]))
             outcomes = await space.run_many([ReadEntry(slot, is_probe=True) for slot in slots], is_write=False)
         except Unavailable:
