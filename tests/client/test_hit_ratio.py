@@ -1,6 +1,7 @@
 """Each key whose value a program asks for counts once, as a hit or a miss (docs/reference/metrics.md)."""
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -69,7 +70,7 @@ async def test_an_agent_has_the_sums_of_its_workers(cluster: LocalCluster) -> No
 async def test_a_worker_sends_no_counts_to_an_agent_that_does_not_know_them(cluster: LocalCluster) -> None:
     view = (await (await LocalAgent(cluster).start()).worker())._engine.knowledge
     for takes_counts in (True, False):
-        view.calls.add("default", 1, 1)
+        view.calls.hits["default"] += 1
         view.state = structs.replace(view.state, takes_counts=takes_counts)
         assert bool(view.counts_frame(is_last=True)) == takes_counts
 
@@ -110,9 +111,48 @@ def test_a_forked_worker_does_not_report_the_hits_of_its_parent(monkeypatch: pyt
     calls.add("default", 5, 5)
     monkeypatch.setattr(statistics, "this_process", lambda: -1)
     assert calls.take_increases(0) == []
+    calls.add("default", 100, 300)
+    assert calls.take_increases(0) == [{"default": 100}, {"default": 200}, {}]
     calls.add("default", 1, 3)
     assert calls.take_increases(1) == []
     assert calls.take_increases(statistics.REPORT_US_MIN) == [{"default": 1}, {"default": 2}, {}]
+
+
+_FORKED_JOBS = """
+import os, sys
+from quorumcache import SyncClient
+from quorumcache.driver.runtime import statistics
+from quorumcache.frameworks.flask import QuorumCache
+
+statistics.REPORT_US_MIN = 10**9
+client, backend = SyncClient(agent=sys.argv[1]), QuorumCache(agent=sys.argv[1], serializer="bytes", key_prefix="")
+assert (client.get("missing"), backend.get("missing")) == (None, None)
+for cache, count, end in (client, 1, os._exit), (backend, 2, os._exit), (client, 40, os._exit), (client, 200, sys.exit):
+    if not os.fork():
+        for _ in range(count):
+            cache.get("page:1")
+        end(0)
+    os.wait()
+"""
+
+
+async def test_forked_jobs_report_their_hits_however_they_end(cluster: LocalCluster) -> None:
+    agent = await LocalAgent(cluster).start()
+    worker = await asyncio.create_subprocess_exec(sys.executable, "-c", _FORKED_JOBS, agent.path)
+    assert await worker.wait() == 0
+    await until(lambda: lookups(agent.client) == (243, 2))
+
+
+async def test_an_agent_lacks_only_a_small_share_of_a_workers_keys(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(statistics, "REPORT_US_MIN", 10**9)
+    agent = await LocalAgent(cluster).start()
+    near = (await agent.worker()).near(staleness=60)
+    for _ in range(1000):
+        await near.get("page:1")
+    assert sum(near._operations.engine.statistics.calls._reported[0].values()) >= 980
+    await until(lambda: lookups(agent.client)[0] >= 980)
 
 
 async def test_status_shows_the_ratio_of_each_namespace(

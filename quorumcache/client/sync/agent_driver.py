@@ -39,8 +39,7 @@ _DRIVERS: Final[WeakSet[AgentDriver]] = WeakSet()
 def _send_last_counts() -> None:
     """Tell the agents the last hits and misses. Few programs close their client, and no backend does."""
     for driver in list(_DRIVERS):
-        if not driver.is_in_use and not driver.engine.is_copied:
-            driver.send_counts()
+        driver.engine.knowledge.calls.report()
 
 
 class AgentKeeper(DriverKeeper):
@@ -59,7 +58,7 @@ class AgentKeeper(DriverKeeper):
         if self._is_closed or not has_agent or not hasattr(select, "poll"):
             return None
         if self.driver is None or self.driver.is_retired or self.driver.engine is not main:
-            self.driver = AgentDriver(self._connection, main)
+            self.driver = AgentDriver(self._connection, main, self.callers)
         return self.driver
 
     def close(self) -> None:
@@ -73,28 +72,36 @@ class AgentKeeper(DriverKeeper):
 class AgentDriver:
     """See `Driver`."""
 
-    def __init__(self, connection: Connection, engine: WorkerEngine) -> None:
-        self._connection = connection
+    def __init__(self, connection: Connection, engine: WorkerEngine, callers: list[None]) -> None:
+        self._connection, self._callers = connection, callers
         self.engine = engine
         self.copies = new_copies()  # The engine's copies belong to its event loop.
         self.is_in_use = self.is_retired = False
         self.is_orderly = True
         self.limit_us = math.inf
         self._agent_socket: BlockingSocket | None = None
+        engine.knowledge.calls.send_by(self._send_counts, is_preferred=True)
         _DRIVERS.add(self)
 
     def is_ready(self) -> bool:
         return not self.is_retired
 
-    def send_counts(self) -> None:
-        """Send the hits and misses that the agent has not heard of, without waiting."""
-        if self.is_orderly and self._agent_socket is not None:
-            with suppress(SocketFailed):  # The agent is gone, or does not read.
-                self._agent_socket.send(self.engine.knowledge.counts_frame(is_last=True), now_us())
+    def _send_counts(self) -> None:
+        """Send the counts that are due, unless a call is running. Its end sends them."""
+        try:
+            self._callers.append(None)
+            if len(self._callers) == 1:
+                self.end_call()
+        finally:
+            self._callers.pop()
 
     def end_call(self) -> None:
-        if self.is_retired:
-            self.send_counts()
+        agent_socket = self._agent_socket if self.is_orderly else None
+        if agent_socket is not None and (frame := self.engine.knowledge.counts_frame(is_last=self.is_retired)):
+            self.is_orderly = False
+            with suppress(SocketFailed):  # The agent is gone, or does not read.
+                agent_socket.send(frame, now_us())
+                self.is_orderly = True
         if self.is_retired or not self.is_orderly:
             self._hang_up()
 
@@ -120,7 +127,7 @@ class AgentDriver:
             data = b"".join([w.frame_of(each, number, agent_us) for number, each in left.items()])
             if len(data) > w.FRAME_BYTES_MAX:
                 return False  # The event loop refuses a request that is too large.
-            agent_socket.send(data + self.engine.knowledge.counts_frame(), self.limit_us)
+            agent_socket.send(data, self.limit_us)
             while left and agent_socket.wait(self.limit_us):
                 for answer, number in agent_socket.receive():
                     del left[number]

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Final, NamedTuple
+from weakref import WeakMethod
 
 from quorumcache.core.client import outcome as o
 from quorumcache.driver.runtime.process import this_process
@@ -20,8 +21,10 @@ from quorumcache.telemetry.timings import Timings
 
 #: The shortest time between two samples of one kind of operation.
 SAMPLE_US_MIN: Final = 20_000
-#: The shortest time between two reports of a worker's `CallCounts` to its agent.
+#: A worker's calls carry its `CallCounts` to its agent after this time.
 REPORT_US_MIN: Final = 100_000
+#: A worker reports at once if its agent lacks more than this share of its keys, because `os._exit` gives no warning.
+UNREPORTED_SHARE_MAX: Final = 0.02
 
 _OUTCOME_WORDS: Final[dict[type, str]] = {
     o.Found: "found",
@@ -59,7 +62,8 @@ class CallCounts:
         self.unsent: defaultdict[str, int] = defaultdict(int)
         self.tables = self.hits, self.misses, self.unsent
         self._reported = [Counter[str]() for _ in self.tables]
-        self._report_us, self._process = 0, this_process()
+        self._report_us, self._keys_left, self._process = 0, 0, this_process()
+        self._senders: list[WeakMethod[Callable[[], None]]] = []
 
     @property
     def totals(self) -> dict[str, int]:
@@ -71,6 +75,22 @@ class CallCounts:
         """Count the keys of one call. Any thread may do that."""
         self.hits[namespace] += hits_count
         self.misses[namespace] += keys_count - hits_count
+        self._keys_left -= keys_count
+        if self._keys_left < 0:
+            self.report()
+
+    def send_by(self, sender: Callable[[], None], *, is_preferred: bool = False) -> None:
+        """Let `report` call this bound method, from any thread of this process."""
+        self._follow_fork()
+        others = [each for each in self._senders if each() is not None]
+        self._senders = [WeakMethod(sender), *others] if is_preferred else [*others, WeakMethod(sender)]
+
+    def report(self) -> None:
+        """Make a report due, and ask the senders until one has taken it."""
+        self._keys_left, self._report_us = int(sum(self.totals.values()) * UNREPORTED_SHARE_MAX), 0
+        for reference in self._senders:
+            if not self._report_us and (sender := reference()) is not None:
+                sender()
 
     def take_increases(self, now_us: int, *, is_last: bool = False) -> list[Counter[str]]:
         """Return how each of `tables` has grown since the last report, or an empty list if no report is due."""
@@ -78,13 +98,15 @@ class CallCounts:
         if now_us < self._report_us and not is_last:
             return []
         self._report_us = now_us + REPORT_US_MIN
-        before, self._reported = self._reported, [Counter(table.copy()) for table in self.tables]
-        increases = [now - then for now, then in zip(self._reported, before, strict=True)]
+        present = [Counter(table.copy()) for table in self.tables]
+        before, self._reported = self._reported, present  # In one step, because two threads may report.
+        increases = [now - then for now, then in zip(present, before, strict=True)]
         return increases if any(increases) else []
 
     def _follow_fork(self) -> None:
         if self._process != this_process():  # A fork has copied the parent's counts.
             self._process, self._reported = this_process(), [Counter() for _ in self.tables]
+            self._keys_left, self._senders = 0, []
             for table in self.tables:
                 table.clear()
 

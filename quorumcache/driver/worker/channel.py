@@ -59,6 +59,7 @@ class AgentChannel:
         #: Why the last attempt to connect has failed, and since when the agent is out of reach.
         self.problem: Failed | None = None
         self.lost_s = math.inf
+        view.calls.send_by(self._send_counts_soon)
 
     # --- requests ---
 
@@ -219,6 +220,13 @@ class AgentChannel:
         elif is_waiting:
             pause_s = self._view.configuration.op_time_us / w.BEATS / 1e6
             self._timer = self._loop.call_later(pause_s, self._listen_for_beats)
+
+    def _send_counts_soon(self) -> None:
+        if asyncio._get_running_loop() is self._loop:
+            self._send_counts()
+        else:
+            with contextlib.suppress(RuntimeError):  # The loop is closed.
+                self._loop.call_soon_threadsafe(self._send_counts, context=Context())
 
     def _send_counts(self) -> None:
         if self._connection is not None and self.is_up and not self._connection.has_ended():
