@@ -96,9 +96,14 @@ class CacheLock:
 
     def release(self) -> None:
         """Give the lock up. Raises LockLost if its time was over."""
-        lock, self._local.lock = self._taken(), None
-        if not lock.release():
-            raise lock._twin._lost(_ENDED, CacheLockLost)
+        lock = None
+        try:
+            lock, self._local.lock = self._taken(), None
+            if not lock.release():
+                raise lock._twin._lost(_ENDED, CacheLockLost)
+        except BaseException as error:
+            self._give_up_after(error, lock)
+            raise
 
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         """Hold the lock for longer, or with `replace_ttl` for `additional_time` from now on. Raises LockLost."""
@@ -131,9 +136,19 @@ class CacheLock:
     def __exit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
-        with _as_in_redis(self._taken()) as lock:
-            self._local.lock = None
-            lock.__exit__(kind, value, trace)
+        lock = None
+        try:
+            lock, self._local.lock = self._taken(), None
+            with _as_in_redis(lock):
+                lock.__exit__(kind, value, trace)
+        except BaseException as error:
+            self._give_up_after(error, lock)
+            raise
+
+    def _give_up_after(self, error: BaseException, lock: SyncLock | None) -> None:
+        """Do `SyncLock._give_up_after`, unless `lock` has done it or is released."""
+        if (lock := lock or getattr(self._local, "lock", None)) is not None and lock._hold().is_taken:
+            lock._give_up_after(error)
 
     def _taken(self) -> SyncLock:
         lock: SyncLock | None = getattr(self._local, "lock", None)

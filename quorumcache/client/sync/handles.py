@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
 from typing import Any, Self, TypeVar, overload
 
@@ -150,13 +150,24 @@ class SyncLock:
         return self._twin._left_s(self._hold())
 
     def acquire(self) -> int:
-        return self._or_give_up(self._acquire, Hold(threading.current_thread()))
+        hold = Hold(threading.current_thread())
+        try:
+            return self._acquire(hold)
+        except BaseException as error:
+            self._give_up_after(error, hold)
+            raise
 
     def extend(self, ttl: Duration | None = None) -> int:
         return self._run(self._twin._extend(self._hold(is_told=True), ttl))
 
     def release(self) -> bool:
-        return self._end(self._twin._release, self._hold(is_told=True))
+        hold = None
+        try:
+            hold = self._hold(is_told=True)
+            return self._dispatcher.run(lambda client: self._twin._release(hold, client._operations))
+        except BaseException as error:
+            self._give_up_after(error, hold)
+            raise
 
     def wait_lost(self, timeout: Duration | None = None) -> bool:
         return self._run(self._twin._wait_lost(self._hold(), timeout))
@@ -168,9 +179,13 @@ class SyncLock:
     def __exit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
-        hold = self._hold(is_told=True)
-        if hold.is_taken:
-            self._end(lambda hold, driver: self._twin._end_block(hold, value, driver), hold)
+        hold = None
+        try:
+            if (hold := self._hold(is_told=True)).is_taken:
+                self._dispatcher.run(lambda client: self._twin._end_block(hold, value, client._operations))
+        except BaseException as error:
+            self._give_up_after(error, hold)
+            raise
 
     def _hold(self, *, is_told: bool = False) -> Hold:
         return self._twin._hold_of(threading.current_thread(), is_told=is_told)
@@ -183,20 +198,15 @@ class SyncLock:
             return self._run(lock._acquire(hold))
         return hold.token if hold.is_taken else self._run(lock._go_on(hold, first))
 
-    def _end(self, call: Callable[[Hold, Operations], Coroutine[Any, Any, T]], hold: Hold) -> T:
-        return self._or_give_up(lambda hold: self._dispatcher.run(lambda client: call(hold, client._operations)), hold)
+    def _give_up_after(self, error: BaseException, hold: Hold | None = None) -> None:
+        """Release the lock if `error` is an interrupt: the call may have ended already, or never begun.
 
-    def _or_give_up(self, call: Callable[[Hold], T], hold: Hold) -> T:
-        """Run `call(hold)`. After an interrupt, release the lock: the call may have ended already, or never begun."""
-        try:
-            return call(hold)
-        except QuorumCacheError:
-            raise
-        except BaseException:
-            hold.end()
+        An interrupt can come at the entry of any function. So a caller's `try` has to begin before its first call.
+        """
+        if not isinstance(error, QuorumCacheError):
+            (hold := hold or self._hold()).end()
             with contextlib.suppress(Misuse):  # The client is closed, so nothing renews the lock.
                 self._run(self._twin._give_up_in_loop(hold))
-            raise
 
 
 @as_barrier
