@@ -3,20 +3,29 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from quorumcache.client.client import Client
 from quorumcache.client.outbox.changes import OutboxStatus
 from quorumcache.client.outbox.tables import Tables
 from quorumcache.client.sync.client import SyncClient
+from quorumcache.driver.runtime.process import this_process
+from quorumcache.driver.runtime.statistics import CallCounts
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.net.reachability import quorum_margin
 from quorumcache.telemetry.prometheus import Metrics
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
+    from prometheus_client.samples import Sample
 
+#: Of these gauges, the worst value stands for several clients. All other metrics are added up.
+_JOINS: Final[dict[str, Callable[[Iterable[float]], float]]] = {
+    "client_delay_seconds": max,
+    **dict.fromkeys(("client_epoch", "client_peer_reachable", "client_quorum_margin"), min),
+}
 _OUTBOX_METRICS: Final = (
     ("outbox_waiting", "waiting", "Changes that wait for their delivery."),
     ("outbox_oldest_seconds", "oldest_s", "The age of the oldest waiting change."),
@@ -30,19 +39,18 @@ _OUTBOX_METRICS: Final = (
 class _CacheBackend(Protocol):
     """The backend for Django or Flask."""
 
-    @property
-    def counts(self) -> dict[str, int]: ...
+    def _all_clients(self) -> list[Client]: ...
 
 
 class PrometheusCollector:
     """Gives a client's metrics to prometheus-client: `REGISTRY.register(PrometheusCollector(client))`.
 
-    It also takes the cache backend of Django or Flask. The metrics cover all namespaces that share the client's
-    sessions. Any thread may collect them.
+    The metrics cover all namespaces that share the client's sessions. Given a cache backend of Django or Flask, they
+    cover all backends that this process has used. Any thread may collect them.
     """
 
     def __init__(self, client: Client | SyncClient | _CacheBackend) -> None:
-        if not isinstance(getattr(client, "_twin", client), Client):
+        if not isinstance(client, Client | SyncClient) and not hasattr(client, "_all_clients"):
             raise Misuse(
                 "PrometheusCollector needs a Client or a SyncClient, or a cache backend of quorumcache (in Flask: "
                 f"cache.cache), not {type(client).__name__}"
@@ -51,7 +59,30 @@ class PrometheusCollector:
 
     def collect(self) -> Iterable[Metric]:
         """Return the present values. The registry calls this for each scrape."""
-        return client_metrics(getattr(self._source, "_twin", self._source)).collect()
+        if isinstance(source := self._source, Client | SyncClient):
+            return client_metrics(source._twin if isinstance(source, SyncClient) else source).collect()
+        unused = _lookup_metrics(CallCounts())  # By these names, a registry refuses a second collector.
+        return _joined([unused, *map(client_metrics, source._all_clients())])
+
+
+def _joined(parts: Iterable[Metrics]) -> list[Metric]:
+    """Return the metrics of several clients as those of one."""
+    families: dict[str, Metric] = {}
+    series: defaultdict[str, dict[object, Sample]] = defaultdict(dict)
+    for family in (family for part in parts for family in part.collect()):
+        samples, join = series[family.name], _JOINS.get(family.name.removeprefix("quorumcache_"), sum)
+        for new in family.samples:
+            old = samples.get(key := (new.name, *new.labels.values()))
+            samples[key] = new if old is None else new._replace(value=join((old.value, new.value)))
+        families.setdefault(family.name, family).samples = list(samples.values())
+    return list(families.values())
+
+
+def _lookup_metrics(calls: CallCounts) -> Metrics:
+    metrics = Metrics()
+    metrics.by_label("client_hits_total", "Keys that programs asked for, and got.", "namespace", calls.hits.copy())
+    metrics.by_label("client_misses_total", "Keys that programs asked for in vain.", "namespace", calls.misses.copy())
+    return metrics
 
 
 def quorum_margin_of(client: Client) -> int:
@@ -62,12 +93,11 @@ def quorum_margin_of(client: Client) -> int:
 
 def client_metrics(client: Client) -> Metrics:
     """Return the metrics of `client`."""
-    metrics, engine = Metrics(), client._engine
+    if (engine := client._engine).statistics.process != this_process():  # The numbers are those of the parent.
+        return _lookup_metrics(CallCounts())
+    metrics = _lookup_metrics(engine.statistics.calls)
     number, by_label, statistics = metrics.number, metrics.by_label, engine.statistics
     by_label("client_operations_total", "Operations that ended.", "outcome", statistics.outcomes)
-    calls = statistics.calls
-    by_label("client_hits_total", "Keys that programs asked for, and got.", "namespace", calls.hits.copy())
-    by_label("client_misses_total", "Keys that programs asked for in vain.", "namespace", calls.misses.copy())
     metrics.durations("client_operation_duration_seconds", "Time from sending to the outcome.", statistics.timings)
     by_label("client_events_total", "The numbers in `client.counts`.", "event", client.counts)
     number("client_operations_in_flight", "Operations that have a place in the window.", engine.window.count)

@@ -16,7 +16,7 @@ from quorumcache.driver.namespace.scope_block import AsyncBlock, BlockingBlock
 from quorumcache.driver.namespace.scoped import EXCUSE, IS_DIRECT
 from quorumcache.driver.values.serializers import Serializer, serializer_of
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
-from quorumcache.frameworks.clients import check_options, entries_for
+from quorumcache.frameworks.clients import all_clients, check_options, entries_for
 from quorumcache.frameworks.entries import CONNECTIONS, Entries, value_of
 from quorumcache.frameworks.outage import SLOW_CALL_S, NodesSilent
 
@@ -80,6 +80,8 @@ class BackendScope(BlockingBlock, AsyncBlock):
 class Backend:
     """Reads no file before the first call, because frameworks also make backends in commands that use no cache."""
 
+    _all_clients = staticmethod(all_clients)
+
     def _configure(self, options: Mapping[str, Any]) -> None:
         """Raises Misuse for an unknown option or serializer."""
         self._client_options = dict(options)
@@ -91,7 +93,7 @@ class Backend:
 
     @property
     def counts(self) -> dict[str, int]:
-        """The `Client.counts` of this process, with its "hits" and "misses". Caches with equal options share them."""
+        """The `Client.counts` of this cache in this process. Only caches with equal options share them."""
         return self._twin.counts
 
     def scope(self, *, defer_writes: bool = False) -> BackendScope:

@@ -11,7 +11,7 @@ from multiprocessing.util import Finalize, is_exiting
 from pathlib import Path
 from typing import Any, Final
 
-from quorumcache.client import SyncClient
+from quorumcache.client import Client, SyncClient
 from quorumcache.client.connecting import VARIABLES, load_cluster, note_unused_agent, options_in_environment
 from quorumcache.client.environment import is_redirected
 from quorumcache.errors import ConfigurationError, Misuse
@@ -55,6 +55,11 @@ def entries_for(options: Mapping[str, Any]) -> Entries:
         # A client that loses the race between two threads has not connected, and needs no closing.
         _shared.setdefault(name, (_open(options), options))
     return _shared[name][0]
+
+
+def all_clients() -> list[Client]:
+    """Return the clients of the backends that have been used."""
+    return [entries.twin for entries, _ in list(_shared.values())]
 
 
 def close_all() -> None:

@@ -11,6 +11,7 @@ import flask_caching
 import pytest
 from django.utils import cache as pages
 from flask import Flask
+from prometheus_client import CollectorRegistry
 
 from quorumcache import PrometheusCollector, Unavailable
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed
@@ -183,3 +184,51 @@ async def test_a_worker_that_exits_without_closing_reports_its_last_counts(clust
     worker = await asyncio.create_subprocess_exec(sys.executable, "-c", text, agent.path)
     assert await worker.wait() == 0
     await until(lambda: lookups(agent.client) == (0, 2))
+
+
+def scraped(registry: CollectorRegistry, name: str, **labels: str) -> float | None:
+    return registry.get_sample_value(f"quorumcache_client_{name}", labels)
+
+
+async def test_the_collector_of_a_backend_covers_all_aliases(cluster: LocalCluster) -> None:
+    extras = {}, {"timeout": 9}, {"namespace": "exact"}
+    caches = [django.QuorumCache("", {"OPTIONS": options_of(cluster) | extra}) for extra in extras]
+    (registry := CollectorRegistry(auto_describe=True)).register(PrometheusCollector(caches[0]))
+    with pytest.raises(ValueError, match="Duplicated"):
+        registry.register(PrometheusCollector(caches[2]))
+    for cache in caches:
+        assert await cache.aget("missing") is None
+    assert [scraped(registry, "misses_total", namespace=name) for name in ("default", "exact")] == [2, 1]
+    assert [lookups(cache) for cache in caches] == [(0, 1)] * 3
+    assert scraped(registry, "epoch") == cluster.configuration.epoch
+    await until(lambda: scraped(registry, "quorum_margin") == scraped(registry, "peer_reachable", peer="n0") == 1)
+
+
+def test_a_collector_needs_no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Commands such as `collectstatic` run a site's setup without one."""
+    for name in ("QUORUMCACHE_CLUSTER", "QUORUMCACHE_AGENT"):
+        monkeypatch.delenv(name, raising=False)
+    (registry := CollectorRegistry(auto_describe=True)).register(PrometheusCollector(django.QuorumCache("", {})))
+    assert scraped(registry, "misses_total", namespace="default") is None
+
+
+_SCRAPES_AFTER_FORK = """
+import os, sys, quorumcache
+cache = quorumcache.SyncClient(agent=sys.argv[1])
+
+def show():
+    samples = [x for family in quorumcache.PrometheusCollector(cache).collect() for x in family.samples]
+    print([int(x.value) for x in samples if "misses_total" in x.name or "missed" in x.labels.values()], flush=True)
+
+cache.get_many(["a", "b", "c"])
+if not os.fork():
+    show(), cache.get("a"), show(), os._exit(0)
+os.wait(), show()
+"""
+
+
+async def test_a_forked_worker_shows_no_counts_of_its_parent(cluster: LocalCluster) -> None:
+    agent = await LocalAgent(cluster).start()
+    command = sys.executable, "-c", _SCRAPES_AFTER_FORK, agent.path
+    worker = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+    assert (await worker.communicate())[0].decode().splitlines() == ["[]", "[1, 1]", "[3, 3]"]

@@ -21,8 +21,10 @@ from quorumcache.driver.runtime.bulk import NOT_BEGUN, run_many
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.outcomes import failure_of
+from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.recent import new_copies
 from quorumcache.driver.runtime.requests import Request
+from quorumcache.driver.runtime.statistics import Statistics
 from quorumcache.driver.worker import messages as w
 from quorumcache.driver.worker.blocking import BlockingSocket, SocketFailed
 from quorumcache.driver.worker.channel import SETTLE_S_MAX
@@ -80,6 +82,9 @@ class AgentDriver:
         self.is_orderly = True
         self.limit_us = math.inf
         self._agent_socket: BlockingSocket | None = None
+        if engine.statistics.process != this_process():  # A fork has copied the engine, which this driver can use.
+            engine.statistics = Statistics(now_us)
+            engine.statistics.calls = engine.knowledge.calls
         engine.knowledge.calls.send_by(self._send_counts, is_preferred=True)
         _DRIVERS.add(self)
 

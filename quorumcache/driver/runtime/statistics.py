@@ -130,6 +130,7 @@ class Statistics:
         #: The calls that were refused because of overload. They began no operation.
         self.refused_count = 0
         self.calls = CallCounts()
+        self.process = this_process()
         self._now_us = now_us
         self._random = Random().random  # A separate generator, because the application may have seeded the global one.
         self._types: defaultdict[type, int] = defaultdict(int)
