@@ -117,7 +117,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
         loaded = self._entries.get_or_set(name, load, ttl, progress)
         if not progress.is_stored:
             with self._guard(is_read=True):
-                loaded = self._live.client.get(name, loaded)
+                loaded = self._live.client.get(name) or loaded
         return self.serializer.loads(loaded)
 
     async def aget_or_set(
@@ -151,7 +151,7 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
             loaded = await entries.wait_for(entries.aget_or_set(name, relayed, ttl, progress))
         if not progress.is_stored:
             with self._guard(is_read=True):
-                loaded = await self._live.wait_for(entries.twin.get(name, loaded))
+                loaded = await self._live.wait_for(entries.twin.get(name)) or loaded
         return self.serializer.loads(loaded)
 
     # --- writing ---

@@ -74,7 +74,7 @@ _LOADING: Final = LoaderPolicy(
     on_unavailable="load",
     lock=None,
     lock_ttl=LOCK_TTL_S,
-    keep_none=True,
+    keep_none=False,  # A None that the loader of a client has stored is no serialized value.
     waits_for_store=True,
 )
 

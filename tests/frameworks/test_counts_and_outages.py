@@ -232,3 +232,10 @@ async def test_a_forked_worker_shows_no_counts_of_its_parent(cluster: LocalClust
     command = sys.executable, "-c", _SCRAPES_AFTER_FORK, agent.path
     worker = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
     assert (await worker.communicate())[0].decode().splitlines() == ["[]", "[1, 1]", "[3, 3]"]
+
+
+async def test_the_none_of_a_clients_loader_is_a_miss_for_django(cluster: LocalCluster) -> None:
+    cache = django.QuorumCache("", {"OPTIONS": options_of(cluster)})
+    await (await cluster.client()).get_or_set("django::1:key", partial(asyncio.sleep, 0), 60)
+    assert await asyncio.to_thread(cache.get_or_set, "key", lambda: 1) == 1
+    assert await cache.aget_or_set("key", lambda: 1) == 1
