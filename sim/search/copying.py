@@ -59,9 +59,9 @@ def _fields(thing: Any) -> list[str]:
     return [name for name in names if hasattr(thing, name)]
 
 
-def clone(thing: Any, memo: dict[int, Any] | None = None) -> Any:
+def clone(thing: Any) -> Any:
     """Return a deep copy. It shares only objects that never change."""
-    return _clone(thing, {} if memo is None else memo)
+    return _clone(thing, {})
 
 
 def _clone(thing: Any, memo: dict[int, Any]) -> Any:

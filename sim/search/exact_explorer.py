@@ -14,6 +14,7 @@ one changes nothing.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, fields, replace
 from hashlib import blake2b
@@ -25,7 +26,6 @@ from quorumcache.core.client.exact.draft import Changer, Creating, Replacement
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.outcome import Decided, Found, Missed, Outcome, Unchanged
 from quorumcache.core.config.model import EXACT
-from quorumcache.core.merkle import root_of
 from quorumcache.core.model import (
     PUT,
     digest_of,
@@ -36,7 +36,6 @@ from quorumcache.core.model import (
     stamp_time,
 )
 from quorumcache.core.proofs.ballots import signed_together
-from quorumcache.core.proofs.certificate import exact_grant_string, vote_string
 from quorumcache.core.proofs.lineage import lineage_of
 from sim.mutants.base import patched
 from sim.search.copying import clone
@@ -53,7 +52,7 @@ from sim.search.explorer import (
     State,
     configuration_of,
 )
-from sim.world.split_requests import asked_in, entry_in, told_in, told_together
+from sim.world.split_requests import asked_in, entry_in, statement_for, told_in, told_together
 
 #: The Byzantine node's plans: whether it signs every request, whether it confirms commits, and its answer to readers.
 #: If it does not sign, it refuses and names a later ballot.
@@ -158,11 +157,7 @@ class ExactExplorer(Explorer):
         return replace(state, signed=signed)
 
     def _check(self, signed: frozenset[tuple[bool, bytes, bytes, int]]) -> None:
-        needed = self._configuration.q - self.bounds.liar
-        count: dict[tuple[bool, bytes, bytes], int] = {}
-        for grant, ballot, raw, _ in signed:
-            count[grant, ballot, raw] = count.get((grant, ballot, raw), 0) + 1
-        locked = [ballot for (grant, ballot, _), nodes in count.items() if not grant and nodes >= needed]
+        locked = [ballot for ballot, _ in self._at_quorum(signed, grants=False)]
         if len(set(locked)) < len(locked):
             raise Broken("two headers may be locked in one ballot")
         line = self._line(signed)
@@ -173,12 +168,12 @@ class ExactExplorer(Explorer):
                 raise Broken("two headers may be decided although the fencing token does not rise")
 
     def _line(self, signed: frozenset[tuple[bool, bytes, bytes, int]]) -> list[bytes]:
-        needed = self._configuration.q - self.bounds.liar
-        nodes: dict[tuple[bytes, bytes], int] = {}
-        for grant, ballot, raw, _ in signed:
-            if grant:
-                nodes[ballot, raw] = nodes.get((ballot, raw), 0) + 1
-        return sorted({raw for (_, raw), many in nodes.items() if many >= needed}, key=header_stamp)
+        return sorted({raw for _, raw in self._at_quorum(signed, grants=True)}, key=header_stamp)
+
+    def _at_quorum(self, signed: frozenset[tuple[bool, bytes, bytes, int]], grants: bool) -> list[tuple[bytes, bytes]]:
+        """Return each ballot and header that may have q grants, or else q votes."""
+        counts = Counter((ballot, raw) for is_grant, ballot, raw, _ in signed if is_grant == grants)
+        return [pair for pair, count in counts.items() if count >= self._configuration.q - self.bounds.liar]
 
     # --- what clients are told ---
 
@@ -225,8 +220,6 @@ class ExactExplorer(Explorer):
         if not state.plan[0]:
             ballot = stamp_of(stamp_time(request.ballot) + 1, bytes(32), 0)
             return m.BallotReply(request.id, state.now_us, m.BUSY, ballot=ballot)
-        string = vote_string if isinstance(request, m.Vote) else exact_grant_string
-        message = string(self._configuration.digest, request.group, root_of(digest_of(request.header)), request.ballot)
         # Sign a tree with a second leaf, so that the receiver has a Merkle path to check.
-        proof = signed_together([b"something else", message], NODE_KEYS[LIAR].sign)[0][1]
+        proof = signed_together([b"something else", statement_for(request)], NODE_KEYS[LIAR].sign)[0][1]
         return m.BallotReply(request.id, state.now_us, 0, proof)

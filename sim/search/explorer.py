@@ -23,15 +23,16 @@ from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
+from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.outcome import Found, Missed, Outcome, Written
 from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, WriterInfo
-from quorumcache.core.merkle import root_of
 from quorumcache.core.messages.exact import TOGETHER_PROTOCOL
 from quorumcache.core.model import ABSENT_DIGEST, PUT, Entry, digest_of, header_stamp, slot_of, stamp_parts
 from quorumcache.core.node.node import Node
-from quorumcache.core.proofs.certificate import Verifier, grant_string
-from quorumcache.core.quorum import full_bitmap
+from quorumcache.core.proofs.certificate import Verifier
+from sim.adversary.shared_knowledge import granted_in_full
 from sim.search.copying import clone, fingerprint
+from sim.world.crypto import FakeKey, Ledger
 from sim.world.protocols import set_speakers
 
 SEARCH_START_US: Final = 1_000_000_000
@@ -92,26 +93,12 @@ class Result:
     violation: Violation | None
 
 
-class _Secret:
-    """A key whose signatures are keyed hashes. The Byzantine node gets only its own."""
-
-    def __init__(self, name: str) -> None:
-        self.public = blake2b(name.encode(), digest_size=32).digest()
-
-    def sign(self, message: bytes) -> bytes:
-        return _signature(self.public, message)
+def _key(name: str) -> FakeKey:
+    return FakeKey(blake2b(name.encode(), digest_size=32).digest(), Ledger())
 
 
-def _signature(public: bytes, message: bytes) -> bytes:
-    return blake2b(message, key=public, digest_size=64).digest()
-
-
-def _verify(public: bytes, message: bytes, signature: bytes) -> bool:
-    return _signature(public, message) == signature
-
-
-NODE_KEYS: Final = [_Secret(f"node {i}") for i in range(4)]
-_WRITER_KEYS: Final = [_Secret(f"writer {i}") for i in range(3)]
+NODE_KEYS: Final = [_key(f"node {i}") for i in range(4)]
+_WRITER_KEYS: Final = [_key(f"writer {i}") for i in range(3)]
 
 
 def configuration_of(kind: str = "register") -> Configuration:
@@ -127,7 +114,7 @@ def configuration_of(kind: str = "register") -> Configuration:
         grace_us=50_000,
         valid_until_us=0,
         oldest_epoch=1,
-        admins=(_Secret("admin").public,),
+        admins=(_key("admin").public,),
         admins_needed=1,
         nodes=tuple(NodeInfo(i, f"n{i}", key.public, f"127.0.0.1:{i + 1}", "", 1) for i, key in enumerate(NODE_KEYS)),
         namespaces=(NamespaceInfo("default", kind, "quorum", ("*",), 1 << 20, 0),),
@@ -220,7 +207,7 @@ class Explorer:
         self.bounds = bounds
         self._told = told
         self._configuration = configuration or configuration_of()
-        self._verifier = Verifier(_verify, [self._configuration], remembered_max=100_000)
+        self._verifier = Verifier(Ledger().verify, [self._configuration], remembered_max=100_000)
         self._group = self._configuration.shard_groups[0]
 
     def run(self) -> Result:
@@ -401,9 +388,7 @@ class Explorer:
 
     def _hoard(self, state: State, i: int, entry: Entry) -> State:
         node = clone(state.nodes[i])
-        item = m.Item(entry.position, entry.header, entry.salted, entry.path)
-        bundle = m.Bundle(entry.certificate, b"", [item])
-        node.handle(m.Commit(0, self._configuration.digest, [bundle]), state.now_us)
+        node.handle(commit_of(0, self._configuration.digest, entry), state.now_us)
         return replace(self._with_node(state, i, node), releases=state.releases - 1)
 
     # --- the liar ---
@@ -413,12 +398,7 @@ class Explorer:
         now_us = state.now_us
         grants, confirms, reads = state.plan
         if isinstance(request, m.Prepare):
-            count = len(request.headers)
-            root = root_of(b"".join(digest_of(raw) for raw in request.headers))
-            bitmap = full_bitmap(count)
-            signed = grant_string(self._configuration.digest, request.group, root, bitmap)
-            signature = NODE_KEYS[LIAR].sign(signed)
-            return m.PrepareReply(request.id, now_us, bitmap, signature, []) if grants else None
+            return granted_in_full(NODE_KEYS[LIAR], request, now_us) if grants else None
         if isinstance(request, m.Commit):
             count = sum(len(bundle.items) for bundle in request.bundles)
             return m.CommitReply(request.id, now_us, bytes(count), []) if confirms else None
