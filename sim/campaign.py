@@ -26,7 +26,6 @@ class Result(NamedTuple):
     messages: int
     undecided: int
     virtual_s: float
-    wall_s: float
     excuses: dict[str, str]
 
 
@@ -73,7 +72,6 @@ def run_chunk(config: SimConfig, seeds: Sequence[int]) -> list[Result]:
                 found.message_count,
                 found.undecided,
                 (found.end_us - found.start_us) / 1e6,
-                found.wall_s,
                 found.excuses,
             )
         )

@@ -12,7 +12,10 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any, Final
 
-from quorumcache.core.model import slot_parts
+from msgspec.structs import replace
+
+from quorumcache.core.model import TIME_US_MAX, slot_parts
+from sim.checkers.serializability import until_loss
 from sim.results import Run
 from sim.settings import BadSetting
 from sim.study.recipe import Recipe
@@ -79,18 +82,14 @@ def checkable(found: Run) -> list[Access]:
     unsure = {op.slot for op in exact if op.known.get("ttl_us") or found.evil_writers}
     unsure |= {slot for each in found.accesses for slot, value in each.writes.items() if value in found.expiries_us}
     strict = [
-        Access({k: v for k, v in each.reads.items() if v is not None or k not in unsure}, each.writes, *_times(each))
+        replace(each, reads={k: v for k, v in each.reads.items() if v is not None or k not in unsure})
         for each in (*filter(None, map(_of_exact, exact)), *found.accesses)
     ]
-    accesses = [*filter(None, map(_of_register, plain)), *_until_loss(strict, found.exact_loss_us)]
+    accesses = [*filter(None, map(_of_register, plain)), *until_loss(strict, found.exact_loss_us or TIME_US_MAX)]
     # A Byzantine writer's values may have been written at any time.
     evil = {(op.slot, op.value) for op in (*plain, *exact) if op.outcome == OK and op.writer in found.evil_writers}
     accesses += [Access({}, {slot: value}, found.start_us) for slot, value in sorted(evil)]
     return sorted(_without_unseen(accesses), key=lambda access: access.start_us)
-
-
-def _times(access: Access) -> tuple[int, int | None]:
-    return access.start_us, access.end_us
 
 
 def _of_register(op: Op) -> Access | None:
@@ -113,14 +112,6 @@ def _of_exact(op: Op) -> Access | None:
     reads = {"add": {op.slot: None}, "swap": {op.slot: op.known["expected"]}}.get(op.known["word"], {})
     value = op.known["value"] if op.kind == "write" else None
     return Access(reads, {op.slot: value}, op.start_us, op.end_us if op.outcome == OK else None)
-
-
-def _until_loss(accesses: list[Access], loss_us: int | None) -> list[Access]:
-    """Return the history up to the time from which exact entries may be lost. Open operations become unknown."""
-    if loss_us is None:
-        return accesses
-    begun = (each for each in accesses if each.start_us < loss_us)
-    return [each if (each.end_us or 0) < loss_us else Access(each.reads, each.writes, each.start_us) for each in begun]
 
 
 def _without_unseen(accesses: list[Access]) -> Iterator[Access]:

@@ -146,7 +146,7 @@ class Study:
         If a message is a lie, the columns `lie` and `effect` have its name and its effect. Operations that were sent
         together share messages. Raises BadSetting if the run has no such operation.
         """
-        return self._marked(tables.messages_of(self.raw, self.trace, self._checked(operation)))
+        return self._marked(tables.messages_of(self.raw, self.trace, self.raw.op(operation).id))
 
     def plot_latency(self, ax: Axes | None = None, **options: Any) -> Axes:
         """Plot quantiles of latency over time, with faults shaded (see `plots.latency`)."""
@@ -163,7 +163,7 @@ class Study:
             if ended.empty:
                 raise BadSetting("no operation of this run ended, so name the one to plot")
             operation = int(ended.loc[ended["latency_ms"].idxmax(), "id"])
-        return plots.messages(self.raw, self.trace, self._checked(operation), ax, **options)
+        return plots.messages(self.raw, self.trace, self.raw.op(operation).id, ax, **options)
 
     def plot_topology(self, ax: Axes | None = None, **options: Any) -> Axes:
         """Plot the places of the processes, and the latency between places (see `plots.topology`)."""
@@ -200,9 +200,6 @@ class Study:
     def _marked(self, table: pd.DataFrame) -> pd.DataFrame:
         table.attrs.update(code=self.code, recipe=str(self.recipe))
         return table
-
-    def _checked(self, operation: int) -> int:
-        return self.raw.op(operation).id
 
     def __repr__(self) -> str:
         raw = self.raw

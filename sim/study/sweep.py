@@ -242,7 +242,8 @@ def _on_dask(tasks: list[Task], executor: Any) -> Iterator[tuple[int, dict[str, 
     except ImportError:
         raise BadSetting("a sweep on Dask needs distributed: pip install 'quorumcache[sim]'") from None
     if isinstance(executor, distributed.Client):
-        yield from _on_client(tasks, executor, distributed.as_completed)
+        # With `pure=False`, Dask runs each task again, even if the same one has run before.
+        yield from _on_executor(tasks, executor.get_executor(pure=False), 1024)  # type: ignore[no-untyped-call]
         return
     if not isinstance(executor, str) and not hasattr(executor, "scheduler_address"):
         raise BadSetting(
@@ -256,26 +257,4 @@ def _on_dask(tasks: list[Task], executor: Any) -> Iterator[tuple[int, dict[str, 
     except (OSError, ValueError) as problem:
         raise BadSetting(f"no Dask scheduler answers at {executor!r:.80}: {problem}") from None
     with client:
-        yield from _on_client(tasks, client, distributed.as_completed)
-
-
-def _on_client(tasks: list[Task], client: Any, as_completed: Any) -> Iterator[tuple[int, dict[str, Any]]]:
-    following = iter(enumerate(tasks))
-    numbers: dict[str, int] = {}
-
-    def submit() -> Any:
-        for number, task in following:
-            # With `pure=False`, Dask runs each task again, even if the same one has run before.
-            future = client.submit(one, *task, pure=False)
-            numbers[future.key] = number
-            return future
-        return None
-
-    first = [submit() for _ in range(min(len(tasks), 1024))]
-    running = as_completed(first, loop=client.loop)
-    del first
-    for future in running:
-        yield numbers.pop(future.key), future.result()
-        fresh = submit()
-        if fresh is not None:
-            running.add(fresh)
+        yield from _on_dask(tasks, client)
