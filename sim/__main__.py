@@ -6,6 +6,7 @@ import argparse
 import shlex
 import sys
 import time
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -112,7 +113,6 @@ def _parser(program: str) -> argparse.ArgumentParser:
 _HELP = {
     "nodes": "how many nodes, at least 3f+1",
     "f": "how many faulty nodes each group tolerates",
-    "quorum": "how many nodes make a quorum, in place of 2f+1",
     "clients": "how many correct clients",
     "operations": "how many operations all clients begin while faults happen",
     "faults": "how many faults the seed draws, such as crashes and cuts; with 0 it draws no liar either",
@@ -125,18 +125,19 @@ _HELP = {
     "grace-ms": "how long a client waits for slower nodes once a quorum has answered",
     "topology": f"the shape of the network: {', '.join(TOPOLOGIES)}",
     "round-trip-ms": "one round trip between all processes, in place of a topology",
-    "operations-kept": "how many ended operations stay in memory; older ones are checked and dropped",
-    "messages-max": "how many messages stay in memory",
+    "crypto": "fake (fast) or real signatures; the run is the same with both",
     "features": "exactly these features, separated by commas",
     "also": "add these features to those that the seed draws, for example: --also types",
-    "crypto": "fake (fast) or real signatures; the run is the same with both",
     "lies": "how Byzantine nodes lie, separated by commas, for example: stale,silent",
     "schemes": "how Byzantine writers attack, separated by commas, for example: equivocate,lurk",
     "drama": "play this script (a fixed order of events) during the run; any: the seed draws one",
+    "operations-kept": "how many ended operations stay in memory; older ones are checked and dropped",
+    "messages-max": "how many messages stay in memory",
     "lie-percent": "in how many of 100 answers a Byzantine node lies",
     "timeline": 'faults at fixed times, for example: "at 2 s cut n0; at 5 s let n3 lie stale; at 8 s heal"',
     "trace": "a trace of cache requests. Its first 10,000 requests are the workload",
     "mutant": "switch off one rule of the protocol (see the command rules)",
+    "quorum": "how many nodes make a quorum, in place of 2f+1",
     "latencies": "a CSV file with round trips between places, or azure",
     "places": "where the nodes are, separated by commas",
     "client-places": "where the clients are, separated by commas",
@@ -146,40 +147,11 @@ _HELP = {
 def _settings(parser: argparse.ArgumentParser) -> None:
     group = parser.add_argument_group("settings (the seed draws those without a value or a default)")
     group.add_argument("--scenario", help="a name, or the path of a .toml file")
-    for name, kind in (
-        ("nodes", int),
-        ("f", int),
-        ("clients", int),
-        ("operations", int),
-        ("faults", int),
-        ("byzantine-nodes", int),
-        ("byzantine-writers", int),
-        ("keys", int),
-        ("shards", int),
-        ("max-skew-ms", int),
-        ("op-time-ms", int),
-        ("grace-ms", int),
-        ("topology", str),
-        ("round-trip-ms", float),
-        ("crypto", str),
-        ("features", str),
-        ("also", str),
-        ("lies", str),
-        ("schemes", str),
-        ("drama", str),
-        ("operations-kept", int),
-        ("messages-max", int),
-        ("lie-percent", int),
-        ("timeline", str),
-        ("trace", str),
-        ("mutant", str),
-        ("quorum", int),
-        ("latencies", str),
-        ("places", str),
-        ("client-places", str),
-    ):
-        default = getattr(SimConfig, name.replace("-", "_"), None)
-        group.add_argument(f"--{name}", type=kind, help=_HELP[name] + (f" (default: {default})" if default else ""))
+    for name, text in _HELP.items():
+        setting = name.replace("-", "_")
+        kind = {"int": int, "float": float}.get(SimConfig.__annotations__.get(setting, "").split(" ")[0], str)
+        default = getattr(SimConfig, setting, None)
+        group.add_argument(f"--{name}", type=kind, help=text + (f" (default: {default})" if default else ""))
     group.add_argument("--majority", action="store_true", help="run a majority quorum that trusts its nodes instead")
     group.add_argument("--over", action="store_true", help="allow more than f Byzantine nodes, to see what breaks")
     group.add_argument(
@@ -204,18 +176,15 @@ def _config(options: argparse.Namespace) -> SimConfig:
     return SimConfig().but(**changes)
 
 
-def _count(text: str) -> int:
+def _count(text: str, least: int = 0) -> int:
     value = int(text)
-    if value < 0:
-        raise argparse.ArgumentTypeError("must be 0 or more")
+    if value < least:
+        raise argparse.ArgumentTypeError(f"must be {least} or more")
     return value
 
 
 def _positive(text: str) -> int:
-    value = int(text)
-    if value < 1:
-        raise argparse.ArgumentTypeError("must be 1 or more")
-    return value
+    return _count(text, 1)
 
 
 # --- commands ---------------------------------------------------------------------------------------------------------
@@ -245,10 +214,7 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def _summary(found: Run) -> str:
-    outcomes: dict[str, int] = {}
-    for op in found.ops:
-        name = f"{op.kind} {op.outcome}"
-        outcomes[name] = outcomes.get(name, 0) + 1
+    outcomes = Counter(f"{op.kind} {op.outcome}" for op in found.ops)
     virtual_s = (found.end_us - found.start_us) / 1e6
     plan = found.plan
     liars = ", ".join(f"node {n} ({' '.join(x)})" for n, x in zip(plan.byzantine, plan.lies, strict=True))

@@ -492,15 +492,9 @@ def _functions(name: str, value: Any) -> tuple[Any, ...]:
     raise BadSetting(f"{name}: {value!r:.80} is not a list of functions")
 
 
-def _workload(value: Any) -> Any:
+def _function(problem: str, value: Any) -> Any:
     if not callable(value):
-        raise BadSetting(f"workload: {value!r:.80} is not a function. For a file, use sim.CacheTrace(path)")
-    return value
-
-
-def _variant(value: Any) -> Any:
-    if not callable(value):
-        raise BadSetting(f"variant: {value!r:.80} is not a function. For the name of a known bug, use `mutant`")
+        raise BadSetting(problem.format(value))
     return value
 
 
@@ -511,12 +505,6 @@ def _checkers(value: Any) -> tuple[type[Checker], ...]:
         if not (isinstance(kind, type) and issubclass(kind, Checker) and kind.name):
             raise BadSetting(f"checkers: {kind!r:.80} has to be a subclass of sim.Checker that has a `name`")
     return tuple(value)
-
-
-def _program(value: Any) -> Any:
-    if not callable(value):
-        raise BadSetting("a program is the function itself: write sim.check(program), without calling it")
-    return value
 
 
 def _names(setting: str, value: Any) -> tuple[str, ...]:
@@ -533,13 +521,13 @@ def _namespaces(value: Any) -> tuple[NamespaceInfo, ...]:
 
 
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
-    "program": _program,
+    "program": partial(_function, "a program is the function itself: write sim.check(program), without calling it"),
     "costs": costs_of,
     "topology": topology_of,
     "namespaces": _namespaces,
     **{name: partial(_names, name) for name in ("writers", "places", "client_places")},
-    "workload": _workload,
-    "variant": _variant,
+    "workload": partial(_function, "workload: {!r:.80} is not a function. For a file, use sim.CacheTrace(path)"),
+    "variant": partial(_function, "variant: {!r:.80} is not a function. For the name of a known bug, use `mutant`"),
     "checkers": _checkers,
     "latencies": latencies_of,
 }

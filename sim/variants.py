@@ -16,8 +16,7 @@ from sim.world.self_check import SelfCheck
 @contextmanager
 def varied(config: SimConfig) -> Iterator[None]:
     """Apply the settings `quorum` and `variant` until the block ends."""
-    patches = Patches()
-    try:
+    with Patches() as patches:
         if config.is_varied:
             patches.set(SelfCheck, "is_on", False)  # A node's invariants are those of the unchanged protocol.
         if config.quorum is not None:
@@ -25,8 +24,6 @@ def varied(config: SimConfig) -> Iterator[None]:
         if config.variant is not None:
             config.variant(patches)
         yield
-    finally:
-        patches.undo()
 
 
 def _parts_of_core() -> dict[str, object]:

@@ -15,6 +15,7 @@ from quorumcache.core.config.model import CONFIGURATION_TAG
 from quorumcache.core.messages.epochs import Shown, Signed, signed_of
 from quorumcache.core.proofs.seals import Seal, seal_string
 from sim.adversary.liar import Liar
+from sim.adversary.lies import honestly
 
 _BEFORE_MAX: Final = 4
 
@@ -104,11 +105,6 @@ def _old_report(node: Liar, source: int, request: m.Request, honest: m.Reply) ->
     return m.ReportReply(request.id, honest.clock_us, 0, [known[slot][0] for slot in here], False)
 
 
-def _honest(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
-    """Answer honestly. Nodes with this lie misbehave in other ways (nodes.py)."""
-    return honest
-
-
 EPOCH_LIES: Final[dict[str, Callable[[Liar, int, m.Request, m.Reply], m.Reply | None]]] = {
     "unsealed_step": _unsealed_step,
     "made_up_epoch": _made_up_epoch,
@@ -118,6 +114,6 @@ EPOCH_LIES: Final[dict[str, Callable[[Liar, int, m.Request, m.Reply], m.Reply | 
     "says_sealed": _says_sealed,
     "empty_report": _empty_report,
     "old_report": _old_report,
-    "two_epochs": _honest,
-    "never_seals": _honest,
+    "two_epochs": honestly,
+    "never_seals": honestly,
 }

@@ -6,7 +6,6 @@ anything. The adversary cannot forge the signatures of correct nodes.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from quorumcache.core import merkle
@@ -33,7 +32,8 @@ from quorumcache.core.proofs.certificate import exact_grant_string, intent_strin
 from quorumcache.core.proofs.lineage import FIRST, successor_of
 from sim.adversary.liar import Liar, Lie
 from sim.adversary.shared_knowledge import Proposal
-from sim.adversary.writers import ByzantineWriter, Scheme
+from sim.adversary.writers import ByzantineWriter, Scheme, after
+from sim.world.split_requests import statement_for
 
 #: The bitmap of a vote or grant.
 BITMAP: Final = b"\x01"
@@ -48,10 +48,7 @@ def _sign_all(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m
     """Vote for and grant every header in every ballot, also if that contradicts earlier votes."""
     if not isinstance(request, m.Vote | m.Lock):
         return honest
-    string = vote_string if isinstance(request, m.Vote) else exact_grant_string
-    root = merkle.root_of(digest_of(request.header))
-    message = string(request.configuration, request.group, root, request.ballot)
-    return m.BallotReply(request.id, honest.clock_us, 0, node.key.sign(message))
+    return m.BallotReply(request.id, honest.clock_us, 0, node.key.sign(statement_for(request)))
 
 
 def _busy(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
@@ -314,16 +311,6 @@ def ballot_for(writer: ByzantineWriter, proposal: ExactProposal, after_us: int =
     time_us = max(writer.world.now_us + after_us + draw.randint(-skew_us // 2, skew_us // 2), 0)
     stamp = stamp_of(time_us, writer.key.public, draw.getrandbits(64))
     return max(stamp, proposal.header[STAMP_AT])
-
-
-def after(writer: ByzantineWriter, delay_us: int, action: Callable[[], None]) -> None:
-    """Run `action` after `delay_us`, unless the attack has ended by then."""
-
-    def run(_first: object, _second: object) -> None:
-        if not writer.stopped:
-            action()
-
-    writer.world.at(writer.world.now_us + delay_us, run)
 
 
 def _rivals(writer: ByzantineWriter) -> None:

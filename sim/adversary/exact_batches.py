@@ -14,8 +14,8 @@ from quorumcache.core import messages as m
 from quorumcache.core.model import STAMP_AT, Grant, digest_of, header_slot, slot_of, slot_parts
 from quorumcache.core.proofs.ballots import SignedTogether
 from quorumcache.core.proofs.certificate import exact_grant_string, intent_string, vote_string
-from sim.adversary.exact import BITMAP, ExactProposal, after, ballot_for, last_of, new_proposal, play_round
-from sim.adversary.writers import ByzantineWriter, Scheme
+from sim.adversary.exact import BITMAP, ExactProposal, ballot_for, last_of, new_proposal, play_round
+from sim.adversary.writers import ByzantineWriter, Scheme, after
 from sim.world.split_requests import told_in
 
 #: Correct clients use only one or two exact keys. The adversary fills its batches with up to so many new keys.

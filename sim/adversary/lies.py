@@ -10,7 +10,6 @@ from typing import Final
 
 import msgspec
 
-from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.model import (
     ABSENT_DIGEST,
@@ -22,12 +21,10 @@ from quorumcache.core.model import (
     header_slot,
     header_time,
 )
-from quorumcache.core.proofs.certificate import grant_string
 from quorumcache.core.quorum import bitmap_of, full_bitmap
 from quorumcache.testing.behaviours import LIES, SLOW_S, Behaviour, GarbageFrames, Silent, Slow
 from sim.adversary.liar import Liar, Lie
-from sim.adversary.scripted_answers import SCRIPTED
-from sim.adversary.shared_knowledge import header_for
+from sim.adversary.shared_knowledge import granted_in_full, header_for
 from sim.world.split_requests import slots_in
 
 _FAR_US: Final = 1 << 61
@@ -230,13 +227,7 @@ def _withhold(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m
 
 def _grant_all(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
     """Grant every header: also two with one stamp, stamps below the floor, and stamps in the future."""
-    if not isinstance(request, m.Prepare):
-        return honest
-    count = len(request.headers)
-    root = merkle.root_of(b"".join(digest_of(header) for header in request.headers))
-    bitmap = full_bitmap(count)
-    message = grant_string(request.configuration, request.group, root, bitmap)
-    return m.PrepareReply(request.id, honest.clock_us, bitmap, node.key.sign(message), [])
+    return granted_in_full(node.key, request, honest.clock_us) if isinstance(request, m.Prepare) else honest
 
 
 def _refuse(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
@@ -310,18 +301,10 @@ def _complete(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m
     return honest
 
 
-def _honest(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
+def honestly(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
     """Answer honestly. Nodes with this lie misbehave in other ways (nodes.py)."""
     return honest
 
-
-def _scripted(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
-    """Answer as the node's script says."""
-    return honest if node.role is None else node.role.answer(node, source, request, honest)
-
-
-#: Only scripts in sim/scripts/ use this lie. Seeds never draw it.
-SCRIPTED_LIES: Final[dict[str, Lie]] = {SCRIPTED: _scripted}
 
 #: Seeds choose among these lies by position.
 DRAWN_LIES: Final[dict[str, Lie]] = {
@@ -343,8 +326,8 @@ DRAWN_LIES: Final[dict[str, Lie]] = {
     "false_ok": _false_ok,
     "false_evicted": _false_evicted,
     "bad_commit": _bad_commit,
-    "twins": _honest,
-    "gossip": _honest,
+    "twins": honestly,
+    "gossip": honestly,
     "complete": _complete,
     "no_commits": _no_commits,
 }

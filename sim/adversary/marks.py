@@ -22,9 +22,9 @@ from quorumcache.core.model import (
     value_hash_of,
 )
 from quorumcache.core.proofs.lineage import successor_of
-from sim.adversary.exact import ExactProposal, after, ballot_for, last_of
+from sim.adversary.exact import ExactProposal, ballot_for, last_of
 from sim.adversary.garbling import damaged_bytes
-from sim.adversary.writers import ByzantineWriter
+from sim.adversary.writers import ByzantineWriter, after
 
 
 def with_false_mark(draw: random.Random, entry: Entry) -> Entry:

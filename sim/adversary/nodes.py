@@ -25,11 +25,10 @@ from sim.adversary.exact import EXACT_LIES
 from sim.adversary.field_lies import KEY_LIES
 from sim.adversary.forgery import Forger
 from sim.adversary.liar import Liar, Lie
-from sim.adversary.lies import NODE_LIES, SCRIPTED_LIES, made_up
+from sim.adversary.lies import NODE_LIES, made_up
 from sim.adversary.listings import lie_of
 from sim.adversary.primary import PrimaryLiar
 from sim.adversary.proofs import PROOF_LIES
-from sim.adversary.scripted_answers import SCRIPTED
 from sim.adversary.shared_knowledge import Conspiracy
 from sim.world.split_requests import asked_in, stored_by, told_in, told_together
 
@@ -138,8 +137,9 @@ class ByzantineNode(Liar):
             for commit, _ in stored_by(self.node, message, reply):
                 self.conspiracy.saw_commit(commit)
         self.late_us = 0
-        if is_scripted := self.role is not None and type(reply) is not m.Reject and self.role.concerns(self, message):
-            reply = SCRIPTED_LIES[SCRIPTED](self, source, message, reply)
+        is_scripted = self.role is not None and type(reply) is not m.Reject and self.role.concerns(self, message)
+        if self.role is not None and is_scripted:
+            reply = self.role.answer(self, source, message, reply)
         elif self.lies and type(reply) is not m.Reject and self.draw.randrange(100) < self.percent:
             reply = self._lie(self.draw.choice(self.lies), source, message, reply)
         if isinstance(message, m.Scan) and isinstance(reply, m.ScanReply):

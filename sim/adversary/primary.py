@@ -84,20 +84,9 @@ class PrimaryLiar:
         return self._get(how, message) if isinstance(message, m.Get) else self._forward(how, message)
 
     def _learn(self, message: m.Put | m.Forward | m.Get) -> None:
-        saw = self._node.conspiracy.saw_entry
-        if isinstance(message, m.Forward):
-            for bundle in message.bundles:
-                for item in bundle.items:
-                    path = merkle.path_of(bundle.leaves, item.position) if bundle.leaves else item.path
-                    saw(Entry(item.header, item.salted, bundle.certificate, item.position, path))
-        elif isinstance(message, m.Put):
-            leaves = b"".join(map(digest_of, message.headers))
-            root, count = merkle.root_of(leaves), len(message.headers)
-            certificate = Certificate(
-                message.configuration, message.group, root, count, message.writer, message.signature, ()
-            )
-            for i, (header, salted) in enumerate(zip(message.headers, message.salted, strict=True)):
-                saw(Entry(header, salted, certificate, i, merkle.path_of(leaves, i)))
+        if not isinstance(message, m.Get):
+            bundles = message.bundles if isinstance(message, m.Forward) else [_forwarded(message)]
+            self._node.conspiracy.saw_commit(m.Commit(message.id, message.configuration, bundles))
 
     def _put(self, how: str, request: m.Put) -> m.Reply:
         count, clock_us = len(request.headers), self._node.clock.read_us()
@@ -185,17 +174,18 @@ class PrimaryLiar:
     def _pass_on(self, put: m.Put) -> None:
         """Forward a put as an honest primary does, but only once and only to some nodes."""
         node, draw = self._node, self._draw
-        leaves = b"".join(map(digest_of, put.headers))
-        root = merkle.root_of(leaves)
-        certificate = Certificate(put.configuration, put.group, root, len(put.headers), put.writer, put.signature, ())
-        items = [m.Item(i, header, put.salted[i]) for i, header in enumerate(put.headers)]
         group = node.configuration.groups.get(put.group)
         for peer in () if group is None else group.members:
             if peer != node.index and draw.random() < 0.6:
-                bundle = m.Bundle(certificate, leaves, items)
-                node.network.send(
-                    node.index, peer, m.Forward(node.new_id(), node.configuration.digest, [bundle]), 5_000
-                )
+                request = m.Forward(node.new_id(), node.configuration.digest, [_forwarded(put)])
+                node.network.send(node.index, peer, request, 5_000)
+
+
+def _forwarded(put: m.Put) -> m.Bundle:
+    leaves = b"".join(map(digest_of, put.headers))
+    root = merkle.root_of(leaves)
+    certificate = Certificate(put.configuration, put.group, root, len(put.headers), put.writer, put.signature, ())
+    return m.Bundle(certificate, leaves, [m.Item(i, header, put.salted[i]) for i, header in enumerate(put.headers)])
 
 
 def _bundle(entry: Entry) -> m.Bundle:

@@ -9,16 +9,15 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.full_read import commit_of
-from quorumcache.core.model import STAMP_AT, Certificate, Entry, Grant, digest_of, header_slot, stamp_of
+from quorumcache.core.model import STAMP_AT, Certificate, Entry, Grant, header_slot, stamp_of
 from quorumcache.core.proofs.ballots import SIGNATURE_BYTES, TOGETHER_MAX, signed_together
-from quorumcache.core.proofs.certificate import exact_grant_string, vote_string
-from sim.adversary.exact import ExactProposal, after, ballot_for, last_of, new_proposal
+from sim.adversary.exact import ExactProposal, ballot_for, last_of, new_proposal
 from sim.adversary.liar import Liar, Lie
-from sim.adversary.writers import ByzantineWriter, Scheme
+from sim.adversary.writers import ByzantineWriter, Scheme, after
 from sim.world.crypto import Key
+from sim.world.split_requests import statement_for
 
 _PATH_FROM: Final = SIGNATURE_BYTES + 4
 
@@ -92,9 +91,7 @@ def _tree(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Rep
     """Vote for and grant every header, with proofs from trees of the node's own making. Some proofs are malformed."""
     if not isinstance(request, m.Vote | m.Lock):
         return honest
-    string = vote_string if isinstance(request, m.Vote) else exact_grant_string
-    root = merkle.root_of(digest_of(request.header))
-    proof = in_a_tree(node.key, string(request.configuration, request.group, root, request.ballot), node.draw)
+    proof = in_a_tree(node.key, statement_for(request), node.draw)
     if node.draw.random() < 0.4:
         proof = turned(proof, node.draw)
     return m.BallotReply(request.id, honest.clock_us, 0, proof)

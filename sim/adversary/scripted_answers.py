@@ -10,12 +10,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.model import ABSENT_DIGEST, Entry, digest_of, header_slot
-from quorumcache.core.proofs.certificate import grant_string
-from quorumcache.core.quorum import full_bitmap
 from quorumcache.core.types.base import base_slot_of
+from sim.adversary.shared_knowledge import granted_in_full
 from sim.world.nodes import NodeProcess
 
 #: The name under which `run.lies` lists scripted answers.
@@ -59,10 +57,7 @@ class Role:
         """Return the scripted reply to `request`, based on the `honest` one. `source` is not used."""
         slot, shown = self.slot, self.shown
         if isinstance(request, m.Prepare) and isinstance(honest, m.PrepareReply):
-            root = merkle.root_of(b"".join(digest_of(header) for header in request.headers))
-            bitmap = full_bitmap(len(request.headers))
-            message = grant_string(request.configuration, request.group, root, bitmap)
-            return m.PrepareReply(request.id, honest.clock_us, bitmap, node.key.sign(message), [])
+            return granted_in_full(node.key, request, honest.clock_us)
         if isinstance(honest, m.CommitReply):
             return m.CommitReply(request.id, honest.clock_us, bytes([m.OK]) * len(honest.codes), [])
         if isinstance(request, m.Read) and isinstance(honest, m.ReadReply):

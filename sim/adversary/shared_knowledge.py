@@ -92,16 +92,21 @@ def header_for(slot: bytes, time_us: int, writer: bytes, nonce: int, kind: int, 
     return encode_header(slot, stamp_of(time_us, writer, nonce), kind, value_hash_of(salted), len(salted) - 16, 0)
 
 
+def granted_in_full(key: Key, request: m.Prepare, clock_us: int) -> m.PrepareReply:
+    """Return a reply in which `key` grants all headers of `request`."""
+    root, bitmap = merkle.root_of(b"".join(map(digest_of, request.headers))), full_bitmap(len(request.headers))
+    signature = key.sign(grant_string(request.configuration, request.group, root, bitmap))
+    return m.PrepareReply(request.id, clock_us, bitmap, signature, [])
+
+
 class Conspiracy:
     """Everything that the adversary knows, and the keys of its nodes."""
 
     def __init__(self, configuration: Configuration, verify: Callable[[bytes, bytes, bytes], bool]) -> None:
-        self.configuration = configuration
-        self.chain = [configuration]
-        self._verify = verify
-        self.verifier = Verifier(verify, self.chain)
+        self.verifier = Verifier(verify, [configuration])
         self.node_keys: dict[bytes, Key] = {}
         self.entries: dict[bytes, list[Entry]] = {}
+        #: The latest values that somebody wrote.
         self.values: dict[bytes, None] = {}
         #: By slot: compare-and-set locks that the adversary saw or made.
         self.locks: dict[bytes, list[m.Locked]] = {}
@@ -123,9 +128,7 @@ class Conspiracy:
         self.verifier.chain[after.digest] = after
 
     def adopt(self, configuration: Configuration) -> None:
-        """Move to a published configuration."""
-        self.configuration = configuration
-        self.chain.append(configuration)
+        """Record a published configuration, so that entries certified under it can be verified."""
         self.verifier.chain[configuration.digest] = configuration
 
     def grants_for(self, proposal: Proposal) -> None:
@@ -172,10 +175,6 @@ class Conspiracy:
             del known[0]
         known.append(entry)
         self.entries[slot] = known
-        self.learn(entry.salted[16:])
-
-    def learn(self, value: bytes) -> None:
-        """Remember a value that somebody wrote."""
         if len(self.values) >= _VALUES_MAX:
             del self.values[next(iter(self.values))]
-        self.values[value] = None
+        self.values[entry.salted[16:]] = None

@@ -7,12 +7,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorumcache.core import merkle, model
 from quorumcache.core import messages as m
+from quorumcache.core import model
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Entry, header_slot
 from quorumcache.core.node.node import Node
-from quorumcache.core.proofs.certificate import exact_grant_string, vote_string
 from quorumcache.core.types.base import (
     base_slot_of,
     checkpoint_slot,
@@ -29,6 +28,7 @@ from quorumcache.testing.behaviours import Behaviour
 from quorumcache.testing.false_replies import FalseStore, entries_at
 from sim.adversary.former_keys import FormerKeys
 from sim.world.crypto import Key
+from sim.world.split_requests import statement_for
 
 FORGED: Final = b"forged"
 FORGED_SUM: Final = 666_000_000
@@ -140,9 +140,7 @@ class Takeover(Behaviour):
         if not isinstance(request, m.Vote | m.Lock):
             return None
         if (raw := request.header) in self._locked:
-            string = vote_string if isinstance(request, m.Vote) else exact_grant_string
-            message = string(request.configuration, request.group, merkle.root_of(model.digest_of(raw)), request.ballot)
-            return m.BallotReply(request.id, now_us, m.OK, self._nodes[node.index].sign(message))
+            return m.BallotReply(request.id, now_us, m.OK, self._nodes[node.index].sign(statement_for(request)))
         keys = FormerKeys(self._then, self._nodes, self._outsider)
         entry = keys.entry(header_slot(raw), FORGED, model.header_time(raw), metadata_of(raw))
         self.told += 1

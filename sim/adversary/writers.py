@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TypeVar
 
 from quorumcache.core import messages as m
@@ -23,36 +24,25 @@ _KEPT_PROPOSALS_MAX = 256
 T = TypeVar("T")
 
 
+@dataclass(eq=False, repr=False)
 class ByzantineWriter:
     """A writer that the adversary controls. It has one key, one address and a set of schemes."""
 
-    def __init__(
-        self,
-        number: int,
-        address: int,
-        world: World,
-        network: Network | Port,
-        configuration: Configuration,
-        key: Key,
-        conspiracy: Conspiracy,
-        slots: list[bytes],
-        keys: list[tuple[str, bytes]],
-        schemes: tuple[Scheme, ...],
-        gap_us: int,
-    ) -> None:
-        self.number = number
-        self.address = address
-        self.world = world
-        self.network = network
-        self.configuration = configuration
-        self.key = key
-        self.conspiracy = conspiracy
-        self.slots = slots
-        #: (type, slot of the base) of each key with fields.
-        self.keys = keys
-        self.schemes = schemes
-        self.gap_us = gap_us
-        self.draw: random.Random = world.random(f"writer {number}")
+    number: int
+    address: int
+    world: World
+    network: Network | Port
+    configuration: Configuration
+    key: Key
+    conspiracy: Conspiracy
+    slots: list[bytes]
+    #: (type, slot of the base) of each key with fields.
+    keys: list[tuple[str, bytes]]
+    schemes: tuple[Scheme, ...]
+    gap_us: int
+
+    def __post_init__(self) -> None:
+        self.draw: random.Random = self.world.random(f"writer {self.number}")
         self.stopped = False
         self.hoard: list[Proposal] = []
         #: The slots of compare-and-set namespaces.
@@ -62,9 +52,9 @@ class ByzantineWriter:
         self._waiting: dict[int, Proposal] = {}
         self._next_id = self.draw.getrandbits(62)
         self._count = 0
-        network.attach(address, self.receive)
-        if schemes:
-            world.at(world.now_us + self.draw.randrange(gap_us), self._act)
+        self.network.attach(self.address, self.receive)
+        if self.schemes:
+            self.world.at(self.world.now_us + self.draw.randrange(self.gap_us), self._act)
 
     def _act(self, _first: object, _second: object) -> None:
         if self.stopped:
@@ -164,12 +154,7 @@ class ByzantineWriter:
 
     def later(self, delay_us: int, action: Callable[[Proposal], None], proposal: Proposal) -> None:
         """Run `action` on the proposal after `delay_us`, unless the attack has ended by then."""
-
-        def run(_first: object, _second: object) -> None:
-            if not self.stopped:
-                action(proposal)
-
-        self.world.at(self.world.now_us + delay_us, run)
+        after(self, delay_us, lambda: action(proposal))
 
     def pause_us(self) -> int:
         """Return a random time to wait for answers."""
@@ -184,6 +169,16 @@ class ByzantineWriter:
             proposal = self._waiting.get(message.id)
             if proposal is not None:
                 proposal.take(source, message)
+
+
+def after(writer: ByzantineWriter, delay_us: int, action: Callable[[], None]) -> None:
+    """Run `action` after `delay_us`, unless the attack has ended by then."""
+
+    def run(_first: object, _second: object) -> None:
+        if not writer.stopped:
+            action()
+
+    writer.world.at(writer.world.now_us + delay_us, run)
 
 
 Scheme = Callable[[ByzantineWriter], None]

@@ -17,10 +17,7 @@ from sim.world.nodes import NodeProcess
 
 
 class NoForgedBallots(Checker):
-    """Records what correct nodes sign, and compares it with the votes and grants that correct nodes accept.
-
-    `together` counts signatures that cover several votes or grants, `alone` counts the others.
-    """
+    """Records what correct nodes sign, and compares it with the votes and grants that correct nodes accept."""
 
     name = "no forged ballots"
     about = "exact"
@@ -29,7 +26,6 @@ class NoForgedBallots(Checker):
         super().__init__(view)
         self._given: set[tuple[bytes, bytes, bool, bytes, bytes, bytes]] = set()
         self._liars: set[bytes] | None = None
-        self.alone = self.together = 0
 
     def balloted(self, node: NodeProcess, request: m.Vote | m.Lock, reply: m.BallotReply) -> None:
         """Record the node's signature, and check the votes that the node accepted."""
@@ -37,10 +33,6 @@ class NoForgedBallots(Checker):
         if not reply.code:
             is_grant = isinstance(request, m.Lock)
             self._given.add((request.configuration, node.key.public, is_grant, root, request.ballot, reply.signature))
-            if len(reply.signature) > 64:
-                self.together += 1
-            else:
-                self.alone += 1
         if isinstance(request, m.Lock):
             self._check(node, False, root, request.ballot, request.votes, request.header)
         elif request.votes:

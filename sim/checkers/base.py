@@ -8,14 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_slot, header_writer, stamp_time
 from quorumcache.core.types.base import base_slot_of
 from sim.world.exact_history import ExactHistory
 from sim.world.exact_losses import ExactLosses
 from sim.world.field_client import named
-from sim.world.nodes import NodeProcess
+from sim.world.nodes import Events, NodeProcess
 from sim.world.record import FAILED, UNKNOWN, Access, Op
 from sim.world.room import Room
 
@@ -111,7 +110,7 @@ class View(Protocol):
         """Report a violation. `checker` is the name of the property, `text` says what happened."""
 
 
-class Checker:
+class Checker(Events):
     """The base class of checkers.
 
     Give a subclass a `name`, override methods such as `ended`, and call `fail` in them. Pass the class to
@@ -149,6 +148,12 @@ class Checker:
         """Note that some keys or times are not judged. A summary counts the runs with each `what`."""
         self._left_out[f"judged except for {what}"] = None
 
+    def _leave_out_if(self, condition: bool, what: str) -> bool:
+        """Do `leave_out` if `condition` holds, and return whether it does."""
+        if condition:
+            self.leave_out(what)
+        return condition
+
     def _loses_exact_entries(self, writer: bytes) -> bool:
         """Return whether `writer` is revoked for old versions, so that nodes drop its exact entries and locks."""
         configuration = self.view.configuration
@@ -161,24 +166,18 @@ class Checker:
             return False
         writers = {op.writer for op in view.ops if op.slot == slot and op.kind != "read"}
         writers.update(header_writer(header) for header in view.evil_headers if header_slot(header) == slot)
-        if writers.isdisjoint(view.revoked):
-            return False
-        self.leave_out("keys of a revoked writer")
-        return True
+        return self._leave_out_if(not writers.isdisjoint(view.revoked), "keys of a revoked writer")
 
     def may_be_lost(self, slot: bytes, time_us: int) -> bool:
         """Return whether `slot` is left out, because the run may have cost it its entry or generation of `time_us`."""
-        if excuse := self.view.excuse_for_loss(slot, time_us):
-            self.leave_out(excuse)
-        return bool(excuse)
+        excuse = self.view.excuse_for_loss(slot, time_us)
+        return self._leave_out_if(bool(excuse), excuse)
 
     def cannot_recover(self, slot: bytes) -> bool:
         """Return whether more than f faults keep the slot's shard recovering, so that anti-entropy skips it."""
         members = map(self.view.node_at, self.view.configuration.group_of(slot).members)
         is_recovering = any(not node.is_byzantine and node.node.slots.shard(slot).recovering for node in members)
-        if is_stuck := is_recovering and self.view.excuse_for_loss(slot, 0) == BEYOND_F:
-            self.leave_out(BEYOND_F)
-        return is_stuck
+        return self._leave_out_if(is_recovering and self.view.excuse_for_loss(slot, 0) == BEYOND_F, BEYOND_F)
 
     def _lacks_checkpoint(self, op: Op) -> bool:
         """Return whether `op` is left out: it failed for lack of a checkpoint, which more than f faults prevent."""
@@ -202,41 +201,8 @@ class Checker:
             return False
         # Such a node evicts nothing of these shards, so a small one may have no room for the others either.
         is_crowded_out = view.room.was_refused(base_slot_of(slot), view.now_us - 2 * view.op_time_us)
-        if view.configuration.shard_of(slot) not in shards and not is_crowded_out:
-            return False
-        self.leave_out("shards that a node cannot finish joining")
-        return True
-
-    def started(self, op: Op) -> None:
-        """Called when an operation starts."""
-
-    def ended(self, op: Op) -> None:
-        """Called when an operation ends, but not if its client crashed."""
-
-    def signed(self, header: bytes, ops: list[Op]) -> None:
-        """Called when a correct client asks for promises for a header of a key with fields.
-
-        The header has the value of the last operation in `ops`. `ops` is empty for a base that no operation asked for:
-        the client writes one by itself, for example to create the key.
-        """
-
-    def balloted(self, node: NodeProcess, request: m.Vote | m.Lock, reply: m.BallotReply) -> None:
-        """Called when a correct node answers a request for a vote or a lock."""
-
-    def asked(self, request: m.Prepare) -> None:
-        """Called when a correct client sends a prepare. It has signed these headers."""
-
-    def promised(self, node: NodeProcess, request: m.Prepare, reply: m.PrepareReply) -> None:
-        """Called when a correct node answers a prepare."""
-
-    def committed(self, node: NodeProcess, request: m.Commit, reply: m.CommitReply) -> None:
-        """Called when a correct node answers a commit whose certificates are valid."""
-
-    def served(self, node: NodeProcess, request: m.Request, reply: m.Reply) -> None:
-        """Called when a correct node answers a request, unless it rejects it. Only with epochs or mode `primary`."""
-
-    def took(self, node: NodeProcess, request: m.Put, reply: m.PutReply) -> None:
-        """Called when any node answers a put in mode `primary`. For a Byzantine node, `reply` is the honest answer."""
+        is_affected = view.configuration.shard_of(slot) in shards or is_crowded_out
+        return self._leave_out_if(is_affected, "shards that a node cannot finish joining")
 
     def forgetting(self, leaving: list[Op]) -> None:
         """Called before a long run forgets the operations in `leaving`. Run all checks that need them here."""

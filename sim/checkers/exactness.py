@@ -148,14 +148,12 @@ class Exactness(Checker):
     def _may_be_lost(self, decided: _Decided) -> bool:
         """Return whether too many nodes of the header's group have lacked their state since it was first proposed."""
         since_us = header_time(decided.header) - self.view.op_time_us - 2 * self.view.max_skew_us
-        if is_affected := self.view.exact_losses.affects(header_slot(decided.header), since_us):
-            self.leave_out("entries that more than f faulty nodes may have lost")
-        return is_affected
+        is_affected = self.view.exact_losses.affects(header_slot(decided.header), since_us)
+        return self._leave_out_if(is_affected, "entries that more than f faulty nodes may have lost")
 
     def _allows_old(self, slot: bytes) -> bool:
-        if is_accepted := self.view.exact_losses.is_accepted(slot):
-            self.leave_out("old entries that an accepted loss brought back")
-        return is_accepted
+        is_accepted = self.view.exact_losses.is_accepted(slot)
+        return self._leave_out_if(is_accepted, "old entries that an accepted loss brought back")
 
     def _may_be_undone(self, decided: _Decided) -> bool:
         """Return whether the header may have disappeared: a revocation drops it, and no operation ever reported it."""

@@ -90,9 +90,7 @@ class ConvergedKeys(Checker):
 
     def _is_split(self, op: Op) -> bool:
         split = excuse_if_split(self.view, op)
-        if split:
-            self.leave_out(split)
-        return bool(split)
+        return self._leave_out_if(bool(split), split)
 
     def _is_let_go(self, op: Op) -> bool:
         generation = self.last[op.base].generation

@@ -15,6 +15,8 @@ Four cases are allowed:
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
 from quorumcache.core.model import KIND_AT, STAMP_AT, header_is_delete, header_slot
 from quorumcache.core.types.base import generation_of, is_base_slot, rank_of
 from quorumcache.core.types.siblings import covers, seen_of
@@ -24,6 +26,7 @@ from sim.world.field_client import named
 from sim.world.record import MISS, OK, Op
 
 
+@dataclass(slots=True)
 class KeyState:
     """The completed bases and fields of one key.
 
@@ -31,14 +34,11 @@ class KeyState:
     generation was deleted. `fields` has the latest header of each of its fields, with the operation that completed it.
     """
 
-    __slots__ = ("by", "fields", "generation", "is_deleted", "rank")
-
-    def __init__(self) -> None:
-        self.rank = b""
-        self.generation = b""
-        self.is_deleted = False
-        self.by: Op | None = None
-        self.fields: dict[bytes, tuple[bytes, Op]] = {}
+    rank: bytes = b""
+    generation: bytes = b""
+    is_deleted: bool = False
+    by: Op | None = None
+    fields: dict[bytes, tuple[bytes, Op]] = field(default_factory=dict)
 
     def name_generation(self, generation: bytes, op: Op) -> None:
         """Record that a quorum reported this generation to an operation."""

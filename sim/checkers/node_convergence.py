@@ -62,11 +62,7 @@ class NodeConvergence(Checker):
             entry = stored[node.index]
             if entry is None and node.slots.floor_of(slot) < stamp_time(highest.stamp):
                 return f"node {node.index} has nothing in"
-            if (
-                entry is None
-                and self._is_at_quorum(highest, stored.values())
-                and self._has_room(node, slot, highest.stamp)
-            ):
+            if entry is None and self._must_fetch(node, slot, highest, highest.stamp, stored.values()):
                 return f"node {node.index} has missed, below its floor, the entry of"
             if entry is not None and entry.stamp < highest.stamp:
                 return f"node {node.index} has something older in"
@@ -78,21 +74,18 @@ class NodeConvergence(Checker):
         then = next(each for each in self.view.chain if each.digest == certificate.configuration)
         signers = [then.nodes[grant.node].key for grant in certificate.grants]
         holders_count = sum(each is not None and each.digest == entry.digest for each in stored)
-        if is_lone := max(holders_count, sum(present.node_by_key(key) is not None for key in signers)) <= present.f:
-            self.leave_out("orphans that at most f nodes hold")
-        return is_lone
+        is_lone = max(holders_count, sum(present.node_by_key(key) is not None for key in signers)) <= present.f
+        return self._leave_out_if(is_lone, "orphans that at most f nodes hold")
 
-    def _has_room(self, node: Node, slot: bytes, stamp: bytes) -> bool:
-        """Return False if the node has evicted since `stamp`, and so takes no such key below its floor."""
-        if is_full := node.slots.memory.pool_of(slot).evicted_us > stamp_time(stamp):
-            self.leave_out(_WITHOUT_ROOM)
-        return not is_full
-
-    def _is_at_quorum(self, highest: StoredEntry, stored: Iterable[StoredEntry | None]) -> bool:
-        """Return whether q correct nodes hold an entry that never ends (§8, rule 10)."""
+    def _must_fetch(
+        self, node: Node, slot: bytes, highest: StoredEntry, stamp: bytes, stored: Iterable[StoredEntry | None]
+    ) -> bool:
+        """Return whether q correct nodes hold an entry that never ends (§8, rule 10), and `node` has room for it."""
         count = sum(each is not None and each.digest == highest.digest for each in stored)
-        never_ends = not header_is_delete(highest.header) and not header_expires_at(highest.header)
-        return never_ends and count >= self.view.configuration.q
+        if header_is_delete(highest.header) or header_expires_at(highest.header) or count < self.view.configuration.q:
+            return False
+        # A node that has evicted since `stamp` takes no such key below its floor.
+        return not self._leave_out_if(node.slots.memory.pool_of(slot).evicted_us > stamp_time(stamp), _WITHOUT_ROOM)
 
     def _key(self, slot: bytes, nodes: list[Node]) -> str:
         keys = {node.index: node.slots.keys.get(slot) for node in nodes}
@@ -109,11 +102,7 @@ class NodeConvergence(Checker):
             if key is None and node.slots.floor_of(slot) < stamp_time(highest.generation):
                 return f"node {node.index} has nothing of the key"
             bases = (each.base for each in known)
-            if (
-                key is None
-                and self._is_at_quorum(highest.base, bases)
-                and self._has_room(node, slot, highest.generation)
-            ):
+            if key is None and self._must_fetch(node, slot, highest.base, highest.generation, bases):
                 return f"node {node.index} has missed, below its floor, the key"
             if key is not None and (key.generation, key.digest()) != (highest.generation, highest.digest()):
                 return f"node {node.index} has an incomplete or older copy of the key"

@@ -64,10 +64,8 @@ class PrimaryFreshness(Checker):
 
     def _has_passed_over_a_node(self, op: Op) -> bool:
         """Return whether a node claimed a newer entry twice during the write. The client then does not wait for it."""
-        if all(first_us < op.start_us for first_us, _ in self._stale_us.get((op.slot, op.writer), {}).values()):
-            return False
-        self.leave_out("writes that lost two races at one node")
-        return True
+        firsts_us = [first_us for first_us, _ in self._stale_us.get((op.slot, op.writer), {}).values()]
+        return self._leave_out_if(max(firsts_us, default=-1) >= op.start_us, "writes that lost two races at one node")
 
     def _must_be_fresh(self, op: Op) -> bool:
         """Return whether the conditions hold under which a read must be fresh."""

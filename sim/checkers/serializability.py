@@ -71,6 +71,12 @@ def is_serializable(
     return False
 
 
+def until_loss(accesses: list[Access], loss_us: int) -> list[Access]:
+    """Return the history up to the time from which exact entries may be lost. Open operations become unknown."""
+    begun = (each for each in accesses if each.start_us < loss_us)
+    return [each if (each.end_us or 0) < loss_us else Access(each.reads, each.writes, each.start_us) for each in begun]
+
+
 class Serializability(Checker):
     """Searches for an order at the end of the run."""
 
@@ -91,10 +97,6 @@ class Serializability(Checker):
         view, end_us = self.view, self._end_us
         if end_us < TIME_US_MAX:
             self.leave_out("the time after one of their entries could be lost")
-        history = [
-            each if (each.end_us or 0) < end_us else Access(each.reads, each.writes, each.start_us)
-            for each in view.accesses
-            if each.start_us < end_us
-        ]
+        history = until_loss(view.accesses, end_us)
         if not is_serializable(history, {}, Expiries(view.expiries_us, 2 * view.configuration.max_skew_us)):
             self.fail(f"no serial order explains the {len(history)} transactions, reads and writes")

@@ -69,7 +69,7 @@ class Administrators:
     def revoke(self, choice: int) -> None:
         """Order an epoch that only revokes a writer, a Byzantine one if there is any."""
         cluster, last = self._cluster, self._epochs.chain[-1]
-        keys = [each.key.public for each in cluster.writers or cluster.clients if each.key is not None]
+        keys = [each.key.public for each in cluster.writers or cluster.clients]
         name = next(info.name for info in last.writers if info.key == keys[choice % len(keys)])
         self.propose(self._revocation(last, name), list(range(len(last.nodes))))
 
@@ -175,7 +175,7 @@ class Administrators:
     def _against_writer(self, draw: random.Random, change: str, last: Configuration) -> Configuration | None:
         cluster = self._cluster
         evil = {writer.key.public for writer in cluster.writers}
-        keys = {client.key.public for client in cluster.clients if client.key is not None}
+        keys = {client.key.public for client in cluster.clients}
         active = [info for info in last.writers if info.status == "active"]
         bad = [info for info in active if info.key in evil]
         good = [info for info in active if info.key in keys]

@@ -35,7 +35,7 @@ from sim.world.exact_client import EXACT as EXACT_TYPE
 from sim.world.exact_history import ExactHistory
 from sim.world.exact_losses import ExactLosses
 from sim.world.network import Network
-from sim.world.nodes import NodeProcess
+from sim.world.nodes import NodeProcess, Observer
 from sim.world.primary import NAMESPACE
 from sim.world.record import MISS, PENDING, Access, Op, Record, Violation
 from sim.world.room import Room
@@ -53,7 +53,7 @@ TRANSACTION_KEYS_MAX = 5
 ABOUT = ("registers", "keys", "exact", "primary")
 
 
-class Cluster:
+class Cluster(Observer):
     """The processes that `plan` asks for. sim/runner.py lets them play the plan."""
 
     def __init__(self, config: SimConfig, seed: int, plan: Plan, checkers: tuple[type[Checker], ...]) -> None:

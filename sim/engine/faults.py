@@ -96,14 +96,12 @@ class Faults:
             draw.shuffle(order)
             self._restart_next(order, 0)
             detail = "of " + ", ".join(map(str, order))
+        elif self._administrators is None:
+            return
         elif kind == "revoke":
-            if self._administrators is None:
-                return
             self._administrators.revoke(choice)
             detail = ""
         elif kind == "epoch":
-            if self._administrators is None:
-                return
             detail = self._administrators.order(choice)
         cluster.record.faults.append((world.now_us, kind, target, detail))
 

@@ -33,16 +33,8 @@ def play(cluster: Cluster) -> None:
         # with an unknown outcome.
         cluster.wait_for_all([client.start("read", cluster.slots[0], phase="healing") for client in cluster.clients])
     able = _writers(cluster)
-    for number, slot in enumerate(cluster.slots[:_REGISTERS_MAX]):
-        _wait_for_room(cluster)
-        reader = cluster.clients[number % len(cluster.clients)]
-        cluster.wait_for_all([reader.start("read", slot, phase="final", full=True)])
-        for turn in range(2 if able else 0):
-            writer = able[(number + turn) % len(able)]
-            cluster.wait_for_all([writer.start("write", slot, phase="final")])
-            readers = {(number + turn + step) % len(cluster.clients) for step in (1, 2)}
-            cluster.wait_for_all([cluster.clients[r].start("read", slot, phase="final") for r in sorted(readers)])
-    _primary_keys(cluster, able)
+    _plain_keys(cluster, cluster.slots[:_REGISTERS_MAX], able)
+    _plain_keys(cluster, cluster.primary_slots[:_PRIMARY_KEYS_MAX], able)
     list_all(cluster)
     near = _near_writers(cluster)
     for number in range(len(cluster.keys)):
@@ -125,7 +117,7 @@ def _lacks_keys(node: Node) -> bool:
 def _writers(cluster: Cluster) -> list[ClientProcess]:
     """Return the clients that may still write."""
     barred = cluster.barred.union(cluster.revoked)
-    return [c for c in cluster.clients if c.key is not None and c.key.public not in barred]
+    return [c for c in cluster.clients if c.key.public not in barred]
 
 
 def _near_writers(cluster: Cluster) -> list[ClientProcess]:
@@ -179,10 +171,10 @@ def _key(cluster: Cluster, number: int, able: list[ClientProcess]) -> None:
         )
 
 
-def _primary_keys(cluster: Cluster, able: list[ClientProcess]) -> None:
+def _plain_keys(cluster: Cluster, slots: list[bytes], able: list[ClientProcess]) -> None:
     """Run the final phase for some keys: read each key, write it, and read it with other clients."""
     clients = cluster.clients
-    for number, slot in enumerate(cluster.primary_slots[:_PRIMARY_KEYS_MAX]):
+    for number, slot in enumerate(slots):
         _wait_for_room(cluster)
         waiting = [clients[number % len(clients)].start("read", slot, phase="final", full=True)]
         cluster.wait_for_all(waiting)

@@ -6,13 +6,14 @@ this module reads each key that a listing returns as doubtful.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.outcome import Failed, Listed
+from quorumcache.core.client.outcome import Failed, Listed, Outcome
 from quorumcache.core.model import slot_of
 from sim.engine.cluster import Cluster
-from sim.world.clients import ClientProcess, Part
+from sim.world.clients import ClientProcess
 from sim.world.record import OK
 
 NAME: Final = "listing"
@@ -45,10 +46,10 @@ def _list_once(cluster: Cluster, client: ClientProcess, count: int) -> None:
     for _ in range(_PARTS_MAX):
         if not starts or cluster.world.stopped:
             break
-        part = Part()
-        client.list_part(_NAMESPACE, starts[0], count, part)
-        cluster.wait_for(lambda part=part: part.outcome is not None)  # type: ignore[misc]
-        outcome = part.outcome
+        outcomes: list[Outcome] = []
+        client.core.scan(_NAMESPACE, b"", starts[0], count, client.token(outcomes.append))
+        cluster.wait_for(partial(bool, outcomes))
+        outcome = outcomes[0] if outcomes else None
         if isinstance(outcome, Failed) and "list again" in outcome.detail and moves < _MOVES_MAX:
             # The client has moved to another epoch, so start again.
             moves += 1

@@ -120,15 +120,12 @@ class _MajorityClient(ClientProcess):
         self, kind: str, slot: bytes, *, phase: str, lane: int = 0, ttl_us: int = 0, full: bool = False, size: int = 0
     ) -> Op:
         """Start an operation, and ask all nodes for their entries."""
-        assert self.key is not None
         number, now_us = self.record.op_count, self.world.now_us
         value = (b"%d by %d" % (number, self.number)).ljust(size) if kind == "write" else b""
-        op = self.open[number] = Op(number, self.number, lane, kind, slot, value, phase)
-        op.start_us = now_us
+        op = Op(number, self.number, lane, kind, slot, value, phase)
         if kind != "read":
             op.writer, op.expires_at_us = self.key.public, now_us + ttl_us if ttl_us else 0
-        self.record.add(op)
-        self.observer.started(op)
+        self._announce(op)
         self._ask(_Round(op, m.ReadFull(2 * number, self.configuration.digest, [slot])))
         self.world.at(now_us + self.configuration.op_time_us, self._give_up, op)
         return op

@@ -6,6 +6,7 @@ A plan is plain data, so that a failing plan can be made smaller and run again.
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -20,7 +21,6 @@ from sim.adversary.proofs import PROOF_LIES, PROOF_SCHEMES
 from sim.adversary.schemes import SCHEMES
 from sim.engine.features import DISTURBING, HINDERING, features_of, happens
 from sim.settings import SCRIPT_NEEDS, Needs, SimConfig
-from sim.world.exact_client import steps_of
 
 #: One operation: kind ("read", "write" or "delete"), number of the key, time to live in microseconds (0: none), and
 #: whether to read the whole entry. Keys from FIRST_FIELDS_KEY on have fields, and their kinds are in
@@ -233,7 +233,7 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         chosen = random.Random(f"{seed} exact")
         exact = _OUTAGE_KEYS if "outage" in features else chosen.choice((1, 1, 2))
         expires = "expire" in features or chosen.random() < 0.5
-        steps = steps_of(chosen, steps, exact, FIRST_EXACT_KEY, expires=expires, share=0.4 if types else 0.7)
+        steps = _on_exact_keys(chosen, steps, exact, expires=expires, share=0.4 if types else 0.7)
         if config.lies is None:
             lies = tuple((*some, *_some(chosen, tuple(EXACT_LIES))) for some in lies)
         if config.schemes is None:
@@ -346,35 +346,46 @@ def _typed(
     members = draw.choice((1, 2, 4))
     if "wear" in features:
         ends, members = ends / 5, 2 * members  # A generation and its tombstones have to last until a checkpoint.
-    turned: list[Step] = []
-    for client, lane, wait, ops in steps:
-        typed_ops: list[OpPlan] = []
-        for op in ops:
-            if draw.random() < 0.25:
-                typed_ops.append(op)
-                continue
-            number = draw.randrange(len(types))
-            member = draw.randrange(members)
-            chance = draw.random()
-            if op[0] == "read":
-                keeps = types[number] in ("set", "map") and chance < 0.4
-                kind = f"get {member}" if keeps else "read"
-            elif chance < ends:
-                kind = "drop"
-            elif chance < ends + 0.05:
-                kind = "touch"
-            elif types[number] == "counter":
-                kind = f"add {draw.choice((1, 1, 2, 5, -1, -3))}"
-            elif types[number] == "siblings":
-                kind = draw.choice(("resolve", "resolve", "blind"))
-            else:
-                kind = f"{draw.choice(('put', 'put', 'remove'))} {member}"
-            ttl_us = op[2] or (
-                draw.choice((20_000, 100_000, 400_000)) if kind == "touch" and "expire" in features else 0
-            )
-            typed_ops.append((kind, FIRST_FIELDS_KEY + number, ttl_us, False))
-        turned.append((client, lane, wait, tuple(typed_ops)))
-    return tuple(turned)
+
+    def change(op: OpPlan) -> OpPlan:
+        if draw.random() < 0.25:
+            return op
+        number = draw.randrange(len(types))
+        member = draw.randrange(members)
+        chance = draw.random()
+        if op[0] == "read":
+            keeps = types[number] in ("set", "map") and chance < 0.4
+            kind = f"get {member}" if keeps else "read"
+        elif chance < ends:
+            kind = "drop"
+        elif chance < ends + 0.05:
+            kind = "touch"
+        elif types[number] == "counter":
+            kind = f"add {draw.choice((1, 1, 2, 5, -1, -3))}"
+        elif types[number] == "siblings":
+            kind = draw.choice(("resolve", "resolve", "blind"))
+        else:
+            kind = f"{draw.choice(('put', 'put', 'remove'))} {member}"
+        ttl_us = op[2] or (draw.choice((20_000, 100_000, 400_000)) if kind == "touch" and "expire" in features else 0)
+        return kind, FIRST_FIELDS_KEY + number, ttl_us, False
+
+    return _changed(steps, change)
+
+
+def _on_exact_keys(
+    draw: random.Random, steps: tuple[Step, ...], keys: int, *, expires: bool, share: float
+) -> tuple[Step, ...]:
+    """Return `steps` with this `share` of the operations replaced by operations on exact keys."""
+
+    def change(op: OpPlan) -> OpPlan:
+        if draw.random() < 1 - share:
+            return op
+        is_read = op[0].startswith(("read", "get"))
+        word = "read" if is_read else draw.choice(("add", "add", "set", "set", "swap", "swap", "drop"))
+        ttl_us = draw.choice((20_000, 100_000, 400_000, 2_000_000)) if expires and draw.random() < 0.5 else 0
+        return word, FIRST_EXACT_KEY + draw.randrange(keys), ttl_us, False
+
+    return _changed(steps, change)
 
 
 def _in_mode_primary(
@@ -382,20 +393,21 @@ def _in_mode_primary(
 ) -> tuple[Step, ...]:
     """Return `steps` with some operations moved to keys in mode primary."""
     share = draw.choice((0.3, 0.6))
-    turned: list[Step] = []
-    for client, lane, wait, ops in steps:
-        mixed: list[OpPlan] = []
-        for op in ops:
-            if draw.random() >= share:
-                mixed.append(op)
-                continue
-            kind = "read" if op[0] == "read" or op[0].startswith("get") else "write"
-            if kind == "write" and "delete" in features and draw.random() < 0.2:
-                kind = "delete"
-            ttl_us = op[2] if kind == "write" and "expire" in features else 0
-            mixed.append((kind, FIRST_PRIMARY_KEY + draw.randrange(keys), ttl_us, draw.random() < 0.2))
-        turned.append((client, lane, wait, tuple(mixed)))
-    return tuple(turned)
+
+    def change(op: OpPlan) -> OpPlan:
+        if draw.random() >= share:
+            return op
+        kind = "read" if op[0] == "read" or op[0].startswith("get") else "write"
+        if kind == "write" and "delete" in features and draw.random() < 0.2:
+            kind = "delete"
+        ttl_us = op[2] if kind == "write" and "expire" in features else 0
+        return kind, FIRST_PRIMARY_KEY + draw.randrange(keys), ttl_us, draw.random() < 0.2
+
+    return _changed(steps, change)
+
+
+def _changed(steps: tuple[Step, ...], change: Callable[[OpPlan], OpPlan]) -> tuple[Step, ...]:
+    return tuple((client, lane, wait, tuple(map(change, ops))) for client, lane, wait, ops in steps)
 
 
 def _epoch_times(seed: int, count: int, span_us: int) -> tuple[FaultPlan, ...]:

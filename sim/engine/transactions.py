@@ -44,12 +44,11 @@ class TransactionLoad:
             cluster.wait_for(lambda: not cluster.clients[-1].core.transactions)
             if any(each.start_us > began_us and each.end_us for each in cluster.accesses):
                 return
-        writer = cluster.clients[-1].key
         if excuse := max(excuse_if_blocked(cluster, slot) for slot in self._slots):
             cluster.leave_out("transactions", excuse)
         elif any(cluster.room.was_refused(slot, began_us) for slot in self._slots):
             cluster.leave_out("transactions", "the last transaction at nodes without room")
-        elif writer is not None and writer.public in cluster.barred:
+        elif cluster.clients[-1].key.public in cluster.barred:
             cluster.leave_out("transactions", "the last transaction of a writer that lost its right")
         else:
             cluster.fail("transactions", "a transaction without rivals keeps failing although the network has healed")

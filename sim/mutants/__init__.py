@@ -58,13 +58,10 @@ def applied(name: str | None) -> Iterator[None]:
     mutant = MUTANTS.get(name) or SEARCHED.get(name) or TESTED.get(name)
     if mutant is None:
         raise BadSetting(f"there is no mutant {name[:80]!r}; choose from {', '.join(MUTANTS | SEARCHED)}")
-    patches = Patches()
-    try:
+    with Patches() as patches:
         patches.set(SelfCheck, "is_on", False)
         mutant.patch(patches)
         yield
-    finally:
-        patches.undo()
 
 
 __all__ = ["MUTANTS", "SEARCHED", "TESTED", "Mutant", "applied"]

@@ -30,6 +30,12 @@ class Patches:
         self._undo: list[tuple[Any, str, Any]] = []
         self._answers: list[tuple[dict[type[m.Request], Callable[..., m.Reply]], type[m.Request], Any]] = []
 
+    def __enter__(self) -> Patches:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.undo()
+
     def set(self, owner: Any, name: str, value: Any) -> None:
         """Replace an attribute of a class or module. Raises AttributeError if it does not exist."""
         if not hasattr(owner, name):
@@ -75,11 +81,9 @@ class Patches:
 @contextmanager
 def patched(owner: Any, name: str, value: Any) -> Iterator[None]:
     """Replace an attribute until the block ends."""
-    (patches := Patches()).set(owner, name, value)
-    try:
+    with Patches() as patches:
+        patches.set(owner, name, value)
         yield
-    finally:
-        patches.undo()
 
 
 @dataclass(frozen=True)

@@ -42,9 +42,7 @@ def ended_before_power_cut(director: Director) -> Iterator[int]:
         return
     director.lie_only()
     director.spare_peers()
-    yield from director.ended(director.start_exact(director.writer, "set"))
-    yield director.op_time_us
-    director.cut(director.behind, [*director.cluster.nodes, director.writer])
+    yield from _set_and_cut_off(director)
     word, ttl_us = director.draw.choice((("drop", 0), ("set", director.op_time_us)))
     yield from director.ended(director.start_exact(director.writer, word, ttl_us=ttl_us))
     yield _kept_us(director) + ROUNDS_US
@@ -157,12 +155,17 @@ def _missed_beside_lock(director: Director, *, always_locks: bool = False) -> It
     yield ROUNDS_US
 
 
-def _deleted_and_lost(director: Director) -> Iterator[int]:
-    """Some nodes miss a deletion. Before they return, another node loses its state, and the rest reboot."""
-    director.spare_peers()  # The node without its state is the faulty one.
+def _set_and_cut_off(director: Director) -> Iterator[int]:
+    """All nodes get an exact key. Then some of them are cut off."""
     yield from director.ended(director.start_exact(director.writer, "set"))
     yield director.op_time_us
     director.cut(director.behind, [*director.cluster.nodes, director.writer])
+
+
+def _deleted_and_lost(director: Director) -> Iterator[int]:
+    """Some nodes miss a deletion. Before they return, another node loses its state, and the rest reboot."""
+    director.spare_peers()  # The node without its state is the faulty one.
+    yield from _set_and_cut_off(director)
     director.start_exact(director.writer, "drop")
     yield _kept_us(director) + 2 * director.op_time_us
     yield from director.wipe()
@@ -178,9 +181,7 @@ def _deleted_and_lost(director: Director) -> Iterator[int]:
 def _deleted_while_away(director: Director) -> Iterator[int]:
     """Some nodes miss a deletion. The liars fall silent just before the others forget it."""
     director.spare_peers()
-    yield from director.ended(director.start_exact(director.writer, "set"))
-    yield director.op_time_us
-    director.cut(director.behind, [*director.cluster.nodes, director.writer])
+    yield from _set_and_cut_off(director)
     director.start_exact(director.writer, "drop")
     yield _kept_us(director) - director.skew_us
     director.cut(director.liars, director.cluster.nodes)

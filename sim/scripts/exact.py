@@ -130,8 +130,7 @@ def lost_and_back(director: Director) -> Iterator[int]:
     director.release([director.reader], correct)
     yield from director.ended(second)
     asked = director.cluster.conspiracy.asked.get(director.exact_slot, [])
-    loser = director.reader.key
-    lost = next((one for one in asked if loser is not None and header_writer(one.header) == loser.public), None)
+    lost = next((one for one in asked if header_writer(one.header) == director.reader.key.public), None)
     if lost is None or second.outcome != OK or not second.detail:
         return
     yield 5 * director.op_time_us + 10 * director.skew_us + director.between(100_000, 400_000)

@@ -26,7 +26,6 @@ def _succeeds(director: Director, op: Op) -> Iterator[int]:
 
 
 def _name_of(director: Director, client: ClientProcess) -> str:
-    assert client.key is not None
     return next(each.name for each in director.cluster.configuration.writers if each.key == client.key.public)
 
 

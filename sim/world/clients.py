@@ -34,13 +34,6 @@ from sim.world.record import Op, Record
 _TAKE_BACK_US: Final = 30_000
 
 
-class Part:
-    """The token for one part of a listing. It gets the outcome as an `Op` does, but is not in the run's history."""
-
-    def __init__(self) -> None:
-        self.outcome: Outcome | None = None
-
-
 class ClientProcess:
     """A correct client. It runs the operations that the plan gives it."""
 
@@ -52,7 +45,7 @@ class ClientProcess:
         network: Network,
         record_: Record,
         configuration: Configuration,
-        key: Key | None,
+        key: Key,
         verify: VerifyFunction,
         observer: Observer,
         features: tuple[str, ...] = (),
@@ -102,8 +95,8 @@ class ClientProcess:
         self.core: Coordinator = (VerifyingCoordinator if verifies else Coordinator)(
             self.configuration,
             Verifier(self.verify, self.chain, remembered_max=2048),
-            writer=self.key.public if self.key is not None else None,
-            sign=self.key.sign if self.key is not None else None,
+            writer=self.key.public,
+            sign=self.key.sign,
             nonce=draw.getrandbits(64),
             random_bytes=draw.randbytes,
             first_id=draw.getrandbits(62),
@@ -121,9 +114,8 @@ class ClientProcess:
         self.keyed = None
         self.exact = ExactClient(self.core) if self.configuration.exact_prefixes else None
         if self.core.types:
-            writer = self.key.public if self.key is not None else b""
             draw = self.world.random(f"keyed {self.number} {self._life}")
-            self.keyed = KeyedClient(self.core, draw, writer, has_short_leases="wear" in self._features)
+            self.keyed = KeyedClient(self.core, draw, self.key.public, has_short_leases="wear" in self._features)
 
     def _choose_protocol(self) -> None:
         """Speak the latest protocol. With "old_protocol", every second client treats one node or all as old ones."""
@@ -230,15 +222,12 @@ class ClientProcess:
         value = (b"%d by %d" % (number, self.number)).ljust(size) if kind == "write" else b""
         op = Op(number, self.number, lane, kind, slot, value, phase)
         op.primary = self.configuration.is_primary(slot)
-        op.start_us = self.world.now_us
-        self.record.add(op)
-        self.open[number] = op
-        self.observer.started(op)
+        self._announce(op)
         if kind == "read":
             if full or not self._reads_copy(op):
                 self.core.read(slot, op, full=full)
         else:
-            op.writer = self.key.public if self.key is not None else b""
+            op.writer = self.key.public
             if ttl_us:
                 op.expires_at_us = self.world.now_us + ttl_us
             self.core.write(slot, PUT if kind == "write" else DELETE, value, op.expires_at_us, op)
@@ -252,14 +241,11 @@ class ClientProcess:
         operation, slot, value, amount = self.keyed.plan(what, kind, base, number, self.number, self.world.now_us)
         op = Op(number, self.number, lane, operation, slot, value, phase)
         op.type, op.base, op.amount = kind, base, amount
-        op.start_us = self.world.now_us
         if operation != "read":
-            op.writer = self.key.public if self.key is not None else b""
+            op.writer = self.key.public
             if ttl_us and operation != "delete":
                 op.expires_at_us = self.world.now_us + ttl_us
-        self.record.add(op)
-        self.open[number] = op
-        self.observer.started(op)
+        self._announce(op)
         self.keyed.start(op, what.partition(" ")[0])
         self._flush_soon()
         return op
@@ -272,17 +258,20 @@ class ClientProcess:
         value = b"%d by %d" % (number, self.number) if kind == "write" else b""
         op = Op(number, self.number, lane, kind, slot, value, phase)
         op.type, op.base = EXACT, slot
-        op.start_us = self.world.now_us
         op.known["value"] = value
         if kind != "read":
-            op.writer = self.key.public if self.key is not None else b""
-        self.record.add(op)
-        self.open[number] = op
-        self.observer.started(op)
+            op.writer = self.key.public
+        self._announce(op)
         if kind != "read" or not self._reads_copy(op):
             self.exact.start(op, word, ttl_us)
         self._flush_soon()
         return op
+
+    def _announce(self, op: Op) -> None:
+        op.start_us = self.world.now_us
+        self.record.add(op)
+        self.open[op.id] = op
+        self.observer.started(op)
 
     def _flush_soon(self) -> None:
         if not self._flush_due:
@@ -347,11 +336,6 @@ class ClientProcess:
                 self._wake_at_us = due_us
                 self.world.at(due_us, self._wake, self._life, due_us)
 
-    def list_part(self, namespace: bytes, start: m.Position, count: int, part: Part) -> None:
-        """Ask for a part of a listing. The result arrives in `part.outcome`."""
-        self.core.scan(namespace, b"", start, count, part)
-        self._flush_soon()
-
     def token(self, take: Callable[[Outcome], None]) -> Callable[[Outcome], None]:
         """Return a token that passes an operation's outcome to `take`.
 
@@ -360,12 +344,9 @@ class ClientProcess:
         self._flush_soon()
         return take
 
-    def _end(self, op: Op | Part | Callable[[Outcome], None], outcome: Outcome) -> None:
+    def _end(self, op: Op | Callable[[Outcome], None], outcome: Outcome) -> None:
         if callable(op):
             op(outcome)
-            return
-        if isinstance(op, Part):
-            op.outcome = outcome
             return
         del self.open[op.id]
         op.end_us = self.world.now_us

@@ -6,7 +6,6 @@ when it proposed its change.
 
 from __future__ import annotations
 
-import random
 from typing import Final
 
 from quorumcache.core.client.coordinator import Coordinator
@@ -69,34 +68,3 @@ class ExactClient:
                 op.value, op.writer = outcome.salted[16:], header_writer(outcome.header)
         elif isinstance(outcome, Unchanged):
             op.outcome = MISS
-
-
-def steps_of(
-    draw: random.Random,
-    steps: tuple[tuple[int, int, int, tuple[tuple[str, int, int, bool], ...]], ...],
-    count: int,
-    first: int,
-    *,
-    expires: bool,
-    share: float = 0.7,
-) -> tuple[tuple[int, int, int, tuple[tuple[str, int, int, bool], ...]], ...]:
-    """Return a plan's `steps` with this `share` of the operations replaced by operations on exact keys.
-
-    A step is (client, lane, wait, operations). There are `count` exact keys, numbered from `first`.
-    """
-    turned = []
-    for client, lane, wait, ops in steps:
-        exact_ops = []
-        for op in ops:
-            if draw.random() < 1 - share:
-                exact_ops.append(op)
-                continue
-            word = (
-                "read"
-                if op[0].startswith(("read", "get"))
-                else draw.choice(("add", "add", "set", "set", "swap", "swap", "drop"))
-            )
-            ttl_us = draw.choice((20_000, 100_000, 400_000, 2_000_000)) if expires and draw.random() < 0.5 else 0
-            exact_ops.append((word, first + draw.randrange(count), ttl_us, False))
-        turned.append((client, lane, wait, tuple(exact_ops)))
-    return tuple(turned)

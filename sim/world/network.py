@@ -39,21 +39,7 @@ class Network:
         self._wire = wire
         self._record = record
         self.graph = graph
-        self._links: dict[tuple[int, int], Link] = {}
-        self._busy_until_us: dict[tuple[int, int], int] = {}
-        self._cut: dict[tuple[int, int], int] = {}
-        self._held: dict[tuple[int, int], tuple[tuple[type, ...], list[tuple[int, Any]]]] = {}
-        #: By process: the kinds of messages that get lost on their way to it.
-        self.deaf: dict[int, tuple[type, ...]] = {}
-        self._paused: set[int] = set()
-        #: By edge: the messages from and to paused processes.
-        self._waiting: dict[tuple[int, int], list[m.Request | m.Reply]] = {}
-        self._receivers: dict[int, Callable[[int, Any], None]] = {}
-        self.read_graph()
-
-    def read_graph(self) -> None:
-        """Read the edges' attributes again, after somebody has changed them."""
-        self._links = {
+        self._links: dict[tuple[int, int], Link] = {
             (source, target): (
                 int(edge["latency_us"]),
                 int(edge["jitter_us"]),
@@ -65,6 +51,15 @@ class Network:
             )
             for source, target, edge in self.graph.edges(data=True)
         }
+        self._busy_until_us: dict[tuple[int, int], int] = {}
+        self._cut: dict[tuple[int, int], int] = {}
+        self._held: dict[tuple[int, int], tuple[tuple[type, ...], list[tuple[int, Any]]]] = {}
+        #: By process: the kinds of messages that get lost on their way to it.
+        self.deaf: dict[int, tuple[type, ...]] = {}
+        self._paused: set[int] = set()
+        #: By edge: the messages from and to paused processes.
+        self._waiting: dict[tuple[int, int], list[m.Request | m.Reply]] = {}
+        self._receivers: dict[int, Callable[[int, Any], None]] = {}
 
     def follow(self, links: Links) -> None:
         """Give each edge its present route in `links`. An edge without a route loses all messages."""

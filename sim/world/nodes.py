@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
@@ -59,38 +59,46 @@ _PIECE_PAUSES_US: Final = (10, 10, 100, 500)
 VerifyFunction = Callable[[bytes, bytes, bytes], bool]
 
 
-class Observer(Protocol):
-    """Receives each event of the run as soon as it happens."""
+class Events:
+    """The events of a run that checkers can follow."""
 
     def started(self, op: Op) -> None:
-        """An operation began."""
+        """Called when an operation starts."""
 
     def ended(self, op: Op) -> None:
-        """An operation ended."""
+        """Called when an operation ends, but not if its client crashed."""
 
     def signed(self, header: bytes, ops: list[Op]) -> None:
-        """A correct client asked for promises for a header of a key with fields. The header is for these operations."""
+        """Called when a correct client asks for promises for a header of a key with fields.
+
+        The header has the value of the last operation in `ops`. `ops` is empty for a base that no operation asked for:
+        the client writes one by itself, for example to create the key.
+        """
+
+    def balloted(self, node: NodeProcess, request: m.Vote | m.Lock, reply: m.BallotReply) -> None:
+        """Called when a correct node answers a request for a vote or a lock."""
 
     def asked(self, request: m.Prepare) -> None:
-        """A correct client signed this prepare and asked for promises."""
+        """Called when a correct client sends a prepare. It has signed these headers."""
+
+    def promised(self, node: NodeProcess, request: m.Prepare, reply: m.PrepareReply) -> None:
+        """Called when a correct node answers a prepare."""
+
+    def committed(self, node: NodeProcess, request: m.Commit, reply: m.CommitReply) -> None:
+        """Called when a correct node answers a commit whose certificates are valid."""
+
+    def served(self, node: NodeProcess, request: m.Request, reply: m.Reply) -> None:
+        """Called when a correct node answers a request, unless it rejects it. Only with epochs or mode `primary`."""
+
+    def took(self, node: NodeProcess, request: m.Put, reply: m.PutReply) -> None:
+        """Called when any node answers a put in mode `primary`. For a Byzantine node, `reply` is the honest answer."""
+
+
+class Observer(Events):
+    """Receives each event of the run as soon as it happens."""
 
     def put(self, configuration: Configuration, nodes: tuple[int, ...], request: m.Put) -> None:
         """A correct client sent this put to these nodes of `configuration`."""
-
-    def promised(self, node: NodeProcess, request: m.Prepare, reply: m.PrepareReply) -> None:
-        """A correct node answered a prepare."""
-
-    def committed(self, node: NodeProcess, request: m.Commit, reply: m.CommitReply) -> None:
-        """A correct node answered a commit."""
-
-    def balloted(self, node: NodeProcess, request: m.Vote | m.Lock, reply: m.BallotReply) -> None:
-        """A correct node answered a vote or a lock."""
-
-    def took(self, node: NodeProcess, request: m.Put, reply: m.PutReply) -> None:
-        """A node answered a put in mode primary."""
-
-    def served(self, node: NodeProcess, request: m.Request, reply: m.Reply) -> None:
-        """A correct node handled a request, and did not reject it. The reply may not be signed yet."""
 
     def sealed(self, node: NodeProcess, before: Configuration) -> None:
         """A node noted that it seals `before`, and is about to sign."""
@@ -290,9 +298,7 @@ class NodeProcess:
 
     def wipe(self, choice: int) -> None:
         """Crash and lose stored data: all of it or only the last writes, depending on `choice`."""
-        self.crash()
-        self.wiped = True
-        self.lost_count += 1
+        self.forget()
         draw = random.Random(f"{choice} torn")
         self.torn = draw.choice((0, 1, draw.randint(1, LOST_MAX)))
 

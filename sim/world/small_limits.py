@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from quorumcache.core import messages
@@ -111,11 +111,8 @@ def small_limits(features: Collection[str], draw: random.Random, *, is_half_full
         # Each sibling would take a round trip, and the distant client has time for only ten. And a read that includes
         # a key with fields relies on each single value fitting into a reply, as it does with the real limits.
         limits = [limit for limit in limits if limit is not _SMALL_REPLIES]
-    before = [(owner, name, getattr(owner, name)) for owner, name, _ in limits]
-    try:
-        for limit in limits:
-            setattr(*limit)
+    with ExitStack() as stack:
+        for owner, name, value in limits:
+            stack.callback(setattr, owner, name, getattr(owner, name))
+            setattr(owner, name, value)
         yield
-    finally:
-        for limit in before:
-            setattr(*limit)

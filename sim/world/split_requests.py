@@ -26,6 +26,12 @@ def _strings(request: m.VoteAll | m.LockAll, string: Callable[..., bytes], *, ba
     return [string(*head, root, header_stamp(header)) for root, header in zip(roots, request.headers, strict=True)]
 
 
+def statement_for(request: m.Vote | m.Lock) -> bytes:
+    """Return the string that a node signs for this vote or grant."""
+    string = vote_string if isinstance(request, m.Vote) else exact_grant_string
+    return string(request.configuration, request.group, merkle.root_of(digest_of(request.header)), request.ballot)
+
+
 def slots_in(request: m.Commit | m.CommitAll) -> list[bytes]:
     """Return the slots that a commit writes."""
     if isinstance(request, m.CommitAll):

@@ -164,7 +164,7 @@ class AuditLoad(Load):
         signed = [self._testimony(configuration, key, slander) for key in evil for _ in range(3)]
         for client in cluster.clients:
             self._note_lies(client)
-            signed += [self._testimony(configuration, client.key, self._logs[client.number])] if client.key else []
+            signed.append(self._testimony(configuration, client.key, self._logs[client.number]))
         board = Board(_BOARD_MAX)
         for each in [*signed, *(damaged_bytes(draw, each) for each in signed), *signed[-1:]]:
             try:

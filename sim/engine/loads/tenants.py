@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.coordinator import Coordinator
-from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Committed, Decided, Found, Listed, Versions, Written
 from quorumcache.core.model import DELETE, PUT, parse_header, slot_of, slot_parts
 from sim.engine import rights
-from sim.engine.loads.base import Load, Program, Step, Take, ask, call, read, write
+from sim.engine.loads.base import Load, Program, Step, ask, call, read, write
 from sim.engine.transactions import change_for
 from sim.world.clients import ClientProcess
 
@@ -28,12 +25,12 @@ class TenantLoad(Load):
         self._tenant, self._guest = cluster.clients[-1], cluster.clients[0]
         self._spaces = [each for each in cluster.configuration.namespaces if each.name.startswith(rights.PRIVATE)]
         for node in cluster.nodes:
-            node.client_keys = {client.address: client.key.public for client in cluster.clients if client.key}
+            node.client_keys = {client.address: client.key.public for client in cluster.clients}
         self.repeat(_TENANT_CALLS, self._try)
 
     def _may(self, writer: bytes, role: str, key: bytes) -> bool:
         """Return what the rights say, without using the core's table."""
-        tenant, guest = (client.key and client.key.public for client in (self._tenant, self._guest))
+        tenant, guest = (client.key.public for client in (self._tenant, self._guest))
         is_shared = writer == guest and key.startswith(rights.SHARED.encode())
         return writer == tenant or (is_shared and role != "delete") or (writer == guest and role == "read")
 
@@ -49,7 +46,7 @@ class TenantLoad(Load):
             attacker.later(attacker.pause_us(), lambda each: attacker.commit(each, attacker.members(each)), proposal)
         role = draw.choice(("read", "read", "write", "write", "write", "delete"))
         is_done = yield from self._read(client, slot) if role == "read" else self._write(client, slot, role)
-        if is_done and not self._may(client.key.public if client.key else b"", role, key):
+        if is_done and not self._may(client.key.public, role, key):
             cluster.fail("rights", f"client {client.number} could {role} {key!r} in {space.name}")
         self.finish()
 
@@ -88,7 +85,8 @@ class TenantLoad(Load):
             return isinstance(outcome, Written)
         change = change_for(value, expires_at_us)
         if draw.random() < 0.5:
-            return isinstance((yield call(client, partial(_replace, slot, change))), Decided)
+            outcome = yield call(client, lambda core, token: core.exact(slot, lambda *_: change, token))
+            return isinstance(outcome, Decided)
         slots = [slot, slot_of(slot_parts(slot)[0], _PRIVATE_KEYS[-1])]
         found = yield call(client, lambda core, token: core.transactions.read(slots, token))
         expected = {each: seen.version for each, seen in found.by_slot.items()} if isinstance(found, Versions) else {}
@@ -107,7 +105,3 @@ class TenantLoad(Load):
                 role, key = "delete" if header.kind == DELETE else "write", slot_parts(header.slot)[1]
                 if not self._may(header.writer, role, key) or header.size > rights.PRIVATE_BYTES_MAX:
                     self.cluster.fail("rights", f"node {node.number} holds a forbidden entry of {key!r}")
-
-
-def _replace(slot: bytes, change: Replacement, core: Coordinator, token: Take) -> None:
-    core.exact(slot, lambda *_: change, token)

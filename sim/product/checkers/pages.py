@@ -18,7 +18,7 @@ from quorumcache.redis_store.keyspace.view import Name
 from quorumcache.redis_store.listings import stored_keys
 from quorumcache.redis_store.records import HIDDEN, PAGE_PREFIX, id_in
 from quorumcache.redis_store.salts import NO_LOSSES, losses_of
-from sim.product.world.cluster import Cluster
+from sim.product.world.cluster import Cluster, until_available
 from sim.product.world.stage import HEALING_S_MAX, Stage
 
 _LOOK_S: Final = 2.0
@@ -48,13 +48,8 @@ class Stored(NamedTuple):
 async def open_database(cluster: Cluster) -> Database:
     """Return database 0 for the running process. Reads through it pass all the checks and repairs of a gateway by."""
     operations = cluster.client()._operations
-    while True:
-        try:
-            await operations.open()
-        except Unavailable:
-            await asyncio.sleep(_LOOK_S)
-        else:
-            return databases_of(operations, {}, {})[0]
+    await until_available(operations.open, _LOOK_S)
+    return databases_of(operations, {}, {})[0]
 
 
 async def read_stored(database: Database) -> Stored:

@@ -248,7 +248,7 @@ class LiveCluster:
             return value if await key.write(client, value, bases[value]) else _LOST
 
         self._round += 1
-        values = {writer: self._value_of(writer) for writer in writers}
+        values = {writer: f"{writer} {self._round}" for writer in writers}
         reached = {writer: self._reached_by(writer) for writer in writers}
         calls = await asyncio.gather(*(self._time("write", write(self._writers[by], values[by])) for by in writers))
         outcomes = {
@@ -261,18 +261,13 @@ class LiveCluster:
         key.note(ended_as(DONE), ended_as(OutcomeUnknown.__name__))
         self.writes = {by: Write(key.label_of(values[by]), outcomes[by], reached[by]) for by in writers}
 
-    def _value_of(self, writer: str) -> str:
-        return f"{writer} {self._round}"
-
     async def _read(self) -> None:
         reader, meanings, patches = self._readers[self.verifies], self._meanings[self.kind], Patches()
         listener = Listener(own_engine(reader._operations.connection)._core, self._simulation.nodes, meanings, patches)
-        try:
+        with patches:
             call = await self._time("read", meanings.key.read(reader))
             ended_us = self._simulation.world.now_us
             await asyncio.sleep(_STRAGGLERS_S)
-        finally:
-            patches.undo()
         self._vote = listener.vote(call.result, call.has_failed, ended_us)
 
     async def _time(self, kind: str, call: Awaitable[str]) -> TimedCall:

@@ -46,14 +46,11 @@ def offer_load(phases: Sequence[tuple[float, float]], *, is_controlled: bool = T
         raise BadSetting(f"the phases may have {_CALLS_MAX:,} calls and {_LOAD_S_MAX} s: lower a rate or a time")
     costs = replace(Costs.reference().times(_SLOWNESS), client_frame_us=0, call_us=0, client_write_us=0)
     trial = Trial(SimConfig(program=partial(_offer, phases), costs=costs, round_trip_ms=2, events_max=math.inf))
-    patches = Patches()
-    if not is_controlled:
-        patches.set(Window, "fit", lambda window, *measurement: None)
-    try:
+    with Patches() as patches:
+        if not is_controlled:
+            patches.set(Window, "fit", lambda window, *measurement: None)
         with replaced_functions():
             ending = trial.run(seed, faults=[])
-    finally:
-        patches.undo()
     assert not ending.failure, ending.text
     return pd.DataFrame(ending.value, columns=["began_s", "ended_s", "outcome", "is_stored"])
 

@@ -17,7 +17,7 @@ from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, Writ
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.driver.runtime.engine import Engine
-from quorumcache.errors import Misuse, Unavailable
+from quorumcache.errors import Misuse
 from quorumcache.files.founding import NAMESPACES
 from quorumcache.wire.handshake import Channel
 from sim.mutants.base import Patches
@@ -27,7 +27,7 @@ from sim.product.user.loop import RUNNING_CLIENT, RUNNING_LIFE, Life, ProgramLoo
 from sim.product.user.lying import ProgramLiar, lasting_lies
 from sim.product.user.routes import RoutedNetwork
 from sim.product.user.work import NodeWork, charge_work
-from sim.product.world.cluster import signed_by_admin
+from sim.product.world.cluster import signed_by_admin, until_available
 from sim.product.world.environment import FastKey, replace_machine
 from sim.product.world.network import Socket
 from sim.product.world.nodes import Machine, NodeProgram
@@ -100,14 +100,8 @@ class SimulatedCluster:
 
 
 async def _connect(client: Client) -> None:
-    while True:
-        try:
-            await client._operations.connection.open(is_patient=True)
-        except Unavailable:
-            await asyncio.sleep(1)
-        else:
-            await client.__aenter__()  # The cluster ends its clients, so they behave as inside `async with`.
-            return
+    await until_available(lambda: client._operations.connection.open(is_patient=True), 1)
+    await client.__aenter__()  # The cluster ends its clients, so they behave as inside `async with`.
 
 
 class Simulation:

@@ -41,8 +41,8 @@ def replaced_functions() -> Iterator[None]:
 
     For callers outside a simulated program, each replacement calls the real function.
     """
-    patches, replacements = Patches(), dict[int, object]()
-    try:
+    replacements: dict[int, object] = {}
+    with Patches() as patches:
         for owner, name, simulated in _simulated_functions():
             if (real := getattr(owner, name, None)) is not None:
                 replacements[id(real)] = _switch(real, simulated)
@@ -55,8 +55,6 @@ def replaced_functions() -> Iterator[None]:
                     elif type(value) in waits.REAL_LOCKS:
                         patches.set(module, name, replacements.setdefault(id(value), waits.VirtualLock(value)))
         yield
-    finally:
-        patches.undo()
 
 
 def _switch(real: Callable[..., Any], simulated: Callable[..., Any]) -> Callable[..., Any]:
@@ -148,18 +146,15 @@ def following(loop: ProgramLoop) -> Iterator[None]:
 @contextmanager
 def _built_in_clocks() -> Iterator[None]:
     """Take back a test suite's own replacements of the wall clock, because time-machine needs the built-in ones."""
-    patches = Patches()
-    if replaced := [
-        name for name in _WALL_CLOCKS if hasattr(time, name) and not inspect.isbuiltin(getattr(time, name))
-    ]:
-        assert time.__spec__ is not None
-        BuiltinImporter.exec_module(fresh := importlib.util.module_from_spec(time.__spec__))
-        for name in replaced:
-            patches.set(time, name, getattr(fresh, name))
-    try:
+    with Patches() as patches:
+        if replaced := [
+            name for name in _WALL_CLOCKS if hasattr(time, name) and not inspect.isbuiltin(getattr(time, name))
+        ]:
+            assert time.__spec__ is not None
+            BuiltinImporter.exec_module(fresh := importlib.util.module_from_spec(time.__spec__))
+            for name in replaced:
+                patches.set(time, name, getattr(fresh, name))
         yield
-    finally:
-        patches.undo()
 
 
 @contextmanager

@@ -40,8 +40,7 @@ class _Backups:
         stage = self._stage
         for group in self._groups:
             await group.history.insist(self._gateways, group.add(group.history.keys[0], 20))
-        stage.start_faults(0.4)
-        self._cluster.start_faults()
+        self._cluster.start_faults(0.4)
         users = asyncio.gather(*map(self._use, [None, None, *self._groups]))
         await asyncio.sleep(self._draw.uniform(0, 0.3 * stage.plan.load_s))
         await until_done(stage, "backup", self._back_up)

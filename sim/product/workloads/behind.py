@@ -88,8 +88,7 @@ async def run(stage: Stage) -> None:
             await stage.think()
 
     programs = Programs(cluster, setup)
-    stage.start_faults()
-    cluster.start_faults()
+    cluster.start_faults(1.0)
     await asyncio.gather(*(use() for _ in range(4)))
     if draw.random() < 0.5:
         await asyncio.gather(*(programs.call(write) for _ in range(6)))

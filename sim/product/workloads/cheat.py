@@ -73,8 +73,7 @@ async def run(stage: Stage) -> None:
         for space, found in (await until_done(stage, "reader", partial(_items_in, cluster))).items():
             stage.report.verdict("shared-keys", "" if found == wanted else f"{space} has {found}, not {wanted}")
 
-    stage.start_faults(0.3)
-    cluster.start_faults()
+    cluster.start_faults(0.3)
     await cluster.change(lambda now: amend.revoke_writer(now, _CHEAT))
     await check()
     await until_done(stage, _HONEST, partial(_add, cluster, _HONEST, len(writers)))

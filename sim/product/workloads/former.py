@@ -153,8 +153,7 @@ async def run(stage: Stage) -> None:
     programs = Programs(cluster, lambda client: client)
     calls = [partial(_write, space, "busy") for space in _FORGED_SPACES]
     calls += [partial(_check, stage, space, name) for space in _FORGED_SPACES for name in _TARGETS]
-    stage.start_faults(0.5)
-    cluster.start_faults()
+    cluster.start_faults(0.5)
     while stage.is_faulty:
         await asyncio.gather(forger.attack(), *map(programs.call, draw.sample(calls, 4)))
         await stage.think()

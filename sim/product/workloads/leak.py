@@ -44,8 +44,7 @@ class _Leak:
         trusted = await self._work()
         robbed = self._groups[:2]
         await self._rob(robbed)
-        stage.start_faults(0.3)
-        cluster.start_faults()
+        cluster.start_faults(0.3)
         if self._proof:
             trust = None if self._proof == "backup" else Trust(self._trusted_epoch)
             await until_done(stage, "keep-data", partial(self._file.keep_data, _NEW_KEY, trust))

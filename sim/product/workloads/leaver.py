@@ -75,8 +75,7 @@ async def run(stage: Stage) -> None:
     await asyncio.sleep(_YOUNG_S)
     await programs.insist(partial(_add, "late"))
     liar, names = draw.randrange(len(cluster.nodes)), {"early", "late"}
-    stage.start_faults(0.2)
-    cluster.start_faults()
+    cluster.start_faults(0.2)
     while stage.is_faulty:
         await _send(cluster, liar, list(kept.values()))
         await programs.call(partial(_check, stage, names))

@@ -59,8 +59,7 @@ async def run(stage: Stage) -> None:
             group = group if call.replies else None
             await asyncio.sleep(0.2)
 
-    stage.start_faults(0.7)
-    cluster.start_faults()
+    cluster.start_faults(0.7)
     await asyncio.gather(grow(), *(use() for _ in range(2)))
     await asyncio.gather(*returns)
     await stage.healed()

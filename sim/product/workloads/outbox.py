@@ -43,7 +43,8 @@ class _Add:
     most: int = 1
 
 
-def _union(values: Iterable[list[int]]) -> list[int]:
+def union(values: Iterable[list[int]]) -> list[int]:
+    """Merge siblings that are lists of numbers."""
     return sorted({item for value in values for item in value})
 
 
@@ -109,7 +110,7 @@ class _Site:
 
     async def _write(self, outbox: Outbox) -> None:
         self.items.add(item := next(self._numbers))
-        await outbox.siblings("items", merge=_union).write([item])
+        await outbox.siblings("items", merge=union).write([item])
 
     async def delete(self) -> None:
         """Delete a counter now and then. An add that was seen before must not return."""
@@ -201,7 +202,7 @@ class _Site:
         for (kind, name), value in self.values.items():
             if found[kind].get(name) != value and (kind, name) not in kept_back:
                 problems.append(f"{name} of the {kind} is {found[kind].get(name)}, not {value}")
-        if (items := await self.reader.siblings("items", merge=_union).value([])) != sorted(self.items):
+        if (items := await self.reader.siblings("items", merge=union).value([])) != sorted(self.items):
             problems.append(f"the siblings are {items}, not {sorted(self.items)}")
         return problems
 
@@ -212,8 +213,7 @@ async def run(stage: Stage) -> None:
     site = _Site(stage)
     await Scripts(site.cluster).play()
     for _ in range(2):
-        stage.start_faults(0.5)
-        site.cluster.start_faults()
+        site.cluster.start_faults(0.5)
         await asyncio.gather(site.delete(), *(site.use() for _ in range(3)))
         await site.sleep()
     await site.flush()

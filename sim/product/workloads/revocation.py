@@ -25,8 +25,7 @@ async def run(stage: Stage) -> None:
     groups = [Group(stage, f"g{i}", draw.choice(COLLECTION_KINDS), 1, add=8) for i in range(4)]
     for group in groups:
         await group.history.send(await gateways.pick("leaked"), group.add(group.history.keys[0], 20))
-    stage.start_faults(0.5)
-    cluster.start_faults()
+    cluster.start_faults(0.5)
     await asyncio.gather(*(group.use(gateways) for group in groups))
     gateways.retire("leaked")
     await stage.healed()

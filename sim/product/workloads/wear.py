@@ -28,6 +28,7 @@ from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.driver.runtime import increments
 from quorumcache.driver.runtime.requests import RenewNonce
 from sim.product.plan import OP_TIME_US
+from sim.product.workloads.outbox import union
 from sim.product.world.cluster import Cluster
 from sim.product.world.programs import Programs
 from sim.product.world.stage import HEALING_S_MAX, Stage
@@ -137,7 +138,7 @@ class _MergedKey(_Key):
 
     async def _replace(self, client: Client, number: int) -> None:
         """Some values repeat their item, so that they count as large."""
-        await client.siblings(self.name, merge=_union).write([number] * self._draw.choice((1, 1, 1, _SMALL_BYTES_MAX)))
+        await client.siblings(self.name, merge=union).write([number] * self._draw.choice((1, 1, 1, _SMALL_BYTES_MAX)))
 
     async def remove(self, client: Client) -> None:
         """Crowd the key instead, before the next read merges it."""
@@ -146,12 +147,8 @@ class _MergedKey(_Key):
 
     async def read(self, client: Client) -> int:
         certain = self._certain.copy()
-        self._judge(set(await client.siblings(self.name, merge=_union).value([])), certain, set())
+        self._judge(set(await client.siblings(self.name, merge=union).value([])), certain, set())
         return 1
-
-
-def _union(values: list[list[int]]) -> list[int]:
-    return sorted(set[int]().union(*values))
 
 
 def _is_ripe(field: bytes, checkpoint: bytes) -> bool:

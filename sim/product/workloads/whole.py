@@ -87,8 +87,7 @@ async def run(stage: Stage) -> None:
         await Duels(users, failures).play()
     else:
         stage.hasten(plan.load_s / _LOAD_S)
-        stage.start_faults()
-        records.cluster.start_faults()
+        records.cluster.start_faults(1.0)
         await asyncio.gather(use(), administer(), *([ballast.churn()] if ballast else []))
     await stage.healed()
     await users.finish()

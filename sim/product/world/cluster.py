@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 from quorumcache.client import Client, DataKeys
@@ -18,6 +19,7 @@ from quorumcache.core.config.amend import successor_of
 from quorumcache.core.model import Sign
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
+from quorumcache.errors import Unavailable
 from quorumcache.net.epoch_change import move
 from quorumcache.node.joining import wait_to_join
 from quorumcache.testing.byzantine import LIES, Behaviour
@@ -36,6 +38,15 @@ DATA_KEYS: Final = DataKeys(DATA_SECRETS)
 _NODES: Final = 4
 #: Few, because nodes look at each shard regularly.
 _SHARDS: Final = 2
+
+
+async def until_available(attempt: Callable[[], Awaitable[object]], pause_s: float) -> None:
+    """Repeat `attempt` until it does not raise Unavailable."""
+    while True:
+        with suppress(Unavailable):
+            await attempt()
+            return
+        await asyncio.sleep(pause_s)
 
 
 def signed_by_admin(configuration: Configuration) -> SignedConfiguration:
@@ -154,11 +165,12 @@ class Cluster:
             while not all(node.is_recovered for node in self.nodes):  # noqa: ASYNC110
                 await asyncio.sleep(0.25)
 
-    def start_faults(self) -> None:
-        """Let nodes lie and fail as the plan says, for as long as the stage is faulty.
+    def start_faults(self, share: float) -> None:
+        """Start the stage's faults for this share of the plan's time. Meanwhile, nodes lie and fail as the plan says.
 
         Another call needs a healed stage. The node that may lie or lose its disk stays the same.
         """
+        self.stage.start_faults(share)
         plan = self.stage.plan
         self._faulty = faulty = self._draw.randrange(_NODES) if self._faulty is None else self._faulty
         while self._fault_tasks:
@@ -170,8 +182,7 @@ class Cluster:
 
     async def amid_faults(self, *users: Awaitable[object], share: float = 1.0) -> None:
         """Let `users` work during all faults, for this share of the plan's time. Return when the stage is healed."""
-        self.stage.start_faults(share)
-        self.start_faults()
+        self.start_faults(share)
         await asyncio.gather(*users)
         await self.stage.healed()
 

@@ -13,13 +13,12 @@ from contextlib import nullcontext
 from io import BytesIO
 from typing import Any, Final
 
-from quorumcache.errors import Unavailable
 from quorumcache.gateway.redis import server
 from quorumcache.gateway.redis.connection import RedisConnection
 from quorumcache.gateway.redis.lua.runner import ScriptRunner
 from quorumcache.gateway.redis.settings import SCRIPT_S_RANGE, Settings
 from quorumcache.gateway.redis.state import shared
-from sim.product.world.cluster import Cluster
+from sim.product.world.cluster import Cluster, until_available
 from sim.product.world.process import Process, current
 from sim.product.world.stage import Died, Stage
 
@@ -63,12 +62,7 @@ class Gateway:
 
     async def _start(self, cluster: Cluster, settings: Settings) -> None:
         client = cluster.client(self.writer)
-        while True:
-            try:
-                await client._operations.connection.open(is_patient=True)
-                break
-            except Unavailable:
-                await asyncio.sleep(0.5)
+        await until_available(lambda: client._operations.connection.open(is_patient=True), 0.5)
         gateway = server.RedisGateway(client, settings)
         await gateway.start()
         self.server = gateway
