@@ -11,7 +11,8 @@ from msgspec import structs
 from quorumcache import Client, PrometheusCollector, ReadThrough, SyncClient
 from quorumcache.cli.status import _print_hit_ratios
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.driver.runtime import reporter, statistics
+from quorumcache.driver.runtime import statistics
+from quorumcache.driver.runtime.clock import now_us
 from quorumcache.ops.examination import examine
 from quorumcache.testing import LocalCluster
 from tests.support.agents import LocalAgent
@@ -155,25 +156,18 @@ async def test_an_agent_lacks_only_a_small_share_of_a_workers_keys(
 
 
 async def test_status_shows_the_ratio_of_each_namespace(
-    cluster: LocalCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    cluster: LocalCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The client is closed before its first regular report."""
-    monkeypatch.setattr(reporter, "LAST_COUNTS_S_MAX", 30)
     cache = await Client.connect(cluster.signed, key=cluster.writers["default"])
     async with cache:
         await cache.get_many(["page:1", "page:2", "missing"])
         await cache.namespace("exact").get("missing")
+        engine = cache._engine
+        engine._reporter._testify(engine._core, engine.links.values(), now_us(), 30)
+        await engine._reporter._posting
     _print_hit_ratios(await examine(cluster.configuration, timeout_s=30))
     assert capsys.readouterr().out.splitlines() == [
         "Hit ratio in the last minute: 50.0 % (2 hits, 2 misses)",
         "  default: 66.7 % (2 hits, 1 misses)",
         "  exact: 0.0 % (0 hits, 1 misses)",
     ]
-
-
-async def test_a_close_in_an_outage_waits_for_no_report(cluster: LocalCluster) -> None:
-    async with await Client.connect(cluster.signed, key=cluster.writers["default"]) as cache:
-        assert await cache.get("page:1")
-        await asyncio.gather(cluster.kill(0), cluster.kill(1))
-        await until(lambda: len(cache.unreachable) == 2)
-    assert cache._engine._reporter._posting is None

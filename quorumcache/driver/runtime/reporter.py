@@ -11,7 +11,7 @@ import asyncio
 import random
 import zlib
 from collections import Counter, deque
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from quorumcache.core.client.coordinator import Coordinator
@@ -28,7 +28,6 @@ from quorumcache.core.testimony import (
 from quorumcache.driver.runtime.statistics import Statistics
 from quorumcache.net.link import Link
 from quorumcache.net.peers import Http
-from quorumcache.net.reachability import quorum_margin
 from quorumcache.net.testimonies import POST_S_MAX, post_testimony
 from quorumcache.telemetry.timings import BOUNDS_S, Histogram
 from quorumcache.wire.keys import SigningKey
@@ -38,8 +37,6 @@ HOT_NAMESPACES_MAX: Final = 10
 REPORTED_COMMANDS_MAX: Final = 12
 #: A closing client waits at most this long to hand over lies that it has not reported yet.
 LAST_POST_S_MAX: Final = 0.5
-#: The same for its hits and misses.
-LAST_COUNTS_S_MAX: Final = 0.1
 
 _random: Final = random.SystemRandom()
 
@@ -94,14 +91,12 @@ class Reporter:
             else:
                 self._last_minute(core)  # This moves the minute on.
 
-    async def stop(self, core: Coordinator, links: Collection[Link], now_us: int) -> None:
-        """Report the last lies, hits and misses, and stop. In an outage, only lies are worth a wait."""
+    async def stop(self, core: Coordinator, links: Iterable[Link], now_us: int) -> None:
+        """Report the last lies, if there are any, and stop."""
         self._take_lies(core, now_us)
         self.abandon()
         if self._has_unreported:
             self._testify(core, links, now_us, LAST_POST_S_MAX)
-        elif any(self._statistics.calls.totals.values()) and not _is_outage(core, links):
-            self._testify(core, links, now_us, LAST_COUNTS_S_MAX)
         if self._posting is not None:
             await asyncio.wait([self._posting])
 
@@ -168,10 +163,6 @@ class Reporter:
             # CONFIG RESETSTAT makes totals fall.
             {name: each for name, each in increases.items() if min(each.sum_s, *each.counts) >= 0 and any(each.counts)},
         )
-
-
-def _is_outage(core: Coordinator, links: Iterable[Link]) -> bool:
-    return quorum_margin(core.configuration, {link.node.index for link in links if not link.up}) < 0
 
 
 def _notable_commands(calls: Counter[str], durations: dict[str, Histogram]) -> dict[str, CommandFigures]:
