@@ -171,8 +171,7 @@ class Administrator:
         """Revoke a partner while it creates, changes and deletes the users' keys. Their own fields stay."""
         records, users, name = self._records, self._users, collections.PARTNER
         await self._change(amend.add_writer, name, FastKey(name).public)
-        records.new_family(space := users.spaces[0])
-        family, partner = records.family(space), Program(records, name)
+        family, partner = records.new_family(space := users.spaces[0]), Program(records, name)
 
         async def take_part() -> None:
             for act in self._draw.choices((_WRITES[space], collections.delete), (7, 1), k=4):

@@ -22,6 +22,7 @@ from quorumcache.frameworks.entries import Entries
 from sim.product.whole import exact, listings, locks
 from sim.product.whole.action_run import MISSING, ActionRun, Actions, has
 from sim.product.whole.as_async import AsAsync
+from sim.product.whole.loaders import SourceFailed
 from sim.product.whole.model import FOR_EVER, Condition, Life, Span, Value
 from sim.product.whole.records import KEY_START, VALUES, Key
 from sim.product.whole.scopes import Request
@@ -212,9 +213,10 @@ async def _get_or_set(run: ActionRun) -> None:
             step.conditions[run.key.name] = _is_empty
         return content
 
-    found = await cache.get_or_set(cache.key, load, timeout)
-    if not any(content == found for content, _ in loaded):
-        run.saw(run.key, found)
+    with suppress(SourceFailed):  # It may share the load of its client.
+        found = await cache.get_or_set(cache.key, load, timeout)
+        if not any(content == found for content, _ in loaded):
+            run.saw(run.key, found)
 
 
 @ACTIONS.on(*VALUES, weight=0.7, place="thread")
@@ -243,12 +245,7 @@ async def _as_django_redis(run: ActionRun) -> None:
 async def _clear(run: ActionRun) -> None:
     if (cache := _Cache(run)).is_flask or run.is_calm:
         keys = run.family.keys if cache.is_flask else run.records.keys_of(run.family.space)
-        steps = {key: run.may(key, "is deleted if listed", lambda old: None) for key in keys}
-        for step in steps.values():
-            step.sees_stale = True
-        await cache.clear()
-        with run.writing(steps):
-            run.tell("the cache is clear")
+        await listings.deleting(run, keys, cache.clear, counts=False)
 
 
 @ACTIONS.on("locks", weight=0.5, place="thread")

@@ -65,8 +65,7 @@ class Duels:
         users, records, stage, draw = self._users, self._records, self._stage, self._draw
         records.has_claims = first.name.startswith("backends")
         records.expiry_chance, records.long_life_chance = draw.choice(LIFE_CHANCES)
-        records.new_family(space)
-        family = records.family(space)
+        family = records.new_family(space)
         key, own, other = draw.choice(family.keys), users.pick(), users.pick()
         left_out = WITHOUT_CLAIM if records.has_claims and space != "exact" else ()
         fitting = [x for x in ACTIONS.values() if space in x.spaces and x.weight and x.act not in left_out]
@@ -117,7 +116,6 @@ class Duels:
         if mishap != "none" and draw.random() < 0.3:  # Its client may have kept a wrong state.
             await call(first, own)
             await users.inspect(family, is_thorough=False, only=[key])
-        records.check(family)
 
     def _prepare(self, mishap: str, observer: Program) -> None:
         """Choose the operation that fails. Or let a correct node lag: for a while, only `observer` reaches it."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
-from typing import Final
+from typing import Any, Final
 
 from quorumcache.errors import Misuse
 from sim.product.whole.action_run import ActionRun, Actions
@@ -48,15 +48,15 @@ async def list_keys(run: ActionRun) -> None:
         run.saw_existence(key, key.name in found).sees_stale = True
 
 
-async def deleting(run: ActionRun, keys: Sequence[Key], call: Callable[[], Awaitable[int]]) -> None:
-    """Make a call that deletes `keys` and counts them. After any error, some may be deleted."""
+async def deleting(run: ActionRun, keys: Sequence[Key], call: Callable[[], Any], *, counts: bool = True) -> None:
+    """Make a call that deletes `keys`, and may count them. After any error, some may be deleted."""
     steps = {key: run.may(key, "is deleted if listed", lambda old: None) for key in keys}
     for step in steps.values():
         step.sees_stale = True
     deleted = await call()
     with run.writing(steps):
-        run.expect(deleted <= len(keys), f"it has deleted {deleted} of {len(keys)} keys")
-    if not deleted or (deleted == len(keys) and run.is_calm):
+        run.expect(not counts or deleted <= len(keys), f"it has deleted {deleted} of {len(keys)} keys")
+    if counts and (not deleted or (deleted == len(keys) and run.is_calm)):
         for key in keys:
             run.saw_existence(key, bool(deleted)).sees_stale = True
 

@@ -20,7 +20,7 @@ from sim.product.world.blocking import is_in_thread, sleep
 ACTIONS: Final = Actions()
 
 
-class _SourceFailed(Exception):
+class SourceFailed(Exception):
     """A loader fails."""
 
 
@@ -68,7 +68,7 @@ class _Ownership:
             self._is_running = False
         if run.flip(0.1):
             self._hidden_count = run.client.counts["loader_errors_hidden"]
-            raise _SourceFailed
+            raise SourceFailed
 
     def _leave(self) -> None:
         self._has_left = True
@@ -118,16 +118,14 @@ async def load(run: ActionRun) -> None:
         await ownership.work()
         running.end_us = run.now_us
         loaded.append((content, running))
-        if content is not None or options["keep_none"]:
+        is_kept = content is not None or options["keep_none"]
+        if is_kept or options["eagerness"] or options["stale"]:  # A refresh that finds nothing removes the old value.
             kept = FOR_EVER if life is FOR_EVER else Life(Span(run.now_us, run.now_us), life.ttl_s, options["stale"])
-            step = put(run, key, content, kept)
-            step.span.start_us, step.is_leased = running.start_us, True
-        elif options["eagerness"] or options["stale"]:  # A refresh that finds nothing removes the old value.
-            step = put(run, key, MISSING)
+            step = put(run, key, content, kept) if is_kept else put(run, key, MISSING)
             step.span.start_us, step.is_leased = running.start_us, True
         return content
 
-    with suppress(_SourceFailed), ownership.calling():
+    with suppress(SourceFailed), ownership.calling():
         if run.flip():
             found = await run.client.get_or_set(key.name, loader, ttl, **options)
         else:

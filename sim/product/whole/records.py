@@ -127,16 +127,16 @@ class Records:
 
     def family(self, space: str) -> Family:
         """Return the family that users of `space` work on."""
-        if space not in self.current or self.current[space].is_spent:
-            self.new_family(space)
-        return self.current[space]
+        is_over = space not in self.current or self.current[space].is_spent
+        return self.new_family(space) if is_over else self.current[space]
 
-    def new_family(self, space: str) -> None:
+    def new_family(self, space: str) -> Family:
         """Let the users of `space` go on to keys that do not exist yet."""
         if space in self.current:
             self.check(self.current[space])  # A run that has found a bug need not go on.
         self.current[space] = Family(space, next(self.numbers))
         self.families.append(self.current[space])
+        return self.current[space]
 
     def keys_of(self, space: str) -> list[Key]:
         """Return all keys of a namespace so far."""

@@ -143,10 +143,13 @@ async def _pipeline(run: ActionRun) -> None:
     ]
     answers: list[list[Any]] = [[] for _ in commands]
     steps = [_step(run, [each], answer) for each, answer in zip(commands, answers, strict=True)]
-    replies, errors = await _send(run, [each.words for each in commands]), list[Exception]()
+    counts, errors = run.records.stage.report.result.counts, list[Exception]()
+    failed_count, replies = counts["failed operations"], await _send(run, [each.words for each in commands])
     run.tell(f"the replies are {replies!r:.300}")
     for at, step in enumerate(steps):
         step.follows = [x for x, each in zip(steps[:at], commands, strict=False) if each.key is commands[at].key]
+        if counts["failed operations"] > failed_count and not step.effects and replies[at] in (None, (None,), -2):
+            step.conditions = {}  # A gateway without `strict` passes an uncertain miss on.
         try:
             with run.writing(step):
                 answers[at].append(_checked(replies[at]))

@@ -136,14 +136,17 @@ class Request:
         await self._let_other(may_write=False)
 
     async def _nested(self) -> None:
-        """An inner scope asks the nodes again, and its end waits for the writes of both."""
+        """An inner scope asks the nodes again."""
         outer_defers, self.defers = self.defers, self._run.flip()
-        async with self._owner.scope(defer_writes=self.defers):
-            self._barrier_us = self._run.now_us
-            for step in self._run.draw.choices((self._read, self._write), (2, 1), k=2):
-                await step()
-        self.defers = outer_defers
-        self.note_barrier()
+        outer_writes, self._deferred = self._deferred, []  # The outer scope reports their errors.
+        try:
+            async with self._owner.scope(defer_writes=self.defers):
+                self._barrier_us = self._run.now_us
+                for step in self._run.draw.choices((self._read, self._write), (2, 1), k=2):
+                    await step()
+            self.note_barrier()
+        finally:
+            self.defers, self._deferred = outer_defers, outer_writes + self._deferred
 
     async def _atomic(self) -> None:
         """Make a call that is a barrier, and comes after the deferred writes."""
@@ -207,10 +210,11 @@ async def outlast_revocation(run: ActionRun) -> None:
     """Keep reading a key whose only writer is being revoked. A new epoch is a barrier."""
     client, epoch = run.client, run.records.cluster.signed.configuration.epoch
     async with client.scope():
+        revoked = set(run.key.known) - {b"", b"0"}  # The other contents are unique.
         for number in range(100):
             await client.get(f"news{number}")
             is_revoked = client.configuration.epoch > epoch
-            run.expect(await client.get(run.key.name) is None or not is_revoked, "a scope shows a revoked value")
+            run.expect(await client.get(run.key.name) not in revoked or not is_revoked, "a scope shows a revoked value")
             if is_revoked:
                 return
 
