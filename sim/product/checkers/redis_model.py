@@ -99,7 +99,8 @@ def apply(keys: Keys, command: Words, now_ms: int = 0) -> Any:
             return None if (item := apply(keys, (b"LPOP", key))) is None else (key, item)
         case b"SUNIONSTORE" | b"PFMERGE":  # The key is always one of the sources.
             items = tuple(sorted({*value.items, *keys.get(rest[-1], Value()).items}))
-            keys.update({key: Value(items)} if items or name == b"PFMERGE" else {})
+            expires_at_ms = value.expires_at_ms if name == b"PFMERGE" else 0
+            keys.update({key: Value(items, expires_at_ms)} if items or name == b"PFMERGE" else {})
             return OK if name == b"PFMERGE" else len(items)
         case b"PFCOUNT":  # The estimate is exact for the workload's few members.
             return len(value.items)

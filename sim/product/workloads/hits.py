@@ -136,18 +136,18 @@ async def _compare_counts(stage: Stage, cluster: Cluster) -> None:
     agent, draw = SimulatedAgent(cluster, partial(stage.process, "counting agent")), stage.world.random("counts")
     of_workers = Counter[str]()
 
-    def compare(who: str, client: Client, seen: Counter[str]) -> None:
+    async def compare(who: str, client: Client, seen: Counter[str]) -> None:
         counted = Counter({event: client.counts[event] for event in ("hits", "misses")})
         stage.report.verdict("hits", "" if counted == seen else f"{who} has counted {counted} in place of {seen}")
 
     for number, space in enumerate(("default", "exact", "default")):
         cache = (agent.worker() if number else cluster.client()).namespace(space)
-        compare(f"client {number}", cache, seen := await _look_up(cache, f"counted {number}", draw))
+        await compare(f"client {number}", cache, seen := await _look_up(cache, f"counted {number}", draw))
         of_workers.update(seen if number else {})
         await cache.close()
     await asyncio.sleep(1)
     assert agent.client is not None
-    compare("the agent", agent.client, of_workers)
+    await stage.run_in(agent.process, partial(compare, "the agent", agent.client, of_workers))
 
 
 async def run(stage: Stage) -> None:
