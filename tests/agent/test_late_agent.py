@@ -98,3 +98,15 @@ async def test_an_outbox_keeps_its_order_through_a_reboot(agent: LocalAgent, tmp
     assert [await each.counter("n").value() for each in (cache, cache.namespace("other"))] == [111, 7]
     assert await cache.siblings("top", merge=max).value() == 9
     assert [(each.cause, each.namespace) for each in await outbox.dead_letters()] == [("refused", "typo")]
+
+
+async def test_a_call_waits_for_a_hung_agent_only_once() -> None:
+    async with LocalCluster(tls=False, max_skew=0.02, op_time=0.5) as cluster:
+        agent, connections = await LocalAgent(cluster).start(), list[asyncio.StreamWriter]()
+        await agent.stop()
+        async with await asyncio.start_unix_server(lambda _, writer: connections.append(writer), agent.path):
+            with pytest.raises(Unavailable):
+                await worker(agent).get("k")
+            for each in connections:
+                each.close()
+        assert len(connections) == 1
