@@ -357,6 +357,7 @@ class AntiEntropy:
             if found[number - request.first] == here:
                 if self.exact is not None:
                     self.exact.equal(number)
+                self._left_out[number, self._peer] = 0
                 self.missed.keep_only(number, self._peer, set())
                 self._catch_up.lacks(number, self._peer, (), self._heard_us)
                 self._compared(number)
@@ -369,9 +370,10 @@ class AntiEntropy:
         """Return whether to skip a differing shard, whose local checksum is `here`, until a later round.
 
         While a shard is being written, most differences are writes on their way. Listing its keys would waste time.
+        An epoch's first comparison does not wait, because a revocation can make an entry overdue that few nodes have.
         """
         before, self._last_sums[number] = self._last_sums.get(number, here), here
-        rounds = self._left_out.get((number, self._peer), 0)
+        rounds = self._left_out.get((number, self._peer), WRITTEN_ROUNDS_MAX)
         shard = self.node.slots.shards[number]
         has_caught_up = shard.caught_up_us > 0 and not self.node.slots.lags_in(shard)
         may_wait = has_caught_up and not self._may_miss_ends()

@@ -93,6 +93,23 @@ def test_running_writes_are_left_to_their_writers() -> None:
     assert agree(cluster.nodes[3], cluster.nodes[0])
 
 
+def test_a_busy_shard_is_not_skipped_in_an_epochs_first_comparison_with_a_peer() -> None:
+    """A revoked entry that one node had was overdue there, and reads failed until the others had fetched it."""
+    cluster = cluster_of()
+    client = cluster.client()
+    run(cluster, 3, seconds=9)
+    machine = run(cluster, 3, seconds=0)
+    for node in cluster.nodes.values():
+        node.request_counts.clear()
+    for number in range(50):
+        cluster.down = {3} if number % 2 else set()
+        finish(client, client.write("busy", b"%d" % number))
+        cluster.down = set()
+        cluster.now_us += S // 10
+        step(cluster, machine)
+    assert [cluster.nodes[peer].request_counts.get("ShardList") for peer in (0, 1)] == [1, 1]
+
+
 def test_a_large_key_is_compared_by_buckets() -> None:
     cluster = cluster_of()
     client = cluster.client()
