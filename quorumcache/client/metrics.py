@@ -13,6 +13,7 @@ from quorumcache.client.outbox.tables import Tables
 from quorumcache.client.sync.client import SyncClient
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.statistics import CallCounts
+from quorumcache.driver.worker.engine import WorkerEngine
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.net.reachability import quorum_margin
 from quorumcache.telemetry.prometheus import Metrics
@@ -99,7 +100,7 @@ def client_metrics(client: Client) -> Metrics:
     number, by_label, statistics = metrics.number, metrics.by_label, engine.statistics
     by_label("client_operations_total", "Operations that ended.", "outcome", statistics.outcomes)
     metrics.durations("client_operation_duration_seconds", "Time from sending to the outcome.", statistics.timings)
-    by_label("client_events_total", "The numbers in `client.counts`.", "event", client.counts)
+    by_label("client_events_total", "The numbers in `client.counts`.", "event", _own_counts(client))
     number("client_operations_in_flight", "Operations that have a place in the window.", engine.window.count)
     number("client_operations_waiting", "Calls that wait to be sent.", engine.window.waiting_count)
     number("client_delay_seconds", "How long requests queue at the nodes.", engine.window.delay_s)
@@ -114,6 +115,13 @@ def client_metrics(client: Client) -> Metrics:
         number("client_quorum_margin", "Sessions beyond a quorum, in the weakest group.", quorum_margin_of(client))
     _add_outboxes(metrics, client)
     return metrics
+
+
+def _own_counts(client: Client) -> dict[str, int]:
+    """Leave out the numbers of an agent. A sum over its workers would have them many times."""
+    engine = client._engine
+    foreign = engine.knowledge.counts if isinstance(engine, WorkerEngine) else {}
+    return {name: count for name, count in client.counts.items() if name not in foreign}
 
 
 def _add_outboxes(metrics: Metrics, client: Client) -> None:

@@ -115,10 +115,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
                 return self.serializer.dumps(default())
 
         loaded = self._entries.get_or_set(name, load, ttl, progress)
-        if not progress.is_stored:
-            with self._guard(is_read=True):
-                loaded = self._live.client.get(name) or loaded
-        return self.serializer.loads(loaded)
+        newer = None if progress.is_stored else self._read(key, version)
+        return self.serializer.loads(loaded if newer is None else newer)
 
     async def aget_or_set(
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -149,10 +147,8 @@ class QuorumCache(Backend, BaseCache):  # type: ignore[misc]
             return self.serializer.loads(await load())
         async with loader_in_this_loop(load) as relayed:
             loaded = await entries.wait_for(entries.aget_or_set(name, relayed, ttl, progress))
-        if not progress.is_stored:
-            with self._guard(is_read=True):
-                loaded = await self._live.wait_for(entries.twin.get(name)) or loaded
-        return self.serializer.loads(loaded)
+        newer = None if progress.is_stored else await self._aread(key, version)
+        return self.serializer.loads(loaded if newer is None else newer)
 
     # --- writing ---
 

@@ -67,6 +67,15 @@ async def test_an_agent_has_the_sums_of_its_workers(cluster: LocalCluster) -> No
     assert by_namespace(agent.client, "hits") == {"default": 60, "exact": 0}
 
 
+async def test_a_workers_metrics_lack_the_events_of_its_agent(cluster: LocalCluster) -> None:
+    worker = await (await LocalAgent(cluster).start()).worker()
+    async with asyncio.timeout(30):
+        while not worker.counts.get("write_attempts"):  # The agent's numbers come with a later reply.
+            await worker.set("k", await worker.get("page:1"))
+    events = {x.labels.get("event") for metric in PrometheusCollector(worker).collect() for x in metric.samples}
+    assert events & {"hits", "write_attempts"} == {"hits"}
+
+
 async def test_a_worker_sends_no_counts_to_an_agent_that_does_not_know_them(cluster: LocalCluster) -> None:
     view = (await (await LocalAgent(cluster).start()).worker())._engine.knowledge
     for takes_counts in (True, False):
@@ -141,6 +150,24 @@ async def test_forked_jobs_report_their_hits_however_they_end(cluster: LocalClus
     worker = await asyncio.create_subprocess_exec(sys.executable, "-c", _FORKED_JOBS, agent.path)
     assert await worker.wait() == 0
     await until(lambda: lookups(agent.client) == (243, 2))
+
+
+async def test_a_forked_workers_operations_still_count_after_its_loop_has_begun(cluster: LocalCluster) -> None:
+    program = """
+import os, sys
+from quorumcache import SyncClient
+
+cache = SyncClient(agent=sys.argv[1])
+cache.get("page:1")
+if os.fork():
+    sys.exit(bool(os.wait()[1]))
+for _ in range(20):
+    cache.get("page:1")
+cache.get_or_set("loaded", bytes)
+assert cache._twin._engine.statistics.outcomes["found"] >= 20
+"""
+    agent = await LocalAgent(cluster).start()
+    assert await (await asyncio.create_subprocess_exec(sys.executable, "-c", program, agent.path)).wait() == 0
 
 
 async def test_an_agent_lacks_only_a_small_share_of_a_workers_keys(

@@ -156,6 +156,17 @@ async def test_get_or_set_does_not_undo_a_delete(options: dict[str, Any]) -> Non
     assert not await other.ahas_key("k")
 
 
+async def test_get_or_set_returns_an_empty_value_that_was_set_meanwhile(options: dict[str, Any]) -> None:
+    cache = QuorumCache("", {"OPTIONS": options | {"serializer": "str"}})
+
+    async def load() -> str:
+        await cache.aset("async", "")
+        return "old"
+
+    assert await cache.aget_or_set("async", load) == ""
+    assert await asyncio.to_thread(cache.get_or_set, "sync", lambda: cache.set("sync", "") or "old") == ""
+
+
 async def test_only_one_of_two_deletes_returns_true(options: dict[str, Any]) -> None:
     caches = [QuorumCache("", {"OPTIONS": options | {"timeout": seconds}}) for seconds in (60, 61)]
     for cache in caches * 2:

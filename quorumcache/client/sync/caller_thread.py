@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any
 
-from quorumcache.driver.runtime.process import for_threads
+from quorumcache.driver.runtime.process import for_threads, let_greenlets_run
 from quorumcache.driver.runtime.single_flight import Abandoned
 from quorumcache.driver.values.interrupts import is_time_limit
 
@@ -42,11 +42,15 @@ def run_with_blocking_loader(ask: Ask, loader: Callable[..., Any], submit: Submi
         jobs.put((job, copy_context(), arguments))
         return await job
 
+    def next_job() -> _Job | None:
+        let_greenlets_run(jobs.empty)
+        return jobs.get()
+
     asked = None
     try:
         asked = submit(ask(load))
         asked.add_done_callback(lambda _: jobs.put(None))
-        while (job := jobs.get()) is not None:
+        while (job := next_job()) is not None:
             _work(job, loader)
         return asked.result()
     except BaseException:

@@ -17,7 +17,13 @@ from quorumcache.client.sandbox import current_sandbox
 from quorumcache.client.sync.greenlets import new_green_loop, own_running_loop
 from quorumcache.client.sync.uwsgi import SleepingSelector, is_uwsgi_master
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.driver.runtime.process import are_threads_green, for_threads, leave_to_parent, this_process
+from quorumcache.driver.runtime.process import (
+    are_threads_green,
+    for_threads,
+    leave_to_parent,
+    let_greenlets_run,
+    this_process,
+)
 from quorumcache.errors import Misuse
 
 P = ParamSpec("P")
@@ -133,6 +139,7 @@ class LoopThread:
                 loop = self._loop_for(own, coroutine)
                 own.waiting.add(call)
                 own.waking(lambda: loop.call_soon_threadsafe(call.begin))
+            let_greenlets_run(call.ended.locked)
             call.ended.acquire()
         except BaseException:
             if own.loop is not None:

@@ -9,9 +9,11 @@ from __future__ import annotations
 import atexit
 import os
 import sys
+from collections.abc import Callable
 from typing import Any, Final
 
 _PID_BITS: Final = 32
+_GREENLETS_TURN_S: Final = 0.001
 _forks = 0
 _copies: Final[list[object]] = []
 
@@ -28,12 +30,23 @@ def are_threads_green() -> bool:
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
+def _has_greenlets_in_real_threads() -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and monkey.is_anything_patched() and not are_threads_green()
+
+
 def for_threads(module: Any, name: str) -> Any:
     """Return a class that threads can share. gevent's work in one real thread only, and replace them at any time."""
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey is not None and monkey.is_anything_patched() and not are_threads_green():
-        return monkey.get_original(module.__name__, name)
+    if _has_greenlets_in_real_threads():
+        return sys.modules["gevent.monkey"].get_original(module.__name__, name)
     return getattr(module, name)
+
+
+def let_greenlets_run(while_: Callable[[], bool]) -> None:
+    """Call this before a wait that blocks the real thread. Another of its greenlets may have the loader or the lock."""
+    if _has_greenlets_in_real_threads():
+        while while_():
+            sys.modules["gevent"].sleep(_GREENLETS_TURN_S)
 
 
 def leave_to_parent(copy: object) -> None:

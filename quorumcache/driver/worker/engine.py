@@ -20,6 +20,7 @@ from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.loop_closing import stop_before_close
 from quorumcache.driver.runtime.outcomes import error_of
+from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.tokens import NOBODY, Token, tell
 from quorumcache.driver.runtime.weights import admit
 from quorumcache.driver.worker import messages as w
@@ -87,7 +88,10 @@ class WorkerEngine(BaseEngine):
         stop_before_close(self.loop, self)
 
     def renewed(self) -> WorkerEngine:
-        return WorkerEngine(self.knowledge)
+        engine = WorkerEngine(self.knowledge)
+        if self.statistics.process == this_process():  # A blocking driver has counted its calls since the fork.
+            engine.statistics = self.statistics.beside()
+        return engine
 
     def abandon(self) -> None:
         self.closed, self.is_open = True, False

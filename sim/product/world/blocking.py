@@ -140,6 +140,9 @@ class _LoopThread(loop_thread.LoopThread):
 class _Queue(deque[object]):
     put = deque.append
 
+    def empty(self) -> bool:
+        return not self
+
     def get(self) -> object:
         wait_until(self.__len__)
         return self.popleft()
@@ -147,7 +150,7 @@ class _Queue(deque[object]):
 
 def _lock() -> SimpleNamespace:
     (free := _Queue()).put(None)
-    return SimpleNamespace(acquire=free.get, release=partial(free.put, None))
+    return SimpleNamespace(acquire=free.get, release=partial(free.put, None), locked=free.empty)
 
 
 class _Poll(dict[Any, None]):

@@ -223,6 +223,31 @@ def test_a_client_works_under_gevent_with_real_threads(directory: Path) -> None:
     assert said == [True, [0, 1, 2], [1, 2, 3]]
 
 
+def test_greenlets_of_a_real_thread_share_a_loader_and_a_lock(directory: Path) -> None:
+    """The waiter blocked the thread, in which the other greenlet had to go on."""
+    said = run_program(
+        directory,
+        """
+        import gevent
+
+        cache, runs = connect(serializer="json"), []
+
+        def load():
+            runs.append(gevent.sleep(0.05))
+            return len(runs)
+
+        def locked():
+            with cache.namespace("exact").lock("green lock", ttl=600, wait=None):
+                return load()
+
+        for work in (lambda: cache.get_or_set("green shared", load, ttl=600, eagerness=0), locked):
+            say(sorted(each.get() for each in [gevent.spawn(work), gevent.spawn(work)]))
+        """,
+        gevent="thread=False",
+    )
+    assert said == [[1, 1], [2, 3]]
+
+
 def test_callers_get_an_error_if_the_clients_thread_dies(monkeypatch: pytest.MonkeyPatch) -> None:
     thread, reported = LoopThread(), []
     monkeypatch.setattr(threading, "excepthook", reported.append)
