@@ -25,7 +25,7 @@ FOCUSES: Final = (
     *("large", "outbox", "near", "listings", "watches", "http"),
 )
 #: Seeds take turns, so that a few of them reach each feature. The larger features come twice.
-_FOCUS_ROTATION: Final = (*FOCUSES, *FOCUSES[1:8])
+FOCUS_ROTATION: Final = (*FOCUSES, *FOCUSES[1:8])
 ADMIN_COMMANDS: Final = (
     *("nothing", "settings", "nodes", "rotation", "revocation"),
     *("rights", "namespaces", "backup", "disks"),
@@ -34,7 +34,7 @@ ADMIN_COMMANDS: Final = (
 MISHAPS: Final = {"none": 2, "delay": 2, "cut": 1, "kill": 1, "cancel": 1, "failure": 4, "epoch": 1, "lag": 2}
 #: In `whole`: the share of the seeds that play duels, and how many each plays.
 _DUELS_SHARE: Final = 0.6
-_DUELS_COUNT: Final = 60
+_DUELS_COUNT: Final = 96
 #: The calls of the workload `day`, and the recipes of the manual.
 _IN_TURNS: Final = ("changes", "calculations", "expiries", "transactions", "locks", "mixed")
 ACTIVITIES: Final = (*_IN_TURNS, "plain", "bulk", "loaders", "watches", "collections")
@@ -120,7 +120,7 @@ class Plan:
     #: For `whole`: so many duels take the place of the general faults, unless there is ballast or an `admin_command`.
     duels_count: int = 0
     #: For duels: the share that ignore `focus` and `action`, and the one of MISHAPS that is the most frequent.
-    stray_share: float = 0.5
+    stray_share: float = 0.75
     mishap: str = ""
     #: For `whole`: the chance that an operation fails by itself. The seed chooses which kinds of operations may.
     failure_chance: float = 0
@@ -189,7 +189,7 @@ def plan_of(seed: int) -> Plan:
         peak_factor=draw.choice((3, 10)),
         peak_variant=draw.choice(PEAK_VARIANTS),
         distance_us=draw.choice((40_000, 150_000)),
-        focus=_FOCUS_ROTATION[seed % len(_FOCUS_ROTATION)],
+        focus=FOCUS_ROTATION[seed % len(FOCUS_ROTATION)],
         failure_chance=draw.choice((0, 0, 0, 0.02, 0.05, 0.05, 0.1, 0.1, 0.2, 0.2)),
         admin_command=draw.choice((*ADMIN_COMMANDS, "nothing")),
         roomy_percent=draw.choice((50, 0)),

@@ -154,13 +154,12 @@ class Administrator:
         records.families += families
         for family in families * 3:
             await self._users.insist(_WRITES.get(family.space, values.set_value), family, program=guest)
+        if self._stage.plan.focus == "scopes" and (family := families[0]).space in VALUES:
+            while (key := family.keys[0]).known[-1:] in ([], [b""], [b"0"]):  # The other contents are unique.
+                await self._users.insist(values.set_value, family, key, guest)
+            self._stage.spawn(self._users.attempt(scopes.outlast_revocation, family, key, Program(records, "app")))
         guest.process.kill()
         run = ActionRun(records, guest, Family("all namespaces", 0), "revocation")
-        if self._stage.plan.focus == "scopes" and families[0].space in VALUES:
-            reading = self._users.attempt(
-                scopes.outlast_revocation, families[0], families[0].keys[0], Program(records, "app")
-            )
-            self._stage.spawn(reading)
         with run.writing({key: run.may(key, "is revoked", _revoked(each)) for each in families for key in each.keys}):
             await self._change(amend.revoke_writer, "guest")
         await self._stage.healed()

@@ -61,9 +61,9 @@ ACTIONS: Final[dict[str, Action]] = {each.name: each for part in _PARTS for each
 #: Each argument of `--aim`, with the settings that it stands for.
 AIMS: Final[dict[str, dict[str, Any]]] = {
     **{name: {"focus": name, "stray_share": 0.1} for name in FEATURES},
-    "agent": {"route": "agent"},
-    "admin": {"mishap": "epoch"},
-    "blocking": {"driver": "blocking"},
+    "agent": {"route": "agent", "stray_share": 1},
+    "admin": {"mishap": "epoch", "stray_share": 1},
+    "blocking": {"driver": "blocking", "stray_share": 1},
     **{name: {"action": name, "stray_share": 0.1} for name, action in ACTIONS.items() if action.weight},
 }
 

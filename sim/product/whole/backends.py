@@ -1,7 +1,7 @@
 """Actions of the backends for Django and Flask, and of their middlewares. They use the program's own client.
 
-In a plain namespace, a backend's changes are atomic only among themselves and against overwrites. So a run that
-`has_claims` leaves out the client's own `touch` and loaders there, and other runs leave out these changes.
+In a plain namespace, a backend's changes are atomic only among themselves and against overwrites. So a family that
+`has_claims` leaves out the client's own `touch` and loaders there, and other families leave out these changes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from quorumcache.frameworks.entries import Entries
 from sim.product.whole import exact, listings, locks
 from sim.product.whole.action_run import MISSING, ActionRun, Actions, has
 from sim.product.whole.as_async import AsAsync
-from sim.product.whole.loaders import SourceFailed
+from sim.product.whole.loaders import is_only_loader
 from sim.product.whole.model import FOR_EVER, Condition, Life, Span, Value
 from sim.product.whole.records import KEY_START, VALUES, Key
 from sim.product.whole.scopes import Request
@@ -91,7 +91,7 @@ def _shows(found: object) -> Condition:
 
 
 def _may_change(run: ActionRun) -> bool:
-    return run.family.space == "exact" or run.records.has_claims
+    return run.family.space == "exact" or run.family.has_claims
 
 
 @ACTIONS.on(*VALUES, weight=2, place="site")
@@ -199,7 +199,7 @@ async def _delete(run: ActionRun) -> None:
 
 @ACTIONS.on(*VALUES, place="site")
 async def _get_or_set(run: ActionRun) -> None:
-    if (cache := _Cache(run)).is_flask:
+    if (cache := _Cache(run)).is_flask or not is_only_loader(run, "backend"):
         return
     (timeout, life), loaded = cache.timeout(), run.program.kept(("loaded", run.key), list[tuple[object, Span]])
 
@@ -209,14 +209,13 @@ async def _get_or_set(run: ActionRun) -> None:
         loaded.append((content, running))
         step = put(run, run.key, content, life if life is FOR_EVER else Life(Span(run.now_us), life.ttl_s))
         step.span.start_us, step.is_leased = running.start_us, True
-        if run.records.has_claims:  # It never replaces the result of a change.
+        if run.family.has_claims:  # It never replaces the result of a change.
             step.conditions[run.key.name] = _is_empty
         return content
 
-    with suppress(SourceFailed):  # It may share the load of its client.
-        found = await cache.get_or_set(cache.key, load, timeout)
-        if not any(content == found for content, _ in loaded):
-            run.saw(run.key, found)
+    found = await cache.get_or_set(cache.key, load, timeout)
+    if not any(content == found for content, _ in loaded):
+        run.saw(run.key, found)
 
 
 @ACTIONS.on(*VALUES, weight=0.7, place="thread")
@@ -250,8 +249,8 @@ async def _clear(run: ActionRun) -> None:
 
 @ACTIONS.on("locks", weight=0.5, place="thread")
 async def _lock(run: ActionRun) -> None:
-    cache = _backend(run, django.QuorumCache)
-    with suppress(LockLost), run.any_ending() as end, cache.lock("site", timeout=0.25, blocking_timeout=0.3) as lock:
+    cache, name = _backend(run, django.QuorumCache), run.family.prefix + "site"
+    with suppress(LockLost), run.any_ending() as end, cache.lock(name, timeout=0.25, blocking_timeout=0.3) as lock:
         run.expect(not run.is_calm or (lock.locked() and lock.owned()), "a held lock is not locked or owned")
         if run.flip():
             lock.extend(0.1) if run.flip() else lock.reacquire()

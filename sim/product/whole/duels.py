@@ -1,34 +1,119 @@
 """Short trials on fresh keys: one call meets its rivals and a mishap, and the keys are read at once.
 
 Under general faults, a later write or a call with an unknown outcome explains most wrong states. A duel has neither.
+The duels of a *round* run side by side. They share their programs, their batches and the cost of one mishap.
 """
 
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 from quorumcache.core.config import amend
-from quorumcache.testing.behaviours import Stale
-from sim.product.plan import MISHAPS, OP_TIME_US
+from sim.product.plan import FOCUS_ROTATION, MISHAPS, OP_TIME_US
 from sim.product.whole.action_run import Action
-from sim.product.whole.aims import ACTIONS, aim_of
+from sim.product.whole.aims import ACTIONS, HAS_FRAMEWORKS, aim_of
 from sim.product.whole.failures import Failures
+from sim.product.whole.hazards import Frozen, cut_off
 from sim.product.whole.program import Program
 from sim.product.whole.records import LIFE_CHANCES
-from sim.product.whole.users import WITHOUT_CLAIM, Users
+from sim.product.whole.users import Users
 
-_WRITERS: Final = ("values.set_value", "collections.count", "collections.add", "collections.write_sibling")
-_DELETERS: Final = ("values.delete", "collections.delete")
+
+def _named(*names: str) -> list[Action]:
+    return [ACTIONS[name] for name in names if HAS_FRAMEWORKS or not name.startswith("backends")]
+
+
+_WRITERS: Final = _named("values.set_value", "collections.count", "collections.add", "collections.write_sibling")
+_DELETERS: Final = _named("values.delete", "collections.delete")
 #: These read before and after a duel. They keep copies, or count other replies than `get` does.
-_OBSERVERS: Final = ("scopes.look", "near.near_get", "listings.list_keys")
+_OBSERVERS: Final = _named("scopes.look", "near.near_get", "listings.list_keys", "values.get", "collections.read")
 #: These read before a duel, and write after it. So they have to notice each kind of write.
-_WITNESSES: Final = ("loaders.load", "backends.get_or_set", "exact.transact")
+_WITNESSES: Final = _named("loaders.load", "backends.get_or_set", "exact.transact")
 #: Other calls may wait for a witness.
 _WITNESS_S_MAX: Final = 0.3
+_DUELS_IN_ROUND: Final = 12
+
+
+class _Duel:
+    """The program `own` runs `first`, and `other` observes. `took_s` says how long each action took last."""
+
+    def __init__(
+        self, users: Users, first: Action, space: str, own: Program, other: Program, took_s: dict[Action, float]
+    ) -> None:
+        self._users, self._first, self._own, self._other, self._took_s = users, first, own, other, took_s
+        self._stage, self._draw = users.records.stage, users.records.draw
+        users.records.has_claims = first.name.startswith("backends")
+        self.family = users.records.new_family(space)
+        self._key = self._draw.choice(self.family.keys)
+        self._fitting = [each for each in users.actions_of(space) if each.weight]
+        self._related = [each for each in self._fitting if each.act.__module__ == first.act.__module__] or [first]
+        self._observers = [first] if first in _OBSERVERS else self._at_most_one(_OBSERVERS)
+        #: A moment within the first call.
+        self.delay_s = self._draw.uniform(1e-6, took_s.get(first, 10 * self._stage.plan.latency_us / 1e6))
+        self._stage.report.event(f"{first.name} has a duel on {self._key.name}", "duels")
+
+    async def prepare(self) -> None:
+        """Give the key a past."""
+        first, draw = [self._first], self._draw
+        for kind in draw.choice(((), [_WRITERS], [_WRITERS], [first], [first], [self._related, _WRITERS])):
+            await self._call(self._one_of(kind), self._own if draw.random() < 0.7 else self._other)
+
+    async def observe(self, count: int = 1) -> None:
+        """Let the observers read."""
+        for action in self._observers * count:
+            await self._call(action, self._other)
+
+    async def fight(self, strike_s: float, *, is_cancelled: bool) -> None:
+        """Time the first call so that the mishap after `strike_s` meets it. Rivals come with it, or with the mishap."""
+        draw, own, users, is_over = self._draw, self._own, self._users, asyncio.Event()
+        witnesses = [self._call(each, users.pick(), until=is_over) for each in self._at_most_one(_WITNESSES)]
+        waiting, start_s = asyncio.gather(*witnesses), max(0.0, strike_s - self.delay_s)
+        self._stage.director.call_later(strike_s + _WITNESS_S_MAX, is_over.set)
+
+        async def later(action: Action, after_s: float, program: Program | None, limit_s: float = 0) -> None:
+            await asyncio.sleep(after_s)
+            await self._call(action, program if program and program.is_ready else users.pick(), limit_s)
+
+        kinds = ([self._first], self._related, self._related, _WRITERS, _DELETERS, self._fitting)
+        times_s = (start_s, strike_s, strike_s, start_s + draw.uniform(0, 2 * self.delay_s))
+        rivals = [
+            later(self._one_of(kind), draw.choice(times_s), draw.choice((own, None)))
+            for kind in draw.choices(kinds, k=draw.choice((0, 1, 1, 2, 2, 3)))
+        ]
+        await asyncio.gather(later(self._first, start_s, own, self.delay_s * is_cancelled), *rivals)
+        is_over.set()
+        await waiting
+
+    async def inspect(self) -> None:
+        """Read the keys. Perhaps repeat the first call, because its client may have kept a wrong state."""
+        await self.observe()
+        await self._users.inspect(self.family, is_thorough=False)
+        if self._draw.random() < 0.25:
+            await self._call(self._first, self._own)
+            await self._users.inspect(self.family, is_thorough=False, only=[self._key])
+
+    async def _call(
+        self, action: Action, program: Program, limit_s: float = 0, until: asyncio.Event | None = None
+    ) -> None:
+        world, took_s = self._stage.world, self._took_s
+        began_us, attempt = world.now_us, self._users.attempt
+        if (
+            program.is_ready
+            and await attempt(action.act, self.family, self._key, program, limit_s, until)
+            and not until
+        ):
+            took_s[action] = min((world.now_us - began_us) / 1e6, 2 * took_s.get(action, 1))
+
+    def _one_of(self, actions: Sequence[Action]) -> Action:
+        fitting = [each for each in actions if each in self._fitting] or self._related
+        return self._draw.choices(fitting, [each.weight for each in fitting])[0]
+
+    def _at_most_one(self, actions: Sequence[Action]) -> list[Action]:
+        fitting = [each for each in actions if each in self._fitting]
+        return self._draw.sample(fitting, bool(fitting) and self._draw.random() < 0.6)
 
 
 class Duels:
@@ -39,7 +124,6 @@ class Duels:
         self._stage, self._cluster = users.records.stage, users.records.cluster
         self._draw = self._stage.world.random("duels")
         self._liar = self._draw.choice(self._cluster.nodes).machine
-        #: How long each action took last, so that a mishap can come at any of its steps.
         self._took_s: dict[Action, float] = {}
 
     async def play(self) -> None:
@@ -47,100 +131,59 @@ class Duels:
         stage, draw, plan = self._stage, self._draw, self._stage.plan
         stage.plan = replace(plan, failure_chance=0, stop_chance=0)
         mishaps = MISHAPS | ({"kill": 4} if plan.route == "agent" else {}) | ({plan.mishap: 8} if plan.mishap else {})
-        for mishap in draw.choices(list(mishaps), list(mishaps.values()), k=plan.duels_count):
+        for mishap in draw.choices(list(mishaps), list(mishaps.values()), k=-(-plan.duels_count // _DUELS_IN_ROUND)):
             stage.start_faults()
             stage.network.faulty_until_us = 0
-            first, space = aim_of(plan, draw)
-            if draw.random() < plan.stray_share:
-                first = self._one_of(list(ACTIONS.values()))
-                space = draw.choice(first.spaces)
-            await self._duel(first, space, mishap)
+            await self._round([self._first_call() for _ in range(_DUELS_IN_ROUND)], mishap)
         self._liar.behaviour = None
         stage.start_faults(0)
 
-    def _one_of(self, actions: Sequence[Action]) -> Action:
-        return self._draw.choices(actions, [each.weight for each in actions])[0]
+    def _first_call(self) -> tuple[Action, str]:
+        plan, draw = self._stage.plan, self._draw
+        is_stray = draw.random() < plan.stray_share
+        return aim_of(replace(plan, focus=draw.choice(FOCUS_ROTATION), action="") if is_stray else plan, draw)
 
-    async def _duel(self, first: Action, space: str, mishap: str) -> None:
-        users, records, stage, draw = self._users, self._records, self._stage, self._draw
-        records.has_claims = first.name.startswith("backends")
+    async def _round(self, firsts: list[tuple[Action, str]], mishap: str) -> None:
+        records, stage, draw = self._records, self._stage, self._draw
+        stage.report.event(f"a round of duels meets the mishap {mishap!r}")
         records.expiry_chance, records.long_life_chance = draw.choice(LIFE_CHANCES)
-        family = records.new_family(space)
-        key, own, other = draw.choice(family.keys), users.pick(), users.pick()
-        left_out = WITHOUT_CLAIM if records.has_claims and space != "exact" else ()
-        fitting = [x for x in ACTIONS.values() if space in x.spaces and x.weight and x.act not in left_out]
-        related = [x for x in fitting if x.act.__module__ == first.act.__module__]
-
-        def named(*names: str) -> list[Action]:
-            return [each for each in fitting if each.name in names]
-
-        async def call(
-            action: Action, program: Program, limit_s: float = 0, until: asyncio.Event | None = None
-        ) -> None:
-            began_us = stage.world.now_us
-            if program.is_ready and await users.attempt(action.act, family, key, program, limit_s, until) and not until:
-                self._took_s[action] = min((stage.world.now_us - began_us) / 1e6, 2 * self._took_s.get(action, 1))
-
-        stage.report.event(f"{first.name} meets the mishap {mishap!r} on {key.name}", "duels")
         lies = [None, *self._cluster.lies] if stage.plan.node_fault == "lying" else [None]
-        lie = Stale if mishap == "lag" and draw.random() < 0.7 else draw.choice(lies)
+        lie = Frozen if mishap == "lag" and draw.random() < 0.7 else draw.choice(lies)
         self._liar.behaviour = lie and lie(self._liar.key.sign)
-        writers = named(*_WRITERS)
-        for each in draw.choice(((), (), [writers], [writers], [[first]], [[first]], [related, writers])):
-            await call(self._one_of(each or related), own if draw.random() < 0.7 else other)
-        observers = [first] if first.name in _OBSERVERS else _at_most_one(draw, named(*_OBSERVERS))
-        for action in observers * 2:  # A copy is in full use from its second read on.
-            await call(action, other)
-        is_over = asyncio.Event()
-        witnesses = [stage.spawn(call(x, users.pick(), 0, is_over)) for x in _at_most_one(draw, named(*_WITNESSES))]
-        await asyncio.sleep(len(witnesses) * 6 * stage.plan.latency_us / 1e6)
+        own, other = self._users.pick(), self._users.pick()
+        duels = [_Duel(self._users, *each, own, other, self._took_s) for each in firsts]
+        await asyncio.gather(*(each.prepare() for each in duels))
+        await asyncio.gather(*(each.observe(2) for each in duels))  # A copy is in full use from its second read on.
+        strike_s = 6 * stage.plan.latency_us / 1e6 + draw.choice(duels).delay_s  # The witnesses have read by then.
 
-        kinds = ([first], related, writers, named(*_DELETERS), fitting)
-        rivals = [self._one_of(each or related) for each in draw.choices(kinds, k=draw.choice((0, 1, 1, 2, 3)))]
-        delay_s = draw.uniform(1e-6, self._took_s.get(first, 10 * stage.plan.latency_us / 1e6))
+        async def finish(duel: _Duel) -> None:
+            await duel.fight(strike_s, is_cancelled=mishap == "cancel")
+            if mishap != "failure":
+                await duel.inspect()
 
-        async def rival(action: Action, after_s: float) -> None:
-            await asyncio.sleep(after_s)
-            await call(action, own if own.is_ready and draw.random() < 0.3 else users.pick())
+        self._failures.fail_some(is_wanted=mishap == "failure")
+        has_gateway = draw.choice(firsts)[0].place == "outside"
+        await asyncio.gather(self._strike(mishap, strike_s, own, other, has_gateway), *map(finish, duels))
+        self._failures.fail_some(is_wanted=False)
+        await asyncio.gather(*(each.inspect() for each in duels if mishap == "failure"))
+        if records.expiry_chance:  # Copies have to expire with their keys.
+            await asyncio.sleep(draw.choice((0.06, 0.15, 0.4)))
+            await asyncio.gather(*(each.observe() for each in duels))
+        records.check(*(each.family for each in duels))
 
-        self._prepare(mishap, other)
-        calls = [call(first, own, delay_s if mishap == "cancel" else 0), self._strike(mishap, own, first, delay_s)]
-        stage.director.call_later(_WITNESS_S_MAX, is_over.set)
-        await asyncio.gather(*calls, *(rival(each, draw.choice((0, delay_s, delay_s))) for each in rivals))
-        is_over.set()
-        await asyncio.gather(*witnesses)
-        self._failures.plan_one(is_wanted=False)
-        for action in observers:
-            await call(action, other)
-        await users.inspect(family, is_thorough=False)
-        if mishap != "none" and draw.random() < 0.3:  # Its client may have kept a wrong state.
-            await call(first, own)
-            await users.inspect(family, is_thorough=False, only=[key])
-
-    def _prepare(self, mishap: str, observer: Program) -> None:
-        """Choose the operation that fails. Or let a correct node lag: for a while, only `observer` reaches it."""
-        if mishap == "failure":
-            self._failures.plan_one(is_wanted=True)
-        elif mishap == "lag":
-            name = self._draw.choice([x for x in self._cluster.nodes if x.machine is not self._liar]).process.name
-            duration_us, near = 50 * self._stage.plan.latency_us, observer.connected.name
-            self._stage.network.partition(duration_us, lambda one, other: one == name and other != near)
-
-    async def _strike(self, mishap: str, program: Program, action: Action, delay_s: float) -> None:
-        """Let the mishap befall the process that talks to the nodes for `action`."""
-        await asyncio.sleep(delay_s)
+    async def _strike(self, mishap: str, delay_s: float, own: Program, other: Program, has_gateway: bool) -> None:
+        """Let the mishap befall the process that talks to the nodes. Or let a correct node lag for all but `other`."""
         stage, draw, gateways = self._stage, self._draw, self._records.gateways
-        process = gateways.running[-1].process if action.place == "outside" and gateways else program.connected
+        if mishap == "lag":
+            name = draw.choice([x for x in self._cluster.nodes if x.machine is not self._liar]).process.name
+            duration_us, near = round(delay_s * 1e6) + 50 * stage.plan.latency_us, other.connected.name
+            stage.network.partition(duration_us, lambda one, two: one == name and two != near)
+        await asyncio.sleep(delay_s)
+        process = gateways.running[-1].process if has_gateway and gateways else own.connected
         if mishap == "kill":
-            stage.kill(process if action.place == "outside" or draw.random() < 0.7 else program.process)
+            stage.kill(process if has_gateway or draw.random() < 0.7 else own.process)
         elif mishap in ("delay", "cut", "epoch"):
             duration_us = round(draw.uniform(1, 1.3) * OP_TIME_US) if mishap == "cut" else 30 * stage.plan.latency_us
-            names = [node.process.name for node in draw.sample(self._cluster.nodes, draw.choice((2, 3, 4, 4)))]
-            stage.report.event(f"a partition separates {process.name} from {names} for {duration_us} us", "partitions")
-            stage.network.partition(duration_us, lambda one, other: one == process.name and other in names)
+            cut_off(stage, process, draw.sample(self._cluster.nodes, draw.choice((2, 3, 4, 4))), duration_us)
         if mishap == "epoch":
             await self._cluster.change(amend.successor_of)
-
-
-def _at_most_one(draw: random.Random, actions: Sequence[Action]) -> list[Action]:
-    return draw.sample(actions, bool(actions) and draw.random() < 0.6)

@@ -18,6 +18,8 @@ from quorumcache.driver.runtime.tokens import NOBODY, Token
 from sim.product.world.process import current
 from sim.product.world.stage import Stage
 
+#: The name of a count in the report.
+UNCERTAIN_MISSES: Final = "uncertain misses of gateways"
 _REFUSED: Final = Failed(UNAVAILABLE, "the simulator has refused this operation")
 _LOST: Final = Failed(UNKNOWN, "the simulator has lost this operation or its reply")
 #: The outcomes with which a request may end at once. An uncertain miss is that of a read without enough answers.
@@ -35,14 +37,16 @@ class Failures:
     """While the stage is faulty, fails some kinds of operations with the plan's chance, and the others never."""
 
     def __init__(self, stage: Stage) -> None:
-        self._countdown, self._counted = 0, tuple[type, ...]()
+        self._chosen, self._chance = tuple[type, ...](), 0.0
         self._stage = stage
         self._draw = draw = stage.world.random("failures")
         self._may_fail = defaultdict[type, bool](lambda: draw.random() < 0.5)
 
         def submit(engine: Engine, request: r.Request, token: Token = NOBODY) -> None:
             if type(request) in _OUTCOMES and self._fails(type(request)):
-                engine._core.done.append((token, draw.choice(_OUTCOMES[type(request)])))
+                engine._core.done.append((token, outcome := draw.choice(_OUTCOMES[type(request)])))
+                if isinstance(outcome, Missed) and "-g" in current().name:  # As in "main-g1".
+                    stage.report.event("a gateway gets an uncertain miss", UNCERTAIN_MISSES)
             else:
                 real_submit(engine, request, token)
 
@@ -67,15 +71,14 @@ class Failures:
         stage.patches.set(Engine, "collect", collect)
         stage.patches.set(ExactQueue, "flush", flush)
 
-    def plan_one(self, *, is_wanted: bool) -> None:
-        """Let one of the next operations fail, or none."""
-        self._countdown = self._draw.choice((1, 1, 2, 2, 3, 4, 6))
-        self._counted = self._draw.choice((_READS, _WRITES, _WRITES, _REPLIES)) if is_wanted else ()
+    def fail_some(self, *, is_wanted: bool) -> None:
+        """From now on, let many reads, writes or replies fail, or none."""
+        self._chance = self._draw.choice((0.15, 0.35))
+        self._chosen = self._draw.choice((_READS, _WRITES, _WRITES, _REPLIES)) if is_wanted else ()
 
     def _fails(self, kind: type) -> bool:
         stage = self._stage
-        self._countdown -= kind in self._counted
-        is_unlucky = self._may_fail[kind] and self._draw.random() < stage.plan.failure_chance
-        if is_failing := stage.is_faulty and (is_unlucky or (kind in self._counted and not self._countdown)):
+        chance = self._chance if kind in self._chosen else stage.plan.failure_chance * self._may_fail[kind]
+        if is_failing := stage.is_faulty and self._draw.random() < chance:
             stage.report.event(f"{kind.__name__} fails in {current().name}", "failed operations")
         return is_failing

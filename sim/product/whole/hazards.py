@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -10,12 +10,14 @@ from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.node import Node
-from quorumcache.testing.behaviours import LIES, Behaviour
+from quorumcache.testing.behaviours import LIES, Behaviour, Stale
 from quorumcache.testing.false_replies import with_entries
 from sim.adversary.garbling import Garbler
 from sim.product.plan import OP_TIME_US, log_uniform
 from sim.product.world.cluster import Cluster
+from sim.product.world.nodes import NodeProgram
 from sim.product.world.process import Process
+from sim.product.world.stage import Stage
 
 _PLAIN_STEPS: Final = ("Read", "Prepare", "Commit", "Commit")
 _EXACT_STEPS: Final = ("Read", "Vote", "Lock", "Lock", "Commit", "Commit")
@@ -45,6 +47,29 @@ class _Garbling(Behaviour):
         return self._garbler.garbled(reply)
 
 
+class Frozen(Stale):
+    """Also repeats its first answer to each listing, which may be an empty one."""
+
+    def __init__(self, sign: Callable[[bytes], bytes]) -> None:
+        super().__init__(sign)
+        self._lists: dict[str, m.ScanReply] = {}
+
+    def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
+        if not isinstance(reply, m.ScanReply):
+            return super().twist(node, request, reply)
+        first = replace(reply, keys=[], digests=b"", stop=None) if len(self._lists) % 2 else reply
+        return replace(
+            self._lists.setdefault(repr(replace(request, id=0)), first), id=reply.id, clock_us=reply.clock_us
+        )
+
+
+def cut_off(stage: Stage, process: Process, nodes: Sequence[NodeProgram], duration_us: int) -> None:
+    """Hold back all messages between a process and some nodes."""
+    names = [node.process.name for node in nodes]
+    stage.report.event(f"a partition separates {process.name} from {names} for {duration_us} us", "partitions")
+    stage.network.partition(duration_us, lambda one, other: one == process.name and other in names)
+
+
 class Hazards:
     """Adds to the usual faults of `cluster`."""
 
@@ -52,7 +77,7 @@ class Hazards:
         self._cluster = cluster
         self._stage = cluster.stage
         self._draw = draw = cluster.stage.world.random("hazards")
-        cluster.lies = (*LIES, *[_OtherValues] * 4, *[partial(_Garbling, Garbler(draw))] * 2)
+        cluster.lies = (*LIES, Frozen, *[_OtherValues] * 4, *[partial(_Garbling, Garbler(draw))] * 2)
         cluster.lie_s = (0.1, 1)
 
     def aim_at(self, process: Process, *, is_exact: bool) -> None:
@@ -64,12 +89,9 @@ class Hazards:
 
     def _cut_off(self, process: Process) -> None:
         """Let others overtake the call, or leave its outcome unknown to a client that lives on."""
-        draw, stage = self._draw, self._stage
-        names = [node.process.name for node in draw.sample(self._cluster.nodes, draw.randint(1, 4))]
-        short_us = stage.plan.latency_us * log_uniform(draw, 5, 100)
+        draw, short_us = self._draw, self._stage.plan.latency_us * log_uniform(self._draw, 5, 100)
         duration_us = round(draw.choice((short_us, short_us, draw.uniform(1, 1.5) * OP_TIME_US)))
-        stage.report.event(f"a partition separates {process.name} from {names} for {duration_us} us", "partitions")
-        stage.network.partition(duration_us, lambda one, other: one == process.name and other in names)
+        cut_off(self._stage, process, draw.sample(self._cluster.nodes, draw.randint(1, 4)), duration_us)
 
     def _restart_nodes(self, _process: Process) -> None:
         for number in self._draw.sample(range(len(self._cluster.nodes)), self._draw.randint(1, 4)):

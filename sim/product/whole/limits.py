@@ -56,7 +56,7 @@ def draw_limits(stage: Stage) -> None:
         patches.set(module, "STAGING_S_MAX", 2.0)
     patches.set(sweeper, "PAGE_SWEEP_S", 3 * stage.plan.sweep_s)
     # The check of a node's whole state would take a fifth of a run. Each single change is checked anyway.
-    patches.set(self_check, "ITEMS_PER_CHANGE", draw.choice((2, 2, 2, self_check.ITEMS_PER_CHANGE)))
+    patches.set(self_check, "ITEMS_PER_CHANGE", 1)
     patches.set(FieldType, "waste_min", draw.choice((1, 2)))
     patches.set(increments, "_USE_US_MAX", draw.choice((1, 300_000, increments._USE_US_MAX)))
     for owner, values in _FURTHER:

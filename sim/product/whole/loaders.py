@@ -20,7 +20,7 @@ from sim.product.world.blocking import is_in_thread, sleep
 ACTIONS: Final = Actions()
 
 
-class SourceFailed(Exception):
+class _SourceFailed(Exception):
     """A loader fails."""
 
 
@@ -56,8 +56,9 @@ class _Ownership:
         run.expect(self._is_background or not self._has_left, "a loader begins after its caller has left")
         self._is_running, work_s = True, log_uniform(run.draw, 0.003, 0.3 if run.flip(0.8) else 2)
         try:
+            began_us = run.now_us
             await run.work(work_s)
-            if work_s > self._timeout_s and not run.until:
+            if run.now_us - began_us > self._timeout_s * 1e6:
                 for _ in range(3):  # After a pause, both timers are due, and a cancellation takes loop iterations.
                     await sleep(0.001)
                 run.expect(False, "a loader runs beyond its timeout")
@@ -68,11 +69,16 @@ class _Ownership:
             self._is_running = False
         if run.flip(0.1):
             self._hidden_count = run.client.counts["loader_errors_hidden"]
-            raise SourceFailed
+            raise _SourceFailed
 
     def _leave(self) -> None:
         self._has_left = True
         self._run.expect(self._is_background or not self._is_running, "a loader outlives its caller")
+
+
+def is_only_loader(run: ActionRun, kind: str) -> bool:
+    """Let a program load a key by one kind of call. A real backend has a client of its own, and shares no load."""
+    return run.program.kept(("loader", run.key), lambda: kind) == kind
 
 
 def _cached(run: ActionRun, loader: Callable[[], Awaitable[Any]], ending: str = "", **options: Any) -> Any:
@@ -103,6 +109,8 @@ def _options(run: ActionRun, life: Life) -> dict[str, Any]:
 @ACTIONS.on(*VALUES, weight=3)
 async def load(run: ActionRun) -> None:
     """Get a value from the cache or from a loader. A result is never stored over a write that began after its load."""
+    if not is_only_loader(run, "client"):
+        return
     key, (ttl, life) = run.key, run.ttl()
     options = _options(run, life)
     ownership = _Ownership(run, options)
@@ -125,7 +133,7 @@ async def load(run: ActionRun) -> None:
             step.span.start_us, step.is_leased = running.start_us, True
         return content
 
-    with suppress(SourceFailed), ownership.calling():
+    with suppress(_SourceFailed), ownership.calling():
         if run.flip():
             found = await run.client.get_or_set(key.name, loader, ttl, **options)
         else:

@@ -16,9 +16,9 @@ ACTIONS: Final = Actions()
 _TTL_S: Final = 0.25
 
 
-async def work(run: ActionRun, lock: Any, name: str = "lock") -> None:
+async def work(run: ActionRun, lock: Any, kind: str = "lock") -> None:
     """Check that no two holders have the lock at once, and that fencing tokens rise."""
-    records, holder, own = run.records, next(run.records.numbers), list[Claim]()
+    records, holder, own, name = run.records, next(run.records.numbers), list[Claim](), run.family.prefix + kind
 
     def give_up_claims() -> None:
         for claim in own:
@@ -57,12 +57,13 @@ async def _extend(run: ActionRun, lock: Any) -> None:
 
 
 def _was_taken_over(run: ActionRun, token: int) -> bool:
-    return any(each.token > token for each in run.records.claims["lock"])
+    return any(each.token > token for each in run.records.claims[run.family.prefix + "lock"])
 
 
 @ACTIONS.on("locks")
 async def _hold_shared(run: ActionRun) -> None:
-    lock = run.program.kept(("lock", is_in_thread()), lambda: run.client.lock("lock", _TTL_S, wait=1))
+    name = run.family.prefix + "lock"
+    lock = run.program.kept((name, is_in_thread()), lambda: run.client.lock(name, _TTL_S, wait=1))
     try:
         await lock.acquire()
     except Misuse:
@@ -75,7 +76,8 @@ async def _hold_shared(run: ActionRun) -> None:
 
 @ACTIONS.on("locks")
 async def _hold_own(run: ActionRun) -> None:
-    lock, is_lost = run.client.lock("lock", _TTL_S, wait=run.draw.choice((0, 0.3, 0.3, None)), renew=run.flip()), None
+    wait_s, is_lost = run.draw.choice((0, 0.3, 0.3, None)), None
+    lock = run.client.lock(run.family.prefix + "lock", _TTL_S, wait=wait_s, renew=run.flip())
     with suppress(LockLost), run.any_ending() as end:
         try:
             async with lock:

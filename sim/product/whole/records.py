@@ -75,8 +75,8 @@ class Key:
 class Family:
     """A few keys with a common prefix. A busy key hides a loss, so users soon go on to the next family."""
 
-    def __init__(self, space: str, number: int) -> None:
-        self.space = space
+    def __init__(self, space: str, number: int, *, has_claims: bool = False) -> None:
+        self.space, self.has_claims = space, has_claims
         self.prefix = f"{KEY_START}{number}:"
         self.calls_count = 0
         shared = list[Step]()
@@ -115,7 +115,7 @@ class Records:
         self.apart: Cluster | None = None
         #: They start with the first command.
         self.gateways: Gateways | None = None
-        #: Whether backends change plain keys (see backends.py).
+        #: Whether backends change the plain keys of new families (see backends.py).
         self.has_claims = False
         #: The names of the keys with which programs may write.
         self.writers = ["app", "leaked"]
@@ -134,7 +134,7 @@ class Records:
         """Let the users of `space` go on to keys that do not exist yet."""
         if space in self.current:
             self.check(self.current[space])  # A run that has found a bug need not go on.
-        self.current[space] = Family(space, next(self.numbers))
+        self.current[space] = Family(space, next(self.numbers), has_claims=self.has_claims)
         self.families.append(self.current[space])
         return self.current[space]
 

@@ -15,6 +15,7 @@ from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.redis_store.database import DatabaseNames
 from sim.product.whole import collections
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
+from sim.product.whole.failures import UNCERTAIN_MISSES
 from sim.product.whole.model import FOR_EVER, Effect, Life, Step, Value
 from sim.product.whole.records import NAMED, Key, Write
 from sim.product.whole.values import may_have_pages
@@ -144,12 +145,12 @@ async def _pipeline(run: ActionRun) -> None:
     answers: list[list[Any]] = [[] for _ in commands]
     steps = [_step(run, [each], answer) for each, answer in zip(commands, answers, strict=True)]
     counts, errors = run.records.stage.report.result.counts, list[Exception]()
-    failed_count, replies = counts["failed operations"], await _send(run, [each.words for each in commands])
+    misses_count, replies = counts[UNCERTAIN_MISSES], await _send(run, [each.words for each in commands])
     run.tell(f"the replies are {replies!r:.300}")
     for at, step in enumerate(steps):
         step.follows = [x for x, each in zip(steps[:at], commands, strict=False) if each.key is commands[at].key]
-        if counts["failed operations"] > failed_count and not step.effects and replies[at] in (None, (None,), -2):
-            step.conditions = {}  # A gateway without `strict` passes an uncertain miss on.
+        if counts[UNCERTAIN_MISSES] > misses_count and not step.effects and replies[at] in (None, (None,), -2):
+            step.conditions = {}  # A gateway passes an uncertain miss on.
         try:
             with run.writing(step):
                 answers[at].append(_checked(replies[at]))

@@ -154,7 +154,7 @@ class Request:
             run.follows = [step for step, _ in self._deferred]
             if run.family.space == "exact":
                 await run.draw.choice((exact.cas, exact.incr, exact.append))(run)
-            elif run.records.has_claims:
+            elif run.family.has_claims:
                 return
             else:
                 await values.touch(run)
@@ -210,11 +210,11 @@ async def outlast_revocation(run: ActionRun) -> None:
     """Keep reading a key whose only writer is being revoked. A new epoch is a barrier."""
     client, epoch = run.client, run.records.cluster.signed.configuration.epoch
     async with client.scope():
-        revoked = set(run.key.known) - {b"", b"0"}  # The other contents are unique.
+        revoked = run.key.known[-1]
         for number in range(100):
             await client.get(f"news{number}")
             is_revoked = client.configuration.epoch > epoch
-            run.expect(await client.get(run.key.name) not in revoked or not is_revoked, "a scope shows a revoked value")
+            run.expect(await client.get(run.key.name) != revoked or not is_revoked, "a scope shows a revoked value")
             if is_revoked:
                 return
 

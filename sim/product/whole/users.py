@@ -19,7 +19,7 @@ from sim.product.world.stage import HEALING_S_MAX, Died
 
 _ACTIONS: Final = {each.act: each for each in ACTIONS.values()}
 #: These could undo the change of a backend in a plain namespace.
-WITHOUT_CLAIM: Final = (values.touch, loaders.load)
+_WITHOUT_CLAIM: Final = (values.touch, loaders.load)
 #: A loader may get too little time on purpose. A single attempt may conflict with the release of the last transaction.
 _MAY_FAIL: Final = (loaders.load, exact.transact)
 _CALM_CALLS: Final = 16
@@ -60,7 +60,7 @@ class Users:
         #: Most runs leave out the gateways and outboxes, whose background work costs more than their calls.
         self._left_out = [x.act for part in (redis, outbox) if draw.random() < 0.85 for x in part.ACTIONS]
         self._left_out = [act for act in self._left_out if act.__module__ != aimed.act.__module__]
-        may_claim = aimed.act not in WITHOUT_CLAIM
+        may_claim = aimed.act not in _WITHOUT_CLAIM
         records.has_claims = aimed.name.startswith("backends") or (may_claim and draw.random() < 0.15)
         self._programs = [self._start() for _ in range(_PROGRAMS)]
         self._calls: list[asyncio.Task[object]] = []
@@ -199,9 +199,13 @@ class Users:
                 self._calls += calls
                 await asyncio.wait(calls, timeout=self._patience_s)
 
+    def actions_of(self, space: str) -> list[Action]:
+        """Return the actions that may use a namespace now."""
+        left_out = _WITHOUT_CLAIM if self.records.has_claims and space != "exact" else ()
+        return [each for each in ACTIONS.values() if space in each.spaces and each.act not in left_out]
+
     def _acts_of(self, space: str) -> list[Act]:
-        left_out = [*self._left_out, *(WITHOUT_CLAIM if self.records.has_claims and space != "exact" else ())]
-        return [act for act, each in _ACTIONS.items() if space in each.spaces and act not in left_out]
+        return [each.act for each in self.actions_of(space) if each.act not in self._left_out]
 
     def _some(self, acts: Sequence[Act], count: int) -> list[Act]:
         chosen = self._draw.choices(acts, [self._weights[each] for each in acts], k=count)
