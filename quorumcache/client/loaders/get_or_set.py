@@ -281,13 +281,14 @@ class _Caller:
         run, policy = LoaderRun(self._operations, key, self._loader, work), self._policy
         self.call = run.call
         if policy.background and self._operations.connection.loader_limit.has_background_room:
-            run.detach(policy.background_timeout or policy.timeout)
+            is_paced = len(self._operations.engine.loads.late(key)) >= LATE_RUNS_MAX  # Else one key takes all places.
+            run.detach(policy.background_timeout or policy.timeout, takes_place=not is_paced)
             if policy.background_timeout is not None:
                 run.call.hold()
         return run
 
     def _work(self, read: CachedRead, run: LoaderRun) -> Awaitable[bytes | None]:
-        load = _load_and_store if self._policy.lock is None else _load_with_lock
+        load = _load_with_lock if self._policy.lock is not None and read.is_answered else _load_and_store
         return load(self._operations, self._slot, read, run, self._policy)
 
     async def _refresh(self, read: CachedRead, run: LoaderRun) -> bytes | None:
@@ -375,14 +376,14 @@ async def _load_with_lock(
         read = await read_cached(operations, slot, policy)
         return None if read.cached is None or read.cached.is_due else read.cached
 
-    lock, found = await lock_or_value(operations, slot, policy.lock, policy.lock_ttl, look)
+    lock, found = await lock_or_value(operations, slot, policy.lock, policy.lock_ttl, policy.cache_timeout, look)
     if found is not None:
         return found.data
     try:
         return await _load_and_store(operations, slot, read, run, policy)
     finally:
         if lock is not None:
-            await release_or_expire(lock)
+            await release_or_expire(lock, policy.cache_timeout)
 
 
 async def _load_and_store(

@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable
 from hashlib import blake2b
 from typing import Final, TypeVar
 
-from quorumcache.driver.exact.locks import Lock
+from quorumcache.driver.exact.locks import Lock, LockBusy
 from quorumcache.driver.namespace.encoding import is_stand_in
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.errors import Misuse, OutcomeUnknown, QuorumCacheError, Unavailable
+from quorumcache.errors import Misuse, QuorumCacheError
 
 LOCK_TTL_S: Final = 30.0
 #: The first and the longest pause between two reads of a value that another process loads.
@@ -32,11 +32,16 @@ def check_lock(operations: Operations, namespace: str, ttl: float) -> None:
 
 
 async def lock_or_value(
-    operations: Operations, slot: bytes, namespace: str, ttl: float, look: Callable[[], Awaitable[H | None]]
+    operations: Operations,
+    slot: bytes,
+    namespace: str,
+    ttl: float,
+    wait_s: float | None,
+    look: Callable[[], Awaitable[H | None]],
 ) -> tuple[Lock | None, H | None]:
     """Return the held lock for `slot`, or the value that `look()` finds because another process has loaded it.
 
-    Both are None if the cluster cannot grant the lock, or if its holder takes longer than `ttl` seconds.
+    Both are None if the cluster does not answer within `wait_s`, or if the holder takes longer than `ttl` seconds.
     """
     if is_stand_in(slot):
         return None, None
@@ -46,12 +51,10 @@ async def lock_or_value(
     while True:
         lock = Lock(operations.with_settings(name=namespace), key, ttl, wait=0.0)
         try:
-            await lock.acquire()
-        except OutcomeUnknown:
-            return None, None
-        except Unavailable:
-            # Another process holds the lock, or too few nodes answer.
-            if loop.time() >= end_s or operations.engine.is_lost:
+            async with asyncio.timeout(wait_s):
+                await lock.acquire()
+        except LockBusy:
+            if loop.time() >= end_s:
                 return None, None
             await asyncio.sleep(random.uniform(pause_s / 2, pause_s))
             pause_s = min(2 * pause_s, VALUE_POLL_S_MAX)
@@ -59,23 +62,24 @@ async def lock_or_value(
             if found is not None:
                 return None, found
             continue
-        except QuorumCacheError:
+        except (QuorumCacheError, TimeoutError):
             return None, None
         # The previous holder may have stored the value since the last read.
         try:
             found = await look()
         except BaseException:
-            await release_or_expire(lock)
+            await release_or_expire(lock, wait_s)
             raise
         if found is None:
             return lock, None
-        await release_or_expire(lock)
+        await release_or_expire(lock, wait_s)
         return None, found
 
 
-async def release_or_expire(lock: Lock) -> None:
-    """Release `lock`. If that fails, leave it to expire."""
+async def release_or_expire(lock: Lock, wait_s: float | None) -> None:
+    """Release `lock`. After `wait_s`, that goes on in the background. If it fails, leave the lock to expire."""
     try:
-        await lock.release()
-    except QuorumCacheError:
+        async with asyncio.timeout(wait_s):
+            await lock.release()
+    except (QuorumCacheError, TimeoutError):
         return

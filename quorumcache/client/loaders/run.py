@@ -64,11 +64,12 @@ class LoaderRun:
                 self._limit.note_hidden(self.call, error)
             raise
 
-    def detach(self, timeout_s: float | None) -> None:
+    def detach(self, timeout_s: float | None, *, takes_place: bool = True) -> None:
         """Make this a background run, whose loader may take `timeout_s`."""
         self._is_background, self._timeout_s = True, timeout_s
-        self._limit.background.add(self)
-        self.call.task.add_done_callback(self._free_place)
+        if takes_place:
+            self._limit.background.add(self)
+            self.call.task.add_done_callback(self._free_place)
 
     async def wait(self) -> bytes | None:
         """Return the run's result to the caller that began it."""
@@ -116,7 +117,8 @@ class LoaderRun:
         return loader.in_caller()
 
     async def _in_thread(self, function: Callable[[], Any]) -> Any:
-        job, executor = Future[Any](), _DaemonThreads() if self._is_background else None
+        may_hang = self._is_background or self._loads.late(self._key)
+        job, executor = Future[Any](), _DaemonThreads() if may_hang else None
         thread = asyncio.get_running_loop().run_in_executor(executor, copy_context().run, _work, job, function)
         self._parts.append(thread)
         self._stop_blocking = job.cancel

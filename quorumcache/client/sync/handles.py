@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import threading
 from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
 from typing import Any, Self, TypeVar, overload
@@ -23,6 +22,7 @@ from quorumcache.driver.exact.locks import Hold, Lock
 from quorumcache.driver.exact.transaction import Retries, Transaction
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.scope import as_barrier
+from quorumcache.driver.runtime.process import blocking_caller
 from quorumcache.driver.values.arguments import Duration, Key, distinct_keys
 from quorumcache.errors import Misuse, QuorumCacheError, TransactionConflict
 
@@ -150,7 +150,7 @@ class SyncLock:
         return self._twin._left_s(self._hold())
 
     def acquire(self) -> int:
-        hold = Hold(threading.current_thread())
+        hold = Hold(blocking_caller())
         try:
             return self._acquire(hold)
         except BaseException as error:
@@ -188,7 +188,7 @@ class SyncLock:
             raise
 
     def _hold(self, *, is_told: bool = False) -> Hold:
-        return self._twin._hold_of(threading.current_thread(), is_told=is_told)
+        return self._twin._hold_of(blocking_caller(), is_told=is_told)
 
     def _acquire(self, hold: Hold) -> int:
         """Wait in the event loop, and not in the dispatcher. Otherwise no other thread's call would count as alone."""

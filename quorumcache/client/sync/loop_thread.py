@@ -20,6 +20,7 @@ from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.process import (
     are_threads_green,
     for_threads,
+    has_greenlets_in_real_threads,
     leave_to_parent,
     let_greenlets_run,
     this_process,
@@ -139,7 +140,8 @@ class LoopThread:
                 loop = self._loop_for(own, coroutine)
                 own.waiting.add(call)
                 own.waking(lambda: loop.call_soon_threadsafe(call.begin))
-            let_greenlets_run(call.ended.locked)
+            while has_greenlets_in_real_threads() and call.ended.locked():
+                let_greenlets_run()
             call.ended.acquire()
         except BaseException:
             if own.loop is not None:

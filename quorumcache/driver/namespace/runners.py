@@ -156,6 +156,8 @@ class RetryingRunner:
         except TimeoutError:
             if optional_count and all(isinstance(each, Found | Missed) for each in outcomes[:needed_count]):
                 return [NOT_BEGUN if outcome is None else outcome for outcome in outcomes]
+            if self._timeout_s is None:
+                raise  # A blocking driver has reached a limit of the caller.
             if is_write:
                 await engine.settle_departures()
             if all(outcome is NOT_BEGUN for outcome in outcomes):

@@ -9,7 +9,8 @@ from __future__ import annotations
 import atexit
 import os
 import sys
-from collections.abc import Callable
+import threading
+from importlib import import_module
 from typing import Any, Final
 
 _PID_BITS: Final = 32
@@ -30,23 +31,32 @@ def are_threads_green() -> bool:
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
-def _has_greenlets_in_real_threads() -> bool:
+def has_greenlets_in_real_threads() -> bool:
+    """Return whether gevent has patched this process, but not its threads."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and monkey.is_anything_patched() and not are_threads_green()
 
 
 def for_threads(module: Any, name: str) -> Any:
     """Return a class that threads can share. gevent's work in one real thread only, and replace them at any time."""
-    if _has_greenlets_in_real_threads():
+    if has_greenlets_in_real_threads():
         return sys.modules["gevent.monkey"].get_original(module.__name__, name)
     return getattr(module, name)
 
 
-def let_greenlets_run(while_: Callable[[], bool]) -> None:
-    """Call this before a wait that blocks the real thread. Another of its greenlets may have the loader or the lock."""
-    if _has_greenlets_in_real_threads():
-        while while_():
-            sys.modules["gevent"].sleep(_GREENLETS_TURN_S)
+def blocking_caller() -> object:
+    """Return the thread or the greenlet that runs."""
+    return sys.modules["gevent"].getcurrent() if has_greenlets_in_real_threads() else threading.current_thread()
+
+
+def local_to_callers() -> Any:
+    """Return an object whose attributes differ for each `blocking_caller`."""
+    return import_module("gevent.local").local() if has_greenlets_in_real_threads() else threading.local()
+
+
+def let_greenlets_run() -> None:
+    """Call this in place of a wait that blocks the real thread. Another greenlet may have the loader or the lock."""
+    sys.modules["gevent"].sleep(_GREENLETS_TURN_S)
 
 
 def leave_to_parent(copy: object) -> None:

@@ -140,9 +140,6 @@ class _LoopThread(loop_thread.LoopThread):
 class _Queue(deque[object]):
     put = deque.append
 
-    def empty(self) -> bool:
-        return not self
-
     def get(self) -> object:
         wait_until(self.__len__)
         return self.popleft()
@@ -150,7 +147,7 @@ class _Queue(deque[object]):
 
 def _lock() -> SimpleNamespace:
     (free := _Queue()).put(None)
-    return SimpleNamespace(acquire=free.get, release=partial(free.put, None), locked=free.empty)
+    return SimpleNamespace(acquire=free.get, release=partial(free.put, None))
 
 
 class _Poll(dict[Any, None]):

@@ -13,6 +13,7 @@ import pytest
 
 import sim
 from quorumcache import DeadlineExceeded, Misuse
+from quorumcache.client.loaders import get_or_set
 from quorumcache.client.loaders.get_or_set import LATE_RUNS_MAX
 from quorumcache.client.loaders.run import loader_in_this_loop
 from quorumcache.core.config import NamespaceInfo
@@ -173,6 +174,28 @@ async def test_hung_loaders_do_not_keep_a_key_failing_after_their_backend_is_bac
 
 
 @simulated
+async def test_one_hung_key_leaves_the_loops_threads_to_others(cache, blocking):
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2))
+    query = cache.cached(lambda: time.sleep(100), ttl=600, key="k", timeout=0.2)
+    calls = []
+    for _ in range(LATE_RUNS_MAX):
+        calls.append(asyncio.ensure_future(query()))
+        await asyncio.sleep(0.3)
+    assert await asyncio.wait_for(asyncio.to_thread(int), 1) == 0
+    assert {type(each) for each in await asyncio.gather(*calls, return_exceptions=True)} == {DeadlineExceeded}
+
+
+@simulated
+async def test_one_hung_key_leaves_background_places_to_others(cache, blocking):
+    query = cache.cached(lambda: time.sleep(100), ttl=600, key="k", timeout=0.2, background=True)
+    for _ in range(20):
+        await asyncio.gather(query(), asyncio.sleep(1), return_exceptions=True)
+    operations = cache._operations
+    assert len(operations.engine.loads.late(operations.slot("k"))) > LATE_RUNS_MAX
+    assert len(operations.connection.loader_limit.background) == LATE_RUNS_MAX
+
+
+@simulated
 async def test_a_worker_finds_its_late_result_with_its_next_call(cache, blocking):
     def work():
         with pytest.raises(DeadlineExceeded):
@@ -255,6 +278,25 @@ async def test_a_result_that_an_outage_keeps_out_is_counted(failing_cluster):
         await failing_cluster.kill(node)
     assert await cache.get_or_set("k", slow(0, b"v")) == b"v"
     await until(lambda: cache.counts["results_unavailable"] == 1)
+
+
+@pytest.mark.parametrize("begins", ["before the call", "after the read", "in the loader"])
+async def test_a_loader_with_a_lock_does_not_wait_out_an_outage(begins, monkeypatch):
+    async def fail_if(is_now, result=None):
+        for node in (0, 1) * is_now:
+            await cluster.make_byzantine(node, "silent")
+        return result
+
+    async def lock_or_value(*arguments):
+        await fail_if(begins == "after the read")
+        return await real(*arguments)
+
+    real = get_or_set.lock_or_value
+    monkeypatch.setattr(get_or_set, "lock_or_value", lock_or_value)
+    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("exact", "exact")]) as cluster:
+        cache, load = await cluster.client(), partial(fail_if, begins == "in the loader", b"v")
+        await fail_if(begins == "before the call")
+        assert await cache.get_or_set("k", load, 60, lock="exact", cache_timeout=0.2, timeout=4) == b"v"
 
 
 @simulated

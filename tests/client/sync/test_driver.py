@@ -244,6 +244,16 @@ async def test_a_deadline_says_whether_anything_may_have_happened(
             assert cache._dispatcher.keeper.calls_count == before + 1
 
 
+async def test_the_limit_of_a_loaders_read_passes_through_repeated_attempts(patient: None) -> None:
+    async with cut_cluster(0) as cluster:
+        founded = cluster.founded
+        async with _opened(founded.signed, key=next(iter(founded.writers.values()))) as cache:
+            cluster.cut(True)
+            call = cache.namespace(attempts=3).get_or_set
+            assert await asyncio.to_thread(call, "k", lambda: b"v", cache_timeout=0.1) == b"v"
+            cluster.cut(False)
+
+
 async def test_closing_ends_a_call_that_waits_on_the_driver() -> None:
     async with cut_cluster(0) as cluster, _opened(cluster.founded.signed) as cache:
         used = await asyncio.to_thread(open_driver, cache)

@@ -228,12 +228,13 @@ def test_greenlets_of_a_real_thread_share_a_loader_and_a_lock(directory: Path) -
     said = run_program(
         directory,
         """
-        import gevent
+        import gevent.event
 
-        cache, runs = connect(serializer="json"), []
+        cache, runs, has_begun = connect(serializer="json"), [], gevent.event.Event()
 
         def load():
-            runs.append(gevent.sleep(0.05))
+            has_begun.set()
+            runs.append(gevent.sleep(0.2))
             return len(runs)
 
         def locked():
@@ -241,7 +242,10 @@ def test_greenlets_of_a_real_thread_share_a_loader_and_a_lock(directory: Path) -
                 return load()
 
         for work in (lambda: cache.get_or_set("green shared", load, ttl=600, eagerness=0), locked):
-            say(sorted(each.get() for each in [gevent.spawn(work), gevent.spawn(work)]))
+            has_begun.clear()
+            first = gevent.spawn(work)
+            has_begun.wait()
+            say([each.get() for each in (first, gevent.spawn(work))])
         """,
         gevent="thread=False",
     )

@@ -14,6 +14,7 @@ from redis.asyncio import Redis
 
 from quorumcache.client import Client
 from quorumcache.gateway.redis import RedisGateway
+from quorumcache.gateway.redis.commands.plain import hashes
 from quorumcache.gateway.redis.execution.table import COMMANDS
 from quorumcache.redis_store.database import DatabaseNames
 from tests.support.redis_gateway import Raw, refused, serving, words
@@ -373,6 +374,20 @@ async def test_a_deletion_in_a_plain_database_reaches_a_key_that_seems_missing(c
         plain = client.namespace("default", serializer="str")
         assert await plain.get_or_set("gone", load, 60) == "outdated"
         assert await plain.get("gone") is None
+
+
+async def test_a_removal_in_a_plain_database_does_not_bring_back_a_deleted_key(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read_before_deletion(*_: object) -> Any:
+        return [(b"header", b"value")]
+        yield
+
+    monkeypatch.setattr(hashes, "read_names", read_before_deletion)
+    databases = {0: DatabaseNames("default", "maps", "sets")}
+    async with serving(client, databases=databases) as gateway, Redis(port=gateway.port) as r:
+        assert (await r.hdel("ended", "name"), await r.srem("ended", "member")) == (1, 1)
+    assert (await client.map_("ended").exists(), await client.set_("ended").exists()) == (False, False)
 
 
 async def test_a_database_of_strings_only(client: Client) -> None:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import random
 
+from quorumcache.core.client.fields.generations import only_if_present
+from quorumcache.core.client.outcome import Missed
 from quorumcache.core.model import DELETE
 from quorumcache.core.types.ranges import COUNT, Range
 from quorumcache.driver.runtime.requests import ReadSlot
@@ -102,11 +104,11 @@ def remove_names(call: CommandCall, kind: str, names: list[bytes]) -> Steps:
     before = yield from read_names(database, kind, key, wanted)
     space = database.collections[kind]
     outcomes = yield [
-        space.write_request(database.name_slot(kind, key, name), DELETE)
+        space.write_request(database.name_slot(kind, key, name), DELETE, details=only_if_present)
         for name, entry in zip(wanted, before, strict=True)
         if entry is not None
     ]
-    check_written(outcomes)
+    check_written(each for each in outcomes if type(each) is not Missed)  # A miss: the key has ended meanwhile.
     return len(wanted) - before.count(None)
 
 
