@@ -31,7 +31,7 @@ ADMIN_COMMANDS: Final = (
     *("rights", "namespaces", "backup", "disks"),
 )
 #: The faults of duels, each with its usual weight.
-MISHAPS: Final = {"none": 2, "delay": 2, "cut": 1, "kill": 1, "cancel": 1, "failure": 4, "epoch": 1, "lag": 2}
+MISHAPS: Final = {"none": 2, "delay": 2, "cut": 1, "kill": 1, "cancel": 1, "failure": 6, "epoch": 1, "lag": 2}
 #: In `whole`: the share of the seeds that play duels, and how many each plays.
 _DUELS_SHARE: Final = 0.6
 _DUELS_COUNT: Final = 96

@@ -77,7 +77,7 @@ async def lock_or_value(
 
 
 async def release_or_expire(lock: Lock, wait_s: float | None) -> None:
-    """Release `lock`. After `wait_s`, that goes on in the background. If it fails, leave the lock to expire."""
+    """Release `lock`. After `wait_s`, the release continues in the background. If it fails, the lock expires."""
     try:
         async with asyncio.timeout(wait_s):
             await lock.release()

@@ -12,7 +12,7 @@ read as live.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -63,8 +63,6 @@ class History:
         self.may_evict = False
         #: If True, the writer may lose its rights during a call.
         self.may_deny = False
-        #: Lists to which calls only append, with the items that a read has found. They shorten the search.
-        self.logs: dict[bytes, Sequence[bytes]] = {}
         self._stage = stage
 
     async def send(self, gateway: Gateway, *commands: Words, as_script: bool = False) -> Call:
@@ -114,10 +112,7 @@ class History:
 
     def check(self, checker: str = "linearizable", more: Sequence[Call] = ()) -> bool:
         """Give the verdict on the calls and `more`. Return whether an order explains them."""
-        report, problem = (
-            self._stage.report,
-            unexplained([*self.calls, *more], may_evict=self.may_evict, logs=self.logs),
-        )
+        report, problem = self._stage.report, unexplained([*self.calls, *more], may_evict=self.may_evict)
         if problem is None:
             report.result.undecided.add(checker)
         else:
@@ -125,9 +120,7 @@ class History:
         return problem == ""
 
 
-def unexplained(
-    history: Sequence[Call], *, may_evict: bool = False, logs: Mapping[bytes, Sequence[bytes]] | None = None
-) -> str | None:
+def unexplained(history: Sequence[Call], *, may_evict: bool = False) -> str | None:
     """Return "" if the history is linearizable, or else the problem. Return None if the search takes too long."""
     calls = sorted((call for call in history if call.replies is not None), key=lambda call: call.end_us)
     open_calls = [
@@ -146,8 +139,6 @@ def unexplained(
         done, used, state = stack.pop()
         if (first := (~done & (done + 1)).bit_length() - 1) == len(calls):
             return ""
-        if logs and any(a != b for key, value in state for a, b in zip(value.items, logs.get(key, ()), strict=False)):
-            continue
         # The same point with fewer open calls used can explain all that this one can.
         if any(each & used == each for each in seen.setdefault((done, state), [])):
             continue

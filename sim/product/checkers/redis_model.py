@@ -82,7 +82,7 @@ def apply(keys: Keys, command: Words, now_ms: int = 0) -> Any:
                 return 0 if name == b"COPY" else "ERR no such key"
             keys[rest[0]] = value if name == b"COPY" else keys.pop(key)
             return 1 if name == b"COPY" else OK
-        case b"LMOVE" | b"BLMOVE":  # Always from the left to the right.
+        case b"LMOVE":  # Always from the left to the right.
             if (item := apply(keys, (b"LPOP", key))) is not None:
                 apply(keys, (b"RPUSH", rest[0], item))
             return item
@@ -95,8 +95,6 @@ def apply(keys: Keys, command: Words, now_ms: int = 0) -> Any:
             return reply
         case b"GETRANGE":  # Never counts from the end.
             return b"".join(value.items)[int(rest[0]) : int(rest[1]) + 1]
-        case b"BLPOP":
-            return None if (item := apply(keys, (b"LPOP", key))) is None else (key, item)
         case b"SUNIONSTORE" | b"PFMERGE":  # The key is always one of the sources.
             items = tuple(sorted({*value.items, *keys.get(rest[-1], Value()).items}))
             expires_at_ms = value.expires_at_ms if name == b"PFMERGE" else 0

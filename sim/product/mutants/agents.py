@@ -37,7 +37,7 @@ def _agent_replaces_blindly(patches: Patches) -> None:
     patches.set(InPlaceOf, "__call__", lambda self, header, salted, cluster_us: self.change)
 
 
-@_add("agent: a worker sends its open requests to the next agent")
+@_add("agent: a worker sends its open requests to the next agent", workload="workers", action="collections.count")
 def _worker_sends_again(patches: Patches) -> None:
     @patches.around(AgentChannel, "_lose")
     def lose_and_repeat(lose: Any, self: AgentChannel, connection: object) -> None:
@@ -67,7 +67,7 @@ def _agent_ignores_verify(patches: Patches) -> None:
     patches.wrap(WorkerSession, "_refusal_of", lambda own: lambda self, hello: own(self, replace(hello, verify=False)))
 
 
-@_add("agent: a worker keeps its copy whatever the agent has read")
+@_add("agent: a worker keeps its copy whatever the agent has read", workload="workers", action="near.near_get")
 def _worker_trusts_copy(patches: Patches) -> None:
     patches.wrap(engine, "outcome_of", lambda own: lambda x, y: x.copy.data if type(x) is ReadCopy else own(x, y))
 

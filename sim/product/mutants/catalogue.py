@@ -104,7 +104,7 @@ def _no_sweep(patches: Patches) -> None:
     patches.set(sweeper.Sweeper, "sweep", _succeed)
 
 
-@add("redis-storage, pages 2: a commit that lost a conflict is acknowledged", workload="queues", think_s=0.4, load_s=6)
+@add("redis-storage, pages 2: a commit that lost a conflict is acknowledged", workload="queues")
 def _conflict_acknowledged(patches: Patches) -> None:
     @patches.around(batch, "commit_view")
     async def commit(commit_view: Any, *arguments: Any, **options: Any) -> Any:
@@ -208,7 +208,7 @@ def _backup_of_listed_pages(patches: Patches) -> None:
 
 @add(
     "17, obsolete entries, rule 5: an entry stays at a node that has missed its deletion",
-    workload="queues",
+    workload="strings",
     node_fault_s=3,
     fault_s_max=15,
     node_fault="correct",
@@ -220,7 +220,7 @@ def _missed_deletion_stays(patches: Patches) -> None:
 
 @add(
     "storage: nodes run with the durability `process`, so a power cut empties them",
-    workload="queues",
+    workload="strings",
     power_cut_share=0.3,
     node_fault_s=3,
 )

@@ -74,6 +74,5 @@ def aim_of(plan: Plan, draw: random.Random) -> tuple[Action, str]:
         return ACTIONS[plan.action], draw.choice(ACTIONS[plan.action].spaces)
     feature = FEATURES[plan.focus]
     space = draw.choice(feature.spaces)
-    fitting = [each for each in ACTIONS.values() if space in each.spaces]
-    own = [each for each in fitting if each in feature.part.ACTIONS] or fitting
-    return draw.choices(own, [each.weight for each in own])[0], space
+    fitting = [each for each in ACTIONS.values() if space in each.spaces and each.weight]
+    return draw.choice([each for each in fitting if each in feature.part.ACTIONS] or fitting), space

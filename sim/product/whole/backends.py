@@ -134,7 +134,9 @@ async def _add(run: ActionRun) -> None:
         step = run.may(run.key, f"adds {content!r:.40}", lambda old: Value(content, life) if _is_empty(old) else old)
         with run.writing(step):
             is_added = await cache.add(cache.key, content, timeout)
-        run.found(step, is_added, lambda old: is_added == _is_empty(old))
+        if not is_added:  # For an `add` in an exact namespace, a loader's None may be a value.
+            step.effects = {}
+        run.found(step, is_added, lambda old: _is_empty(old) if is_added else old is not None)
 
 
 @ACTIONS.on(*VALUES, weight=3, place="site")

@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
+from itertools import product
 from typing import Final
 
 from quorumcache.core.config import amend
@@ -69,8 +71,8 @@ class _Duel:
     async def fight(self, strike_s: float, *, is_cancelled: bool) -> None:
         """Time the first call so that the mishap after `strike_s` meets it. Rivals come with it, or with the mishap."""
         draw, own, users, is_over = self._draw, self._own, self._users, asyncio.Event()
-        witnesses = [self._call(each, users.pick(), until=is_over) for each in self._at_most_one(_WITNESSES)]
-        waiting, start_s = asyncio.gather(*witnesses), max(0.0, strike_s - self.delay_s)
+        witnesses, watcher, start_s = self._at_most_one(_WITNESSES), users.pick(), max(0.0, strike_s - self.delay_s)
+        waiting = asyncio.gather(*(self._call(each, watcher, until=is_over) for each in witnesses))
         self._stage.director.call_later(strike_s + _WITNESS_S_MAX, is_over.set)
 
         async def later(action: Action, after_s: float, program: Program | None, limit_s: float = 0) -> None:
@@ -79,13 +81,13 @@ class _Duel:
 
         kinds = ([self._first], self._related, self._related, _WRITERS, _DELETERS, self._fitting)
         times_s = (start_s, strike_s, strike_s, start_s + draw.uniform(0, 2 * self.delay_s))
-        rivals = [
-            later(self._one_of(kind), draw.choice(times_s), draw.choice((own, None)))
-            for kind in draw.choices(kinds, k=draw.choice((0, 1, 1, 2, 2, 3)))
-        ]
+        is_batch = draw.random() < 0.3  # Calls of one program that begin together may be merged.
+        chosen = map(self._one_of, draw.choices(kinds[:2] if is_batch else kinds, k=draw.choice((0, 1, 1, 2, 2, 3))))
+        places = [(start_s, own)] if is_batch else list(product(times_s, (own, None)))
+        rivals = [later(each, *draw.choice(places)) for each in chosen]
         await asyncio.gather(later(self._first, start_s, own, self.delay_s * is_cancelled), *rivals)
-        is_over.set()
-        await waiting
+        self._stage.director.call_later(8 * self._stage.plan.latency_us / 1e6, is_over.set)
+        await asyncio.gather(waiting, *(self._call(each, watcher) for each in witnesses))  # It may join the witness.
 
     async def inspect(self) -> None:
         """Read the keys. Perhaps repeat the first call, because its client may have kept a wrong state."""
@@ -99,17 +101,12 @@ class _Duel:
         self, action: Action, program: Program, limit_s: float = 0, until: asyncio.Event | None = None
     ) -> None:
         world, took_s = self._stage.world, self._took_s
-        began_us, attempt = world.now_us, self._users.attempt
-        if (
-            program.is_ready
-            and await attempt(action.act, self.family, self._key, program, limit_s, until)
-            and not until
-        ):
+        began_us, attempt = world.now_us, partial(self._users.attempt, action.act, self.family, self._key)
+        if program.is_ready and await attempt(program, limit_s, until) and not until:
             took_s[action] = min((world.now_us - began_us) / 1e6, 2 * took_s.get(action, 1))
 
     def _one_of(self, actions: Sequence[Action]) -> Action:
-        fitting = [each for each in actions if each in self._fitting] or self._related
-        return self._draw.choices(fitting, [each.weight for each in fitting])[0]
+        return self._draw.choice([each for each in actions if each in self._fitting] or self._related)
 
     def _at_most_one(self, actions: Sequence[Action]) -> list[Action]:
         fitting = [each for each in actions if each in self._fitting]

@@ -36,9 +36,8 @@ async def _load_once(run: ActionRun) -> None:
         return content
 
     async def get() -> None:
-        _demand(
-            await run.client.get_or_set(run.key.name, loader, _TTL_S, stale=1, eagerness=0) == content, "other value"
-        )
+        found = await run.client.get_or_set(run.key.name, loader, _TTL_S, stale=1, eagerness=0)
+        _demand(found == content, "other value")
 
     with run.writing(put(run, run.key, MISSING)):
         await run.client.delete(run.key.name)

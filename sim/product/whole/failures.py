@@ -74,7 +74,7 @@ class Failures:
     def fail_some(self, *, is_wanted: bool) -> None:
         """From now on, let many reads, writes or replies fail, or none."""
         self._chance = self._draw.choice((0.15, 0.35))
-        self._chosen = self._draw.choice((_READS, _WRITES, _WRITES, _REPLIES)) if is_wanted else ()
+        self._chosen = self._draw.choice((_READS, _WRITES, _WRITES, _REPLIES, _REPLIES, _REPLIES)) if is_wanted else ()
 
     def _fails(self, kind: type) -> bool:
         stage = self._stage

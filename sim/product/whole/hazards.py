@@ -58,9 +58,8 @@ class Frozen(Stale):
         if not isinstance(reply, m.ScanReply):
             return super().twist(node, request, reply)
         first = replace(reply, keys=[], digests=b"", stop=None) if len(self._lists) % 2 else reply
-        return replace(
-            self._lists.setdefault(repr(replace(request, id=0)), first), id=reply.id, clock_us=reply.clock_us
-        )
+        first = self._lists.setdefault(repr(replace(request, id=0)), first)
+        return replace(first, id=reply.id, clock_us=reply.clock_us)
 
 
 def cut_off(stage: Stage, process: Process, nodes: Sequence[NodeProgram], duration_us: int) -> None:

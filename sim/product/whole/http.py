@@ -35,10 +35,8 @@ async def _ask(run: ActionRun, method: str, query: str = "", body: bytes = b"", 
     gateway = run.program.kept("http", lambda: HttpGateway(client, host="127.0.0.1", port=0))
     path = f"/v1/{run.family.space}/{quote(run.key.name)}?{query}"
     request: Any = SimpleNamespace(method=method, host="localhost", raw_path=path, rel_url=URL(path, encoded=True))
-    request.match_info, request.headers = (
-        {"namespace": run.family.space},
-        CIMultiDict({"Idempotency-Key": once} if once else {}),
-    )
+    request.match_info = {"namespace": run.family.space}
+    request.headers = CIMultiDict({"Idempotency-Key": once} if once else {})
     request.content, request.content_length, request.body_exists = SimpleNamespace(iter_any=parts), len(body), True
     answer: Any = await gateway._guard(request, gateway._key)
     if answer.status >= 400 and answer.status != 404:
@@ -55,11 +53,7 @@ def _ttl(run: ActionRun) -> tuple[str, Life]:
 async def _value(run: ActionRun) -> None:
     if run.flip(0.4):
         found = await _ask(run, "GET")
-        run.saw(
-            run.key,
-            found,
-            lambda value: found == (MISSING if value is None or value.content is None else value.content),
-        )
+        run.saw(run.key, found, lambda old: found == (MISSING if old is None or old.content is None else old.content))
     elif run.flip(0.2):
         with run.writing(put(run, run.key, MISSING)):
             await _ask(run, "DELETE")

@@ -25,7 +25,7 @@ def _matching(run: ActionRun, pattern: str) -> list[Key]:
 async def list_keys(run: ActionRun) -> None:
     """List keys by a prefix or a pattern, at once or in pages."""
     pattern = _pattern(run) if run.flip(0.3) else None
-    prefix = "" if pattern else run.draw.choice(("", run.family.prefix, run.key.name))
+    prefix = "" if pattern else run.draw.choices(("", run.family.prefix, run.key.name), (1, 6, 3))[0]
     if run.flip():
         found = [name async for name in run.client.keys(prefix, pattern=pattern)]
     else:

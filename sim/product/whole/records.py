@@ -30,6 +30,7 @@ COLLECTIONS: Final = ("counters", *NAMED, "siblings")
 LIFE_CHANCES: Final = ((0.0, 0.0), (0.0, 0.4), (0.1, 0.4), (0.4, 0.4))
 #: Each key of the model begins with this.
 KEY_START: Final = "k"
+QUEUE_START: Final = "queue"
 #: One key is the prefix of another, and one is not ASCII.
 _ENDINGS: Final = ("a", "ab", "é")
 #: A family rests after so many calls, or with so many writes that have not ended. Both make the search longer.
@@ -120,7 +121,7 @@ class Records:
         #: The names of the keys with which programs may write.
         self.writers = ["app", "leaked"]
         #: The chance that a value needs pages.
-        self.large_chance = 0.6 if self.stage.plan.focus == "large" else draw.choice((0, 0, 0.1))
+        self.large_chance = 0.6 if self.stage.plan.focus == "large" else draw.choice((0, 0.1, 0.3))
         #: The chances that a time to live ends within the run, and else that it ends later.
         self.expiry_chance, self.long_life_chance = draw.choice(LIFE_CHANCES)
         self.current: dict[str, Family] = {}
@@ -143,8 +144,8 @@ class Records:
         return [key for family in self.families if family.space == space for key in family.keys]
 
     def is_of_gateway(self, name: str | bytes) -> bool:
-        """Return whether a key is one of a gateway's own records. Python lists and watches these too."""
-        return self.gateways is not None and key_bytes(name).startswith(HIDDEN)
+        """Return whether a key is a queue or one of a gateway's own records. Python lists and watches these too."""
+        return self.gateways is not None and key_bytes(name).startswith((*HIDDEN, QUEUE_START.encode()))
 
     def expect(self, is_right: object, text: str, checker: str = "results") -> None:
         """Give a verdict. `text` describes the violation."""

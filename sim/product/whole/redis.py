@@ -5,10 +5,13 @@ Database 0 has the exact namespace, and database 1 the plain one with the maps a
 
 from __future__ import annotations
 
+import asyncio
 import math
 import re
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from quorumcache.errors import OutcomeUnknown, Unavailable
@@ -17,7 +20,7 @@ from sim.product.whole import collections
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.failures import UNCERTAIN_MISSES
 from sim.product.whole.model import FOR_EVER, Effect, Life, Step, Value
-from sim.product.whole.records import NAMED, Key, Write
+from sim.product.whole.records import NAMED, QUEUE_START, Key, Write
 from sim.product.whole.values import may_have_pages
 from sim.product.world.gateways import Error, Gateways, Words, words
 from sim.product.world.stage import Died
@@ -46,6 +49,8 @@ async def _send(run: ActionRun, first: Sequence[Words], *later: Sequence[Words])
     try:
         return (await gateway.call([words("SELECT", int(run.family.space != "exact")), *first], *later))[1:]
     except Died:
+        if first[0][0] in (b"BLPOP", b"BLMOVE") and not gateway.process.is_dead:
+            raise Unavailable("in an orderly stop, a blocked command takes no item, and gets no reply") from None
         has_arrived = began_us + 100 <= gateway.terminated_us and not gateway.process.paused_until_us
         run.expect(later or gateway.process.is_dead or not has_arrived, f"an orderly stop drops the reply to {first}")
         raise
@@ -186,6 +191,35 @@ async def _transaction(run: ActionRun) -> None:
             step.effects = {}  # A watched key has changed.
         else:
             answers += [*(replies[1] if watched else ()), *replies[-1]]
+
+
+@ACTIONS.on("exact", weight=3, place="outside")
+async def _hand_over(run: ActionRun) -> None:
+    """Jobs arrive while pops wait or time out. No job is handed out twice, and one is lost only with its reply."""
+    waiting, taken = (f"{QUEUE_START}{next(run.records.numbers)}" for _ in range(2))
+    wait_s = run.draw.uniform(5, 60) * run.records.stage.plan.latency_us / 1e6
+
+    async def reply_to(after_s: float, *command: Any) -> Any:
+        await asyncio.sleep(after_s)
+        try:
+            return _checked((await _send(run, [words(*command)]))[0])
+        except (Died, Unavailable, OutcomeUnknown) as error:
+            return error
+
+    pops = run.draw.choices((("BLPOP", waiting), ("BLMOVE", waiting, taken, "LEFT", "RIGHT")), k=run.draw.randint(1, 3))
+    pushes = [[b"job-%d-%012d" % (at, each) for each in range(run.draw.choice((1, 1, 9)))] for at in range(2)]
+    replies = await asyncio.gather(
+        *(reply_to(run.draw.uniform(0, wait_s), "RPUSH", waiting, *jobs) for jobs in pushes),
+        *(reply_to(0, *pop, f"{wait_s:.3f}") for pop in pops),
+    )
+    reads = [words("LRANGE", each, 0, -1) for each in (waiting, taken)]
+    found = Counter(chain(*_checked((await _send(run, [words("MULTI"), *reads, words("EXEC")]))[-1])))
+    popped = [reply for pop, reply in zip(pops, replies[2:], strict=True) if pop[0] == "BLPOP"]
+    found.update(each[1] for each in popped if isinstance(each, tuple))
+    sent = Counter(chain(*(jobs for jobs, x in zip(pushes, replies, strict=False) if not isinstance(x, Unavailable))))
+    lost = Counter(chain(*(jobs for jobs, x in zip(pushes, replies, strict=False) if isinstance(x, int)))) - found
+    is_right = found <= sent and lost.total() <= sum(isinstance(each, Died | OutcomeUnknown) for each in popped)
+    run.records.expect(is_right, f"{waiting} has lost {[*lost]} and gained {[*found - sent]}: {replies}", "jobs")
 
 
 @ACTIONS.on(*NAMED, weight=4, place="outside")

@@ -190,9 +190,8 @@ class Users:
             calls = []
             for key in dict.fromkeys(only or family.keys):
                 if key.writes:
-                    run = ActionRun(
-                        self.records, self.pick() if _may_commit_late(key) else self._reader, family, "inspection"
-                    )
+                    reader = self.pick() if _may_commit_late(key) else self._reader
+                    run = ActionRun(self.records, reader, family, "inspection")
                     run.key = key
                     calls.append(self._stage.spawn(self._perform(act, run)))
             if calls:

@@ -25,7 +25,6 @@ from sim.product.workloads import (
     members,
     outbox,
     peaks,
-    queues,
     recipes,
     redis,
     revocation,
@@ -46,6 +45,7 @@ PARTS_OF_WHOLE: Final[dict[str, dict[str, Any]]] = {
     "backends": {"action": "backends.incr"},
     "plain": {"action": "redis.field"},
     "skew": {"action": "redis.transaction"},
+    "queues": {"action": "redis.hand_over"},
     "workers": {"route": "agent"},
     "removal": {"admin_command": "namespaces"},
     "disks": {"admin_command": "disks"},
@@ -56,7 +56,6 @@ WORKLOADS: Final[dict[str, Callable[[Stage], Coroutine[Any, Any, None]]]] = {
     **{sort: partial(redis.run, sorts=[sort]) for sort in redis.SORTS},
     "expiries": redis.run,
     "lifetimes": lifetimes.run,
-    "queues": queues.run,
     "maps": maps.run,
     "revocation": revocation.run,
     "backups": backups.run,
@@ -95,7 +94,7 @@ ONLY_BY_NAME: Final = (
 #: These workloads keep the product's real limits.
 WITH_REAL_LIMITS: Final = ("peaks", "faulty-day", *WITHOUT_FAULTS)
 #: One seed in so many runs another workload than `whole`. They rotate, and the costly ones come less often.
-_OTHER_EVERY: Final = 5
+_OTHER_EVERY: Final = 4
 _COSTLY: Final = ("full", "peaks")
 #: These reach rules of the core that `whole` rarely does.
 _OF_CORE: Final = ("wear", "former", "wear", "wear")
@@ -108,7 +107,7 @@ _BESIDE_WHOLE: Final = {
     "collections": ("wear", "members"),
     "loaders": ("hits",),
     "outbox": ("outbox",),
-    "redis": ("collections", "commands", "queues", "maps", "strings", "lifetimes", "journal", "redis"),
+    "redis": ("collections", "commands", "maps", "strings", "lifetimes", "journal", "redis"),
     "admin": ("backups", "revocation", "leak", "cheat", "leaver", "interrupted", "former"),
     "agent": ("agents", "workers-day"),
 }

@@ -14,7 +14,7 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import slot_parts
 from quorumcache.errors import CannotOpen, ConfigurationMismatch, OutcomeUnknown, Unavailable
 from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
-from sim.product.world.agents import RESTART_S, SimulatedAgent
+from sim.product.world.agents import SimulatedAgent
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import HEALING_S_MAX, Died, Stage
 
@@ -58,8 +58,8 @@ async def run(stage: Stage) -> None:
     cluster = Cluster(stage, more=_SPACES)
     agents = [SimulatedAgent(cluster, partial(stage.process, f"agent{number}")) for number in range(2)]
     await cluster.recovered()
-    of_sharing = _siblings_take_turns, _keys_stay_with_agent, _state_is_fresh, _greedy_worker
-    for trap in (*of_sharing, _dead_worker, _sleeping_agent, _dead_agent):
+    of_sharing = _siblings_take_turns, _keys_stay_with_agent, _time_is_the_agents, _greedy_worker
+    for trap in (*of_sharing, _dead_worker, _sleeping_agent):
         workers = [_Worker(stage, agents[number]) for number in (0, 0, 1)]
         for worker in workers:
             await worker.insist(lambda cache: cache.set("first", 0))
@@ -98,12 +98,7 @@ async def _keys_stay_with_agent(stage: Stage, one: _Worker, other: _Worker, dist
     return ""
 
 
-async def _state_is_fresh(stage: Stage, one: _Worker, other: _Worker, distant: _Worker) -> str:
-    near = await one.call(lambda cache: asyncio.sleep(0, cache.near()))
-    for value in range(3):
-        await distant.insist(partial(Client.set, key="near", value=value))
-        if (found := await one.insist(lambda _: near.get("near"))) != value:
-            return f"a near cache shows {found} after a write of {value}"
+async def _time_is_the_agents(stage: Stage, _one: _Worker, other: _Worker, _distant: _Worker) -> str:
     off_us = await other.call(lambda cache: asyncio.sleep(0, cache.time_us - stage.world.now_us))
     return "" if abs(off_us) <= 2 * CLOCK_SKEW_US else f"a worker's cluster time is off by {off_us / 1e6:.3f} s"
 
@@ -156,13 +151,3 @@ async def _sleeping_agent(stage: Stage, one: _Worker, _other: _Worker, distant: 
     await asyncio.sleep(2 * _OP_TIME_S)
     found = await one.insist(lambda cache: cache.get("late"))
     return "" if found == "newer" else "an agent wakes up, and sends a write that its worker has given up"
-
-
-async def _dead_agent(stage: Stage, one: _Worker, _other: _Worker, distant: _Worker) -> str:
-    await one.insist(lambda cache: cache.counter("once").add())
-    before = await distant.insist(lambda cache: cache.counter("once").value())
-    one.agent.process.after(4, "Commit", partial(stage.kill, one.agent.process))
-    await one.attempt(lambda cache: cache.counter("once").add())
-    await asyncio.sleep(2 * RESTART_S)
-    added = await one.insist(lambda cache: cache.counter("once").value()) - before
-    return "" if added <= 1 else f"one add counts {added} times"

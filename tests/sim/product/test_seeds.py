@@ -24,7 +24,7 @@ CHECKERS = {
     "whole": {"model", "results", "usefulness"},
     **{name: {"linearizable", "listings", "pages-whole", "pages-freed"} for name in ("redis", "expiries", *SORTS)},
     "lifetimes": {"linearizable", "pages-whole", "pages-freed"},
-    "queues": {"jobs", "linearizable"},
+    "queues": {"jobs"},
     "maps": {"shared-maps"},
     "revocation": {"revocation", "pages-whole"},
     "backups": {"backup"},
@@ -139,12 +139,6 @@ def test_an_accepted_loss_unblocks_a_key_that_reached_half_of_the_nodes() -> Non
 @pytest.mark.thorough
 def test_a_restart_does_not_block_a_key_whose_deletion_found_no_room() -> None:
     assert not run_seed(21100806, "full").violations
-
-
-@pytest.mark.thorough
-def test_a_last_push_that_waits_for_a_dead_gateways_priority_is_sent_once(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["run", "24000434", "--workload", "queues", "--trace"]) == 0
-    assert capsys.readouterr().out.count("<- RPUSH mail-waiting last-") == 1
 
 
 @pytest.mark.thorough

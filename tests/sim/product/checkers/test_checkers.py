@@ -7,7 +7,6 @@ from sim.product.checkers.history import NEVER, Call, unexplained
 from sim.product.checkers.registers import Registers
 from sim.product.plan import plan_of
 from sim.product.report import Report, Result
-from sim.product.workloads.queues import problem_with_jobs
 from sim.product.world.gateways import words
 from sim.product.world.stage import Stage
 from sim.world.clock import START_US, World
@@ -27,19 +26,6 @@ def test_a_job_that_is_popped_twice_is_not_linearizable() -> None:
     assert "no order explains LPOP q" in unexplained([*history, call("LPOP q", 3, b"a")])
 
 
-@pytest.mark.parametrize(("is_refused", "allowed"), [(False, [1, 2]), (True, [1])])
-def test_a_job_appears_at_most_once_for_each_push_that_may_count(is_refused: bool, allowed: list[int]) -> None:
-    history = [call("RPUSH q a; RPUSH r b", 1), call("RPUSH q a; RPUSH r b", 2, 1, 1)]
-    history[0].is_refused = is_refused
-    assert [times for times in range(4) if not problem_with_jobs(history, [b"a", *[b"b"] * times])] == allowed
-
-
-def test_a_popped_job_does_not_stay_in_its_queue() -> None:
-    history = [call("RPUSH q a", 1, 1), call("BLPOP q 1", 2, (b"q", b"a"))]
-    assert problem_with_jobs(history, []) == ""
-    assert "more often than pushed" in problem_with_jobs(history, [b"a"])
-
-
 def test_a_call_without_a_reply_takes_effect_late_or_never_but_not_twice() -> None:
     history = [call("RPUSH q a", 1), call("LLEN q", 2, 0)]
     assert [unexplained([*history, call("LLEN q", 3, size)]) == "" for size in (0, 1, 2)] == [True, True, False]
@@ -49,16 +35,6 @@ def test_many_pushes_without_a_reply_get_a_verdict() -> None:
     items = [f"item{number * 5 % 14}" for number in range(14)]
     history = [call(f"RPUSH q {item}", 1) for item in sorted(items)]
     assert unexplained([*history, call("LRANGE q 0 -1", 2, tuple(map(str.encode, items)))]) == ""
-
-
-@pytest.mark.parametrize(("moved_count", "is_right"), [(12, True), (13, False)])
-def test_many_pops_without_a_reply_get_a_verdict(moved_count: int, is_right: bool) -> None:
-    jobs = [f"job{number}" for number in range(26)]
-    taken = tuple(map(str.encode, jobs[::2][:moved_count]))
-    history = [call(f"RPUSH q {' '.join(jobs)}", 1, 26), call("LRANGE taken 0 -1", 3, taken)]
-    history += [call(text, 2) for text in ("BLPOP q 1", "BLMOVE q taken LEFT RIGHT 1") * 12]
-    problem = unexplained(history, logs={b"taken": taken})
-    assert problem == "" if is_right else problem
 
 
 def test_a_refused_call_has_no_effect() -> None:
