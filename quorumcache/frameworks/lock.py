@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
@@ -11,7 +12,6 @@ from typing import Any, Final, Self
 from quorumcache.client.sync.handles import SyncLock
 from quorumcache.driver.exact.locks import LockBusy
 from quorumcache.driver.namespace.scope import outside_scopes
-from quorumcache.driver.runtime.process import local_to_callers
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.driver.values.envelope import present
 from quorumcache.errors import LockLost, Misuse
@@ -72,7 +72,7 @@ class CacheLock:
         self._skew_s = 2 * self._client.configuration.max_skew_us / 1e6
         self._ttl_s = seconds_of(timeout or RENEWED_LOCK_S, "timeout") + self._skew_s
         self._blocking, self._blocking_timeout = blocking, blocking_timeout
-        self._local = local_to_callers() if thread_local else SimpleNamespace()
+        self._local = threading.local() if thread_local else SimpleNamespace()
 
     def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None

@@ -110,3 +110,16 @@ async def test_a_call_waits_for_a_hung_agent_only_once() -> None:
             for each in connections:
                 each.close()
         assert len(connections) == 1
+
+
+async def test_an_idle_worker_waits_for_each_restart_of_its_agent() -> None:
+    async with LocalCluster(tls=False, max_skew=0.02) as cluster:
+        agent = await LocalAgent(cluster).start()
+        cache = await agent.worker()
+        await agent.stop()
+        await asyncio.sleep(2 * cluster.configuration.op_time_us / 1e6)
+        writing = asyncio.ensure_future(cache.set("k", b"v"))
+        await asyncio.sleep(0.5)
+        await agent.start()
+        await writing
+        assert await cache.get("k") == b"v"

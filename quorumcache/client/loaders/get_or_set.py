@@ -376,7 +376,9 @@ async def _load_with_lock(
         read = await read_cached(operations, slot, policy)
         return None if read.cached is None or read.cached.is_due else read.cached
 
-    lock, found = await lock_or_value(operations, slot, policy.lock, policy.lock_ttl, policy.cache_timeout, look)
+    lock, found = await lock_or_value(
+        operations, slot, policy.lock, policy.lock_ttl, policy.cache_timeout, look, lambda: read.is_answered
+    )
     if found is not None:
         return found.data
     try:

@@ -38,21 +38,28 @@ async def lock_or_value(
     ttl: float,
     wait_s: float | None,
     look: Callable[[], Awaitable[H | None]],
+    was_answered: Callable[[], bool],
 ) -> tuple[Lock | None, H | None]:
     """Return the held lock for `slot`, or the value that `look()` finds because another process has loaded it.
 
-    Both are None if the cluster does not answer within `wait_s`, or if the holder takes longer than `ttl` seconds.
+    Both are None if the holder takes longer than `ttl` seconds, or in an outage. An attempt that takes `wait_s` counts
+    as an outage, unless the next look `was_answered`.
     """
     if is_stand_in(slot):
         return None, None
     loop = asyncio.get_running_loop()
-    end_s, pause_s = loop.time() + ttl, VALUE_POLL_S
+    end_s, pause_s, attempt_s = loop.time() + ttl, VALUE_POLL_S, wait_s
     key = b"making " + blake2b(slot, digest_size=16).hexdigest().encode()
     while True:
         lock = Lock(operations.with_settings(name=namespace), key, ttl, wait=0.0)
         try:
-            async with asyncio.timeout(wait_s):
+            async with asyncio.timeout(attempt_s):
                 await lock.acquire()
+        except TimeoutError:
+            if (found := await look()) is not None or not was_answered():
+                return None, found
+            attempt_s = None  # Rivals or a silent node make the attempts slow.
+            continue
         except LockBusy:
             if loop.time() >= end_s:
                 return None, None
@@ -62,7 +69,7 @@ async def lock_or_value(
             if found is not None:
                 return None, found
             continue
-        except (QuorumCacheError, TimeoutError):
+        except QuorumCacheError:
             return None, None
         # The previous holder may have stored the value since the last read.
         try:

@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any
 
-from quorumcache.driver.runtime.process import for_threads, has_greenlets_in_real_threads, let_greenlets_run
+from quorumcache.driver.runtime.process import for_threads, let_greenlets_run, may_let_greenlets_run
 from quorumcache.driver.runtime.single_flight import Abandoned
 from quorumcache.driver.values.interrupts import is_time_limit
 
@@ -43,7 +43,7 @@ def run_with_blocking_loader(ask: Ask, loader: Callable[..., Any], submit: Submi
         return await job
 
     def next_job() -> _Job | None:
-        while has_greenlets_in_real_threads() and jobs.empty():
+        while may_let_greenlets_run() and jobs.empty():
             let_greenlets_run()
         return jobs.get()
 

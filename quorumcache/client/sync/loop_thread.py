@@ -20,9 +20,9 @@ from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.process import (
     are_threads_green,
     for_threads,
-    has_greenlets_in_real_threads,
     leave_to_parent,
     let_greenlets_run,
+    may_let_greenlets_run,
     this_process,
 )
 from quorumcache.errors import Misuse
@@ -140,7 +140,7 @@ class LoopThread:
                 loop = self._loop_for(own, coroutine)
                 own.waiting.add(call)
                 own.waking(lambda: loop.call_soon_threadsafe(call.begin))
-            while has_greenlets_in_real_threads() and call.ended.locked():
+            while may_let_greenlets_run() and call.ended.locked():
                 let_greenlets_run()
             call.ended.acquire()
         except BaseException:

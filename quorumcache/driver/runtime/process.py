@@ -10,7 +10,6 @@ import atexit
 import os
 import sys
 import threading
-from importlib import import_module
 from typing import Any, Final
 
 _PID_BITS: Final = 32
@@ -31,31 +30,33 @@ def are_threads_green() -> bool:
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
-def has_greenlets_in_real_threads() -> bool:
-    """Return whether gevent has patched this process, but not its threads."""
+def _has_greenlets_in_real_threads() -> bool:
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and monkey.is_anything_patched() and not are_threads_green()
 
 
 def for_threads(module: Any, name: str) -> Any:
     """Return a class that threads can share. gevent's work in one real thread only, and replace them at any time."""
-    if has_greenlets_in_real_threads():
+    if _has_greenlets_in_real_threads():
         return sys.modules["gevent.monkey"].get_original(module.__name__, name)
     return getattr(module, name)
 
 
 def blocking_caller() -> object:
     """Return the thread or the greenlet that runs."""
-    return sys.modules["gevent"].getcurrent() if has_greenlets_in_real_threads() else threading.current_thread()
+    return sys.modules["gevent"].getcurrent() if _has_greenlets_in_real_threads() else threading.current_thread()
 
 
-def local_to_callers() -> Any:
-    """Return an object whose attributes differ for each `blocking_caller`."""
-    return import_module("gevent.local").local() if has_greenlets_in_real_threads() else threading.local()
+def may_let_greenlets_run() -> bool:
+    """Return whether other greenlets may share the caller's real thread. One of them may have its loader or lock."""
+    if not _has_greenlets_in_real_threads():
+        return False
+    hub = sys.modules["gevent.hub"]._get_hub()  # `get_hub` would make one, whose files outlast the thread.
+    return hub is not None and hub is not sys.modules["gevent"].getcurrent()  # A signal's handler may run in the hub.
 
 
 def let_greenlets_run() -> None:
-    """Call this in place of a wait that blocks the real thread. Another greenlet may have the loader or the lock."""
+    """Call this in place of a wait that blocks the real thread."""
     sys.modules["gevent"].sleep(_GREENLETS_TURN_S)
 
 

@@ -160,8 +160,9 @@ class AgentChannel:
 
     async def _connect(self) -> None:
         op_time_s = self._view.configuration.op_time_us / 1e6
+        if not self.is_up and self.problem is None:  # The grace begins with the first attempt.
+            self.lost_s = self._loop.time()
         while not self.is_up and self._closed is None:
-            self.lost_s = min(self.lost_s, self._loop.time())  # The first attempt is a part of the grace.
             connection = self._connection = _AgentProtocol(self._take, self._lose)
             try:
                 async with asyncio.timeout(op_time_s):

@@ -17,6 +17,7 @@ from quorumcache.client.loaders import get_or_set
 from quorumcache.client.loaders.get_or_set import LATE_RUNS_MAX
 from quorumcache.client.loaders.run import loader_in_this_loop
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.runtime.loader_limit import BACKGROUND_RUNS_MAX, LOGGED_ERRORS_MAX
 from quorumcache.driver.runtime.unstored import KEY_STREAK_MAX
 from quorumcache.testing import LocalCluster
@@ -297,6 +298,19 @@ async def test_a_loader_with_a_lock_does_not_wait_out_an_outage(begins, monkeypa
         cache, load = await cluster.client(), partial(fail_if, begins == "in the loader", b"v")
         await fail_if(begins == "before the call")
         assert await cache.get_or_set("k", load, 60, lock="exact", cache_timeout=0.2, timeout=4) == b"v"
+
+
+async def test_a_slow_attempt_at_a_loaders_lock_is_no_outage(monkeypatch):
+    async def acquire_slowly(lock):
+        await asyncio.sleep(1)
+        return await acquire(lock)
+
+    acquire, runs = Lock.acquire, []
+    monkeypatch.setattr(Lock, "acquire", acquire_slowly)
+    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("exact", "exact")]) as cluster:
+        clients, options = [await cluster.client() for _ in range(3)], {"lock": "exact", "cache_timeout": 0.5}
+        calls = [each.get_or_set("k", lambda: runs.append(1) or b"v", 60, eagerness=0, **options) for each in clients]
+        assert (await asyncio.gather(*calls), runs) == ([b"v"] * 3, [1])
 
 
 @simulated

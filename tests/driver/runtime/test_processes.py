@@ -252,6 +252,31 @@ def test_greenlets_of_a_real_thread_share_a_loader_and_a_lock(directory: Path) -
     assert said == [[1, 1], [2, 3]]
 
 
+def test_threads_and_handlers_without_greenlets_do_not_yield_to_gevent(directory: Path) -> None:
+    """Each thread would get a hub, whose files stay open. A handler that runs in the hub must not yield."""
+    said = run_program(
+        directory,
+        """
+        import gevent, signal, threading
+
+        (cache := connect(serializer="json")).set("warm", 1)  # A thread that connects gets a hub from its sockets.
+
+        def work():
+            say([cache.get_or_set("green thread", lambda: 3), gevent.hub._get_hub() is None])
+
+        (thread := threading.Thread(target=work)).start()
+        thread.join()
+        gevent.sleep()
+        (lock := cache.namespace("exact").lock("green handler", 600)).acquire()
+        signal.signal(signal.SIGALRM, lambda *_: say(cache.get_or_set("green handler", lock.release)))
+        signal.setitimer(signal.ITIMER_REAL, 0.1)
+        lock.wait_lost(30)
+        """,
+        gevent="thread=False",
+    )
+    assert said == [[3, True], True]
+
+
 def test_callers_get_an_error_if_the_clients_thread_dies(monkeypatch: pytest.MonkeyPatch) -> None:
     thread, reported = LoopThread(), []
     monkeypatch.setattr(threading, "excepthook", reported.append)
