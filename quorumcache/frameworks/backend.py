@@ -150,8 +150,9 @@ class Backend:
     def _counted(self, key: Any, data: bytes | None, default: Any) -> Any:
         """Return the value in the `data` of a key that a program has asked for, and count a hit or a miss."""
         value = value_of(data, self.serializer.loads, _MISSING)
-        if not self._is_bookkeeping(key, value is not _MISSING):
-            self._entries.count_hits(value is not _MISSING)
+        is_hit = value is not _MISSING and not (value is None and default is None)  # Its caller would see a miss.
+        if not self._is_bookkeeping(key, is_hit):
+            self._entries.count_hits(is_hit)
         return default if value is _MISSING else value
 
     async def _add_to(

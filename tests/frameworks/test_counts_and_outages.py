@@ -73,7 +73,7 @@ async def test_flask_counts_each_key_once(cluster: LocalCluster) -> None:
     await asyncio.to_thread(cache.set_many, {"one": 1, "none": None})
     assert await asyncio.to_thread(cache.get_many, "one", "none", "missing") == [1, None, None]
     assert await asyncio.to_thread(cache.get, "missing") is None
-    assert lookups(cache) == (2, 2)
+    assert lookups(cache) == (1, 3)  # Flask-Caching computes a stored None again.
 
 
 async def test_a_call_of_a_memoized_function_counts_once(cluster: LocalCluster) -> None:
