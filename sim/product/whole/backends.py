@@ -296,7 +296,7 @@ async def _request(run: ActionRun) -> None:
 async def _two_aliases(run: ActionRun) -> None:
     """One scope covers two clients. They keep the order of a key's writes, unless they have different clusters."""
     records, name, life = run.records, run.key.name, run.default_life
-    is_apart = records.apart is not None and run.flip()
+    is_apart = records.apart is not None and run.flip() and not run.key.writes  # That cluster has no model.
     second = run.program.kept(("alias", is_apart), partial(run.program.new_client, records.apart if is_apart else None))
     other = Entries(second.namespace(run.family.space, serializer="bytes", ttl=run.program.ttl_s), None)
     cache, steps, contents = _backend(run, django.QuorumCache), [], (run.content(), run.content())
