@@ -207,7 +207,8 @@ async def _hand_over(run: ActionRun) -> None:
             return error
 
     pops = run.draw.choices((("BLPOP", waiting), ("BLMOVE", waiting, taken, "LEFT", "RIGHT")), k=run.draw.randint(1, 3))
-    pushes = [[b"job-%d-%012d" % (at, each) for each in range(run.draw.choice((1, 1, 9)))] for at in range(2)]
+    most = 1 if run.records.stage.plan.focus == "large" else 9  # That focus expects only the pages of values.
+    pushes = [[b"job-%d-%012d" % (at, each) for each in range(run.draw.choice((1, 1, most)))] for at in range(2)]
     replies = await asyncio.gather(
         *(reply_to(run.draw.uniform(0, wait_s), "RPUSH", waiting, *jobs) for jobs in pushes),
         *(reply_to(0, *pop, f"{wait_s:.3f}") for pop in pops),
