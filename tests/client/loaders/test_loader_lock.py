@@ -99,12 +99,14 @@ async def test_a_caller_cancelled_before_its_loader_runs_leaves_no_lock(exact: t
     async def look() -> None:
         return None
 
-    taking = asyncio.create_task(loader_lock.lock_or_value(one._operations, b"slot", "locks", 30, look_for_ever))
+    taking = asyncio.create_task(
+        loader_lock.lock_or_value(one._operations, b"slot", "locks", 30, None, look_for_ever, bool)
+    )
     await looking.wait()
     taking.cancel()
     await asyncio.wait([taking])
     async with asyncio.timeout(10):
-        assert (await loader_lock.lock_or_value(two._operations, b"slot", "locks", 30, look))[0] is not None
+        assert (await loader_lock.lock_or_value(two._operations, b"slot", "locks", 30, None, look, bool))[0] is not None
 
 
 async def test_invalid_lock_options_are_refused(exact: tuple[LocalCluster, Client]) -> None:
