@@ -318,6 +318,16 @@ async def test_an_uncertain_miss_is_not_kept(client: Client, monkeypatch: pytest
         assert await client.get("k") == b"1"
 
 
+async def test_a_value_in_memory_expires_with_its_key(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    await client.set("k", b"1", ttl=600)
+    async with client.scope():
+        assert await client.get("k") == b"1"
+        await elsewhere(client.set("k", b"2"))
+        later_us = client._operations.cluster_us() + 601_000_000
+        monkeypatch.setattr(Operations, "cluster_us", lambda self: later_us)
+        assert await client.get("k") == b"2"
+
+
 async def test_a_loader_does_not_store_a_result_of_older_reads(client: Client, asked: list[Any]) -> None:
     @client.cached(key="double")
     async def double() -> bytes:

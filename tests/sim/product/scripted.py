@@ -16,6 +16,10 @@ SCRIPTED = {
         "frameworks/test_claims.py",
         "test_a_loader_that_ran_after_an_uncertain_miss_does_not_reset_a_counter",
     ),
+    "backend-takes-any-claim": (
+        "frameworks/test_claims.py",
+        "test_a_miss_from_before_the_claim_of_a_delete_does_not_take_it_over",
+    ),
     "backend-touches-without-lock": ("frameworks/test_backends.py", "test_touch_waits_for_a_slow_increment"),
     "backend-trusts-older-miss": (
         "frameworks/test_claims.py",
@@ -28,6 +32,7 @@ SCRIPTED = {
     "loader-runs-in-scope": ("client/test_scopes.py", "test_a_loader_does_not_store_a_result_of_older_reads"),
     "release-does-not-wait": ("client/test_scopes.py", "test_a_lock_is_released_after_the_deferred_writes"),
     "scope-keeps-uncertain-miss": ("client/test_scopes.py", "test_an_uncertain_miss_is_not_kept"),
+    "scope-shows-expired-value": ("client/test_scopes.py", "test_a_value_in_memory_expires_with_its_key"),
     "large-value-swept-early": (
         "client/large_values/test_values.py",
         "test_a_sweep_frees_the_pages_of_a_sleeping_writer_which_then_fails",
