@@ -199,7 +199,11 @@ def test_deferred_writes_that_have_failed_do_not_keep_their_values() -> None:
 def test_no_write_is_deferred_under_gevent(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cache = cluster.sync_client(namespace="closed")
     cache.get("first")
-    monkeypatch.setitem(sys.modules, "gevent.monkey", SimpleNamespace(is_module_patched=lambda name: True))
+    monkeypatch.setitem(
+        sys.modules,
+        "gevent.monkey",
+        SimpleNamespace(is_anything_patched=lambda: True, is_module_patched=lambda name: True),
+    )
     with cache.scope(defer_writes=True), pytest.raises(PermissionDenied):
         cache.set("k", b"1")
 
