@@ -74,9 +74,8 @@ async def _has_ended(space: Operations, value_id: bytes, owner_slot: bytes, list
     if not space.is_exact:
         pages = [each for each in listed if each != owner_slot]
         return is_certain(space, root) and not await _may_still_replace(space, root, owner, pages)
-    database = Database(0, space, None, None, shared=False)
-    await sweeper.rewrite(database, owner_slot)
-    return id_in(await sweeper.rewrite(database, slot)) != value_id
+    fenced = await sweeper.fence(Database(0, space, None, None, shared=False), owner_slot, slot)
+    return fenced is not None and id_in(fenced) != value_id
 
 
 async def _may_still_replace(space: Operations, current: Outcome, owner: Found, pages: list[bytes]) -> bool:

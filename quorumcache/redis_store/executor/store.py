@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from quorumcache.core.client.exact.draft import Replacement
+from quorumcache.core.client.exact.draft import Changer, Replacement
 from quorumcache.core.client.fields.generations import OnlyIn
 from quorumcache.core.client.outcome import Decided, Failed, Found, Missed, Outcome, Unchanged, is_gone
 from quorumcache.core.client.transaction.marks import version_of
@@ -76,13 +76,17 @@ async def read_records(database: Database, slots: Sequence[bytes]) -> AsyncItera
 
 
 async def change_record(database: Database, slot: bytes, change: Callable[[Record], Replacement | None]) -> Record:
-    """Apply `change` to the record in `slot` by compare-and-set, and return the slot's record afterwards.
+    """Do `change_entry` with a function of the slot's record."""
+    return await change_entry(database, slot, lambda header, salted, cluster_us: change(record_of(header, salted)))
+
+
+async def change_entry(database: Database, slot: bytes, change: Changer) -> Record:
+    """Apply `change` to `slot` by compare-and-set, and return the slot's record afterwards.
 
     This is only for writes that change no value for clients. So it raises Unavailable in place of OutcomeUnknown.
     """
     space = database.strings
-    operation = ChangeSlot(slot, lambda header, salted, cluster_us: change(record_of(header, salted)))
-    (outcome,) = await run_pipeline(space, [operation])
+    (outcome,) = await run_pipeline(space, [ChangeSlot(slot, change)])
     if not isinstance(outcome, Decided | Unchanged):
         error = error_of(outcome)
         raise Unavailable(f"a write was not confirmed ({error})") if isinstance(error, OutcomeUnknown) else error

@@ -15,17 +15,27 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import closing
+from functools import partial
 from typing import Final
 
 from quorumcache.core.client.exact.draft import Replacement
-from quorumcache.core.model import KEY_BYTES_MAX, PUT, slot_parts
+from quorumcache.core.client.outcome import Found
+from quorumcache.core.model import KEY_BYTES_MAX, PUT, header_writer, slot_parts
 from quorumcache.errors import PermissionDenied, QuorumCacheError
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor.checks import Checks, keep_owner, pages_below
 from quorumcache.redis_store.executor.loader import Loader
 from quorumcache.redis_store.executor.memory import ReplyMemory
-from quorumcache.redis_store.executor.store import change_record, read_record, read_records, write_records
+from quorumcache.redis_store.executor.store import (
+    change_entry,
+    change_record,
+    raise_if_failed,
+    read_record,
+    read_records,
+    record_of,
+    write_records,
+)
 from quorumcache.redis_store.keyspace.view import Event, Name, RecordSnapshot, View
 from quorumcache.redis_store.listings import stored_keys
 from quorumcache.redis_store.records import ENDED, HIDDEN, PAGE_PREFIX, Record, id_in, id_of_page, is_owner
@@ -135,12 +145,11 @@ class Sweeper:
             ):
                 continue
             self._ending.pop(value_id, None)
-            if not at_us or id_in(await self._rewrite(database, slot, only_if_absent=True)) != value_id:
+            if not at_us or id_in(self._named(slot, await remove_if_absent(database, slot))) != value_id:
                 ended.setdefault(database, []).append(value_id)
         return ended
 
-    async def _rewrite(self, database: Database, slot: bytes, *, only_if_absent: bool = False) -> Record:
-        record = await rewrite(database, slot, only_if_absent=only_if_absent)
+    def _named(self, slot: bytes, record: Record) -> Record:
         self._committed([], {slot: record.version})  # Subscribers get no event for a write that a gateway has named.
         return record
 
@@ -174,9 +183,9 @@ class Sweeper:
         slot = database.hidden_slot(owner)
         if not await _unnamed(database, value_id, await read_record(database, slot), old):
             return set()
-        # The commit that creates a key expects the version of the owner record, and any other that of the root.
-        await self._rewrite(database, owner_slot)
-        root = await self._rewrite(database, slot)
+        if (root := await fence(database, owner_slot, slot)) is None:
+            return set()
+        self._named(slot, root)
         return await _unnamed(database, value_id, root, old) if id_in(root) == value_id else listed
 
     async def _mend(self, database: Database, ownerless: set[bytes]) -> None:
@@ -213,18 +222,41 @@ class Sweeper:
                 await loader.load_roots({slot: name})
 
 
-async def rewrite(database: Database, slot: bytes, *, only_if_absent: bool = False) -> Record:
-    """Write `slot` without changing its value, and return its record.
+async def remove_if_absent(database: Database, slot: bytes) -> Record:
+    """Rewrite `slot` if it has no value, and return its record. An expired value then stays away."""
+    return await change_record(database, slot, lambda now: database.removal(slot) if now.data is None else None)
 
-    A commit that expects an earlier version of the slot has then taken effect, or never will.
+
+async def fence(database: Database, owner_slot: bytes, slot: bytes) -> Record | None:
+    """Rewrite an owner record and then its key's `slot`. A commit that began earlier has taken effect, or never will.
+
+    Return the record of `slot`, or None if another writer has signed its value. With our signature, that value would
+    outlast the revocation of its writer.
     """
+    is_foreign = False
 
-    def again(now: Record) -> Replacement | None:
-        if now.data is None:
-            return database.removal(slot)
-        return None if only_if_absent else Replacement(PUT, now.data, now.expires_at_us, renewed(now.salt))
+    def again_if_own(header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
+        nonlocal is_foreign
+        is_foreign = _is_foreign(database, header)
+        return None if is_foreign else _again(database, slot, record_of(header, salted))
 
-    return await change_record(database, slot, again)
+    raise_if_failed(found := await database.strings.read(slot))
+    if type(found) is Found and _is_foreign(database, found.header):
+        return None  # A rewritten owner record would delay that writer's own sweep.
+    # The commit that creates a key expects the version of the owner record, and any other that of the root.
+    await change_record(database, owner_slot, partial(_again, database, owner_slot))
+    record = await change_entry(database, slot, again_if_own)
+    return None if is_foreign else record
+
+
+def _is_foreign(database: Database, header: bytes) -> bool:
+    return bool(header) and header_writer(header) != database.strings.writer
+
+
+def _again(database: Database, slot: bytes, now: Record) -> Replacement:
+    if now.data is None:
+        return database.removal(slot)
+    return Replacement(PUT, now.data, now.expires_at_us, renewed(now.salt))
 
 
 async def _unnamed(database: Database, value_id: bytes, root: Record, slots: set[bytes]) -> set[bytes]:

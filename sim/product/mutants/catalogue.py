@@ -51,8 +51,8 @@ async def _succeed(*_arguments: object) -> bool:
     return True
 
 
-async def _only_read(_sweeper: object, database: Database, slot: bytes, **_options: bool) -> Record:
-    return await read_record(database, slot)
+async def _only_read(database: Database, *slots: bytes) -> Record:
+    return await read_record(database, slots[-1])
 
 
 @_amid_stops(
@@ -63,10 +63,7 @@ async def _only_read(_sweeper: object, database: Database, slot: bytes, **_optio
     sweep_s=3,
 )
 def _expired_pages_freed_without_fence(patches: Patches) -> None:
-    def make(original: Any) -> Any:
-        return lambda *arguments, **options: (_only_read if options else original)(*arguments, **options)
-
-    patches.wrap(sweeper.Sweeper, "_rewrite", make)
+    patches.set(sweeper, "remove_if_absent", _only_read)
 
 
 @_amid_stops(
@@ -77,10 +74,12 @@ def _expired_pages_freed_without_fence(patches: Patches) -> None:
     edits_max=0,
 )
 def _sweep_without_fence(patches: Patches) -> None:
-    def make(original: Any) -> Any:
-        return lambda *arguments, **options: (original if options else _only_read)(*arguments, **options)
+    patches.set(sweeper, "fence", _only_read)
 
-    patches.wrap(sweeper.Sweeper, "_rewrite", make)
+
+@add("redis-storage, pages 4: a sweep signs the value of another writer", focus="large", admin_command="revocation")
+def _sweep_signs_foreign_value(patches: Patches) -> None:
+    patches.set(sweeper, "_is_foreign", lambda *_: False)
 
 
 @_amid_stops(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,8 @@ import pytest
 import pytest_asyncio
 
 from quorumcache.client import Client
+from quorumcache.client.large_values import sweep as large_sweep
+from quorumcache.client.large_values.values import LargeValues
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Missed, is_gone
 from quorumcache.core.client.transaction import resolve
@@ -18,9 +21,9 @@ from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.core.messages.exact import CommitAll
 from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.redis_store.errors import ErrorReply
-from quorumcache.redis_store.executor import checks, commits, loader, store
-from quorumcache.redis_store.executor.sweeper import Sweeper
-from quorumcache.redis_store.records import PAGE_PREFIX, id_in
+from quorumcache.redis_store.executor import checks, commits, loader, store, sweeper
+from quorumcache.redis_store.records import PAGE_PREFIX, id_in, id_of_page
+from quorumcache.redis_store.structures import long_string
 from quorumcache.testing import LocalCluster
 from tests.support.changing_cluster import live
 from tests.support.redis_gateway import WITH_EXACT
@@ -44,7 +47,8 @@ async def new_party(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NewParty]:
 
 def without_rewrites(monkeypatch: pytest.MonkeyPatch) -> None:
     """The mutant: the sweeper only reads where it has to write."""
-    monkeypatch.setattr(Sweeper, "_rewrite", lambda self, database, slot, **_: store.read_record(database, slot))
+    for name in ("fence", "remove_if_absent"):
+        monkeypatch.setattr(sweeper, name, lambda database, *slots: store.read_record(database, slots[-1]))
 
 
 async def stored_pages(party: Party) -> list[Any]:
@@ -177,6 +181,40 @@ async def test_a_key_whose_page_is_gone_is_missing(new_party: NewParty) -> None:
     await writer.run("rpush", "k", *ITEMS)
     await writer.client.namespace("exact").delete(max(await stored_pages(writer)))
     assert (await reader.run("lrange", "k", 0, -1), await writer.run("llen", "k")) == ([], 0)
+
+
+@pytest.mark.parametrize("who", ["gateway", "client"])
+async def test_a_sweep_carries_no_value_past_the_revocation_of_its_writer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, who: str
+) -> None:
+    monkeypatch.setattr(long_string, "SHORT_BYTES_MAX", 64)
+    monkeypatch.setattr(large_sweep, "_may_be_staging", lambda *_: False)
+    monkeypatch.setattr(LargeValues, "_keep_sweeping", lambda *_: None)
+    spaces = (NamespaceInfo("exact", "exact"),)
+    async with (
+        live(tmp_path, namespaces=spaces, is_new=True, op_time_us=5_000_000) as cluster,
+        AsyncExitStack() as stack,
+    ):
+        clients = [await Client.connect(cluster.signed, key=key) for key in cluster.founded.writers.values()]
+        alice, bob = [Party(await stack.enter_async_context(client)) for client in clients]
+
+        async def sweep(party: Party) -> int:
+            await (party.sweep() if who == "gateway" else party.client.namespace("exact").sweep())
+            return len({id_of_page(key) for key in await stored_pages(party)})
+
+        async def leave_pages(key: str) -> None:
+            """Let Alice replace a large value by a small one, and die before she frees the pages."""
+            await bob.client.namespace("exact").set(key, bytes(100))
+            await store.write_records(alice.database, [(alice.database.string_slot(key.encode()), b"forged")])
+
+        await leave_pages("swept by alice")
+        assert await sweep(alice) == 0
+        await leave_pages("k")
+        await sweep(bob)
+        assert await bob.run("get", "k") == b"forged"
+        await cluster.change(amend.revoke_writer(cluster.configuration, "alice"))
+        assert await bob.run("get", "k") is None
+        assert await sweep(bob) == 0
 
 
 async def test_after_a_revocation_each_list_is_whole_or_missing(

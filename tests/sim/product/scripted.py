@@ -45,6 +45,10 @@ SCRIPTED = {
         "core/epochs/test_held_back_ends.py",
         "test_a_lone_deletion_without_later_fields_spreads_while_a_node_is_down",
     ),
+    "sweep-signs-foreign-value": (
+        "redis_store/executor/test_sweeper.py",
+        "test_a_sweep_carries_no_value_past_the_revocation_of_its_writer",
+    ),
     "sweep-without-fence": (
         "redis_store/executor/test_sweeper.py",
         "test_a_gateway_that_sleeps_between_pages_and_root_writes_its_pages_again",
