@@ -8,10 +8,12 @@ from contextlib import contextmanager
 from importlib import import_module
 from types import SimpleNamespace, TracebackType
 from typing import Any, Final, Self
+from weakref import WeakKeyDictionary
 
 from quorumcache.client.sync.handles import SyncLock
 from quorumcache.driver.exact.locks import LockBusy
 from quorumcache.driver.namespace.scope import outside_scopes
+from quorumcache.driver.runtime.process import blocking_caller
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.driver.values.envelope import present
 from quorumcache.errors import LockLost, Misuse
@@ -73,6 +75,8 @@ class CacheLock:
         self._ttl_s = seconds_of(timeout or RENEWED_LOCK_S, "timeout") + self._skew_s
         self._blocking, self._blocking_timeout = blocking, blocking_timeout
         self._local = threading.local() if thread_local else SimpleNamespace()
+        #: The own result of each greenlet that has called `acquire`. Other greenlets act for their thread.
+        self._results = WeakKeyDictionary[object, SyncLock | None]() if thread_local else None
 
     def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None
@@ -87,18 +91,20 @@ class CacheLock:
             wait = 0
         lock = self._client.lock(self._name, self._ttl_s, wait=wait, renew=self._is_renewed)
         lock._twin._label = self._label
+        results, caller = {} if self._results is None else self._results, blocking_caller()
+        results.setdefault(caller, None)
         try:
             lock.acquire()
         except LockBusy:
             return False
-        self._local.lock = lock
+        self._local.lock = results[caller] = lock
         return True
 
     def release(self) -> None:
         """Give the lock up. Raises LockLost if its time was over."""
         lock = None
         try:
-            lock, self._local.lock = self._taken(), None
+            self._forget(lock := self._taken())
             if not lock.release():
                 raise lock._twin._lost(_ENDED, CacheLockLost)
         except BaseException as error:
@@ -122,7 +128,7 @@ class CacheLock:
 
     def owned(self) -> bool:
         """Return whether this object holds the lock."""
-        if getattr(self._local, "lock", None) is None or not self._taken().left:
+        if self._held() is None or not self._taken().left:
             return False
         # Others may have deleted the lock's key.
         with outside_scopes():
@@ -138,7 +144,7 @@ class CacheLock:
     ) -> None:
         lock = None
         try:
-            lock, self._local.lock = self._taken(), None
+            self._forget(lock := self._taken())
             with _as_in_redis(lock):
                 lock.__exit__(kind, value, trace)
         except BaseException as error:
@@ -147,11 +153,20 @@ class CacheLock:
 
     def _give_up_after(self, error: BaseException, lock: SyncLock | None) -> None:
         """Do `SyncLock._give_up_after`, unless `lock` has done it or is released."""
-        if (lock := lock or getattr(self._local, "lock", None)) is not None and lock._hold().is_taken:
+        if (lock := lock or self._held()) is not None and lock._hold().is_taken:
             lock._give_up_after(error)
 
+    def _held(self) -> SyncLock | None:
+        of_thread: SyncLock | None = getattr(self._local, "lock", None)
+        return of_thread if self._results is None else self._results.get(blocking_caller(), of_thread)
+
+    def _forget(self, lock: SyncLock) -> None:
+        if getattr(self._local, "lock", None) is lock:
+            self._local.lock = None
+        if self._results is not None and self._results.get(owner := lock._twin._hold.owner) is lock:
+            self._results[owner] = None
+
     def _taken(self) -> SyncLock:
-        lock: SyncLock | None = getattr(self._local, "lock", None)
-        if lock is None:
+        if (lock := self._held()) is None:
             raise CacheLockNotAcquired("this lock was not acquired, or another thread did that: see thread_local")
         return lock

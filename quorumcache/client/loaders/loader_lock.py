@@ -42,45 +42,42 @@ async def lock_or_value(
 ) -> tuple[Lock | None, H | None]:
     """Return the held lock for `slot`, or the value that `look()` finds because another process has loaded it.
 
-    Both are None if the holder takes longer than `ttl` seconds, or in an outage. An attempt that takes `wait_s` counts
-    as an outage, unless the next look `was_answered`.
+    Both are None if the holder takes longer than `ttl` seconds, or in an outage. After an attempt has taken `wait_s`,
+    attempts have no limit, and the sign of an outage is a look that `was_answered` denies.
     """
     if is_stand_in(slot):
         return None, None
     loop = asyncio.get_running_loop()
-    end_s, pause_s, attempt_s = loop.time() + ttl, VALUE_POLL_S, wait_s
+    end_s, pause_s, was_slow = loop.time() + ttl, VALUE_POLL_S, False
     key = b"making " + blake2b(slot, digest_size=16).hexdigest().encode()
     while True:
         lock = Lock(operations.with_settings(name=namespace), key, ttl, wait=0.0)
         try:
-            async with asyncio.timeout(attempt_s):
+            async with asyncio.timeout(None if was_slow else wait_s):
                 await lock.acquire()
         except TimeoutError:
-            if (found := await look()) is not None or not was_answered():
-                return None, found
-            attempt_s = None  # Rivals or a silent node make the attempts slow.
-            continue
+            was_slow = True  # Rivals or a silent node can cause that too.
         except LockBusy:
             if loop.time() >= end_s:
                 return None, None
             await asyncio.sleep(random.uniform(pause_s / 2, pause_s))
             pause_s = min(2 * pause_s, VALUE_POLL_S_MAX)
-            found = await look()
-            if found is not None:
-                return None, found
-            continue
         except QuorumCacheError:
             return None, None
-        # The previous holder may have stored the value since the last read.
-        try:
-            found = await look()
-        except BaseException:
-            await release_or_expire(lock, wait_s)
-            raise
-        if found is None:
-            return lock, None
+        else:
+            break
+        if (found := await look()) is not None or (was_slow and not was_answered()):
+            return None, found
+    # The previous holder may have stored the value since the last read.
+    try:
+        found = await look()
+    except BaseException:
         await release_or_expire(lock, wait_s)
-        return None, found
+        raise
+    if found is None:
+        return lock, None
+    await release_or_expire(lock, wait_s)
+    return None, found
 
 
 async def release_or_expire(lock: Lock, wait_s: float | None) -> None:

@@ -17,7 +17,7 @@ from quorumcache.client.loaders import get_or_set
 from quorumcache.client.loaders.get_or_set import LATE_RUNS_MAX
 from quorumcache.client.loaders.run import loader_in_this_loop
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.driver.exact.locks import Lock
+from quorumcache.driver.exact.locks import Lock, LockBusy
 from quorumcache.driver.runtime.loader_limit import BACKGROUND_RUNS_MAX, LOGGED_ERRORS_MAX
 from quorumcache.driver.runtime.unstored import KEY_STREAK_MAX
 from quorumcache.testing import LocalCluster
@@ -298,6 +298,23 @@ async def test_a_loader_with_a_lock_does_not_wait_out_an_outage(begins, monkeypa
         cache, load = await cluster.client(), partial(fail_if, begins == "in the loader", b"v")
         await fail_if(begins == "before the call")
         assert await cache.get_or_set("k", load, 60, lock="exact", cache_timeout=0.2, timeout=4) == b"v"
+
+
+async def test_a_waiter_for_a_loaders_lock_notices_an_outage_after_a_slow_attempt(monkeypatch):
+    async def acquire(lock):
+        attempts.append(lock)
+        if len(attempts) == 2:
+            for node in (0, 1):
+                await cluster.make_byzantine(node, "silent")
+            raise LockBusy("others hold the lock")
+        await asyncio.sleep(5)
+
+    attempts = []
+    monkeypatch.setattr(Lock, "acquire", acquire)
+    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("exact", "exact")]) as cluster:
+        cache = await cluster.client()
+        assert await cache.get_or_set("k", lambda: b"v", 60, lock="exact", cache_timeout=0.2, timeout=4) == b"v"
+        assert len(attempts) == 2
 
 
 async def test_a_slow_attempt_at_a_loaders_lock_is_no_outage(monkeypatch):

@@ -252,6 +252,33 @@ def test_greenlets_of_a_real_thread_share_a_loader_and_a_lock(directory: Path) -
     assert said == [[1, 1], [2, 3]]
 
 
+def test_a_greenlet_that_tried_a_lock_of_django_leaves_its_holder_alone(directory: Path) -> None:
+    """A greenlet that never tried acts for its thread, as with redis-py."""
+    said = run_program(
+        directory,
+        """
+        import gevent
+        from django.conf import settings
+        from quorumcache.frameworks.django import QuorumCache
+
+        settings.configure()
+        cache = QuorumCache("cluster.toml", {"OPTIONS": {"key": "writer.key"}})
+        lock = cache.lock("green-django", timeout=600, blocking=False)
+        say([lock.acquire(), gevent.spawn(lambda: [lock.acquire(), lock.owned()]).get()])
+        cache.delete("green-django")
+        say(gevent.spawn(lock.acquire).get())
+        try:
+            lock.release()
+        except LockLost:
+            say(lock.locked())
+        gevent.spawn(lock.release).get()
+        say(lock.locked())
+        """,
+        gevent="thread=False",
+    )
+    assert said == [[True, [False, False]], True, True, False]
+
+
 def test_threads_and_handlers_without_greenlets_do_not_yield_to_gevent(directory: Path) -> None:
     """Each thread would get a hub, whose files stay open. A handler that runs in the hub must not yield."""
     said = run_program(
