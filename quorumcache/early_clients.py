@@ -7,6 +7,8 @@ The word PYTEST_DONT_REWRITE allows the plugin to import it first.
 from __future__ import annotations
 
 import os
+import sys
+from importlib import import_module
 from typing import Any, Final
 
 #: Set under a test, also for its subprocesses: the directory of the test's cluster, or `NO_CLUSTER`.
@@ -26,7 +28,9 @@ def pytest_addoption(parser: Any) -> None:
 
 
 def pytest_load_initial_conftests(early_config: Any) -> None:
-    """Hide the shell's cluster before any code of the project runs."""
+    """Hide the shell's cluster before `conftest.py` runs. Only the plugins of `-p` and of entry points come earlier."""
     if early_config.getini(HIDE_OPTION) and TEST_VARIABLE not in os.environ:
         os.environ[TEST_VARIABLE] = NO_CLUSTER
         early_config.add_cleanup(lambda: os.environ.pop(TEST_VARIABLE, None))
+        if "quorumcache.client.environment" in sys.modules:  # One of those plugins may have made a client.
+            early_config.add_cleanup(import_module("quorumcache.testing.redirect").Redirect().begin().end)

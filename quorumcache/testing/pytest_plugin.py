@@ -58,7 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Start the test's cluster before its other fixtures. Their setup and cleanup would reach the shell's cluster."""
     _stop_lingering()
-    if isinstance(item, pytest.Function) and any(name in item.fixturenames for name in _CLUSTERS):
+    if isinstance(item, pytest.Function | pytest.DoctestItem) and any(name in item.fixturenames for name in _CLUSTERS):
         definitions = item._fixtureinfo.name2fixturedefs
         wider = {name for name, found in definitions.items() if found and found[-1].scope != "function"}
         item.fixturenames.sort(key=lambda name: (name not in wider, name not in _CLUSTERS))

@@ -287,6 +287,28 @@ def test_one_setting_hides_the_shell_for_the_whole_run(shell):
     assert not Path("outbox").exists()
 
 
+@pytest.mark.thorough
+def test_the_setting_also_hides_the_shell_from_a_client_that_an_earlier_plugin_made(shell):
+    Path("app.py").write_text("from quorumcache import SyncClient\ncache = SyncClient()")
+    Path("pytest.ini").write_text("[pytest]\nquorumcache_hide_shell = true")
+    Path("test_app.py").write_text(
+        "import app, pytest, quorumcache\n"
+        "def test_hidden():\n    with pytest.raises(quorumcache.Misuse): app.cache.delete('price')"
+    )
+    run_pytest("-p", "app")
+
+
+@pytest.mark.thorough
+def test_the_cluster_of_a_doctest_starts_before_its_other_fixtures(shell):
+    Path("conftest.py").write_text(
+        "import pytest, quorumcache\n"
+        "@pytest.fixture(autouse=True)\ndef a_cleanup(): assert not quorumcache.SyncClient().exists('price')\n"
+        "@pytest.fixture(autouse=True)\ndef cluster(quorumcache_sync_cluster): pass"
+    )
+    Path("test_guide.txt").write_text(">>> 1\n1\n")
+    run_pytest("-p", PLUGIN)
+
+
 def test_a_typed_cached_function_follows_to_a_cluster_with_another_first_namespace(no_shell, monkeypatch):
     Path("cluster.toml").write_text(to_toml((stopped := LocalCluster(namespace="shop")).signed))
     write_key_file("writer.key", stopped.writers["default"], role="writer")
