@@ -153,7 +153,11 @@ def scope_requests(app: Flask, *, defer_writes: bool = False) -> None:
 
     def process_and_wait(*given: Any, **more: Any) -> Response:
         response = process(*given, **more)
-        barrier_blocking()  # Flask has saved the session, and an error still reaches the handler for status 500.
+        try:
+            barrier_blocking()  # Flask has saved the session, and an error still reaches the handler for status 500.
+        except BaseException:
+            response.close()  # No server will see this response.
+            raise
         return response
 
     app.wsgi_app = in_scope  # type: ignore[method-assign]

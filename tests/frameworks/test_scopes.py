@@ -274,11 +274,13 @@ async def test_the_failed_write_of_a_flask_session_reaches_the_handler_for_error
     app, cache = _flask_site(cluster)
     app.secret_key, app.session_interface = "secret", flask.sessions.SecureCookieSessionInterface()
     app.session_interface.save_session = lambda *_: cache.set("refused", 1)
-    app.add_url_rule("/", "login", lambda: flask.redirect("/home"))
+    dropped, closed = flask.redirect("/home"), []
+    dropped.call_on_close(lambda: closed.append(dropped))
+    app.add_url_rule("/", "login", lambda: dropped)
     app.register_error_handler(500, lambda error: (type(error.original_exception).__name__, 503))
     scope_requests(app, defer_writes=True)
     response = await asyncio.to_thread(app.test_client().get, "/")
-    assert (response.status_code, response.text) == (503, "Unavailable")
+    assert (response.status_code, response.text, closed) == (503, "Unavailable", [dropped])
 
 
 async def test_flask_begins_no_response_before_the_writes_of_an_inner_middleware(cluster: LocalCluster) -> None:
