@@ -134,9 +134,11 @@ async def _add(run: ActionRun) -> None:
         step = run.may(run.key, f"adds {content!r:.40}", lambda old: Value(content, life) if _is_empty(old) else old)
         with run.writing(step):
             is_added = await cache.add(cache.key, content, timeout)
-        if not is_added:  # For an `add` in an exact namespace, a loader's None may be a value.
+        if not is_added and run.family.space == "exact":  # There, a loader's None may be a value for `add`.
             step.effects = {}
-        run.found(step, is_added, lambda old: _is_empty(old) if is_added else old is not None)
+            run.found(step, is_added, lambda old: old is not None)
+        else:
+            run.found(step, is_added, lambda old: _is_empty(old) == is_added)
 
 
 @ACTIONS.on(*VALUES, weight=3, place="site")
