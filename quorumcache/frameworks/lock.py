@@ -8,12 +8,11 @@ from contextlib import contextmanager
 from importlib import import_module
 from types import SimpleNamespace, TracebackType
 from typing import Any, Final, Self
-from weakref import WeakKeyDictionary
 
 from quorumcache.client.sync.handles import SyncLock
 from quorumcache.driver.exact.locks import LockBusy
 from quorumcache.driver.namespace.scope import outside_scopes
-from quorumcache.driver.runtime.process import blocking_caller
+from quorumcache.driver.runtime.process import local_to_callers
 from quorumcache.driver.values.arguments import seconds_of
 from quorumcache.driver.values.envelope import present
 from quorumcache.errors import LockLost, Misuse
@@ -75,8 +74,7 @@ class CacheLock:
         self._ttl_s = seconds_of(timeout or RENEWED_LOCK_S, "timeout") + self._skew_s
         self._blocking, self._blocking_timeout = blocking, blocking_timeout
         self._local = threading.local() if thread_local else SimpleNamespace()
-        #: The own result of each greenlet that has called `acquire`. Other greenlets act for their thread.
-        self._results = WeakKeyDictionary[object, SyncLock | None]() if thread_local else None
+        self._own = local_to_callers() if thread_local else self._local
 
     def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None
@@ -91,13 +89,12 @@ class CacheLock:
             wait = 0
         lock = self._client.lock(self._name, self._ttl_s, wait=wait, renew=self._is_renewed)
         lock._twin._label = self._label
-        results, caller = {} if self._results is None else self._results, blocking_caller()
-        results.setdefault(caller, None)
+        self._own.has_failed = True
         try:
             lock.acquire()
         except LockBusy:
             return False
-        self._local.lock = results[caller] = lock
+        self._local.lock, self._own.lock, self._own.has_failed = lock, lock, False
         return True
 
     def release(self) -> None:
@@ -157,14 +154,17 @@ class CacheLock:
             lock._give_up_after(error)
 
     def _held(self) -> SyncLock | None:
-        of_thread: SyncLock | None = getattr(self._local, "lock", None)
-        return of_thread if self._results is None else self._results.get(blocking_caller(), of_thread)
+        """Return the caller's lock. A greenlet without one acts for its thread, unless its last `acquire` failed."""
+        own: SyncLock | None = getattr(self._own, "lock", None)
+        if own is not None and own._hold().is_taken:
+            return own
+        return None if getattr(self._own, "has_failed", False) else getattr(self._local, "lock", None)
 
     def _forget(self, lock: SyncLock) -> None:
         if getattr(self._local, "lock", None) is lock:
             self._local.lock = None
-        if self._results is not None and self._results.get(owner := lock._twin._hold.owner) is lock:
-            self._results[owner] = None
+        if getattr(self._own, "lock", None) is lock:
+            self._own.lock = None
 
     def _taken(self) -> SyncLock:
         if (lock := self._held()) is None:

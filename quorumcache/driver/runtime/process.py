@@ -10,6 +10,7 @@ import atexit
 import os
 import sys
 import threading
+from importlib import import_module
 from typing import Any, Final
 
 _PID_BITS: Final = 32
@@ -45,6 +46,11 @@ def for_threads(module: Any, name: str) -> Any:
 def blocking_caller() -> object:
     """Return the thread or the greenlet that runs."""
     return sys.modules["gevent"].getcurrent() if _has_greenlets_in_real_threads() else threading.current_thread()
+
+
+def local_to_callers() -> Any:
+    """Return an object whose attributes differ for each `blocking_caller`."""
+    return import_module("gevent.local").local() if _has_greenlets_in_real_threads() else threading.local()
 
 
 def may_let_greenlets_run() -> bool:

@@ -272,11 +272,11 @@ def test_a_greenlet_that_tried_a_lock_of_django_leaves_its_holder_alone(director
         except LockLost:
             say(lock.locked())
         gevent.spawn(lock.release).get()
-        say(lock.locked())
+        say([lock.locked(), gevent.spawn(lock.acquire).get(), lock.release(), lock.locked()])
         """,
         gevent="thread=False",
     )
-    assert said == [[True, [False, False]], True, True, False]
+    assert said == [[True, [False, False]], True, True, [False, True, None, False]]
 
 
 def test_threads_and_handlers_without_greenlets_do_not_yield_to_gevent(directory: Path) -> None:
