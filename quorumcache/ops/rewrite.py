@@ -12,7 +12,7 @@ from typing import Final
 
 from quorumcache.client.collections.handle import FieldChange
 from quorumcache.core.client.exact.draft import Changer, Replacement, Swap
-from quorumcache.core.client.outcome import Committed, Decided, Failed, Found, Missed
+from quorumcache.core.client.outcome import Committed, Decided, Failed, Found, Missed, Versioned
 from quorumcache.core.client.transaction.marks import Content, version_of
 from quorumcache.core.model import PUT, SALT_BYTES, header_expires_at, header_slot, header_writer, slot_of, slot_parts
 from quorumcache.core.types import FIELD_TYPES
@@ -26,13 +26,17 @@ from quorumcache.driver.values.envelope import is_long_string
 from quorumcache.errors import Unavailable
 from quorumcache.files.data_keys import DataKeys, place_of
 from quorumcache.ops.backup_file import BackupKey
+from quorumcache.redis_store.database import Database
+from quorumcache.redis_store.executor.store import change_record, read_record
 from quorumcache.redis_store.location import KeyLocation
 from quorumcache.redis_store.records import (
     BODY_AT,
+    ENDED,
     OWNER,
     VALUE_ID_BYTES,
     Record,
     head_of,
+    id_in,
     pack_root,
     page_key,
 )
@@ -91,12 +95,29 @@ async def write_exact(operations: Operations, key: BackupKey, *, overwrite: bool
     With `replaces`, only the entry with that header is replaced. If it is a mark, its transaction is not finished.
     """
     change = Replacement(PUT, key.value, key.content.expires_at_us, _fresh_salt(key))
-    changer: Changer = (
-        Swap(replaces, change)
-        if replaces
-        else lambda header, _value, _now: None if header and not overwrite else change
-    )
-    return await _is_decided(operations, key.slot, changer)
+    if replaces:
+        return await _is_decided(operations, key.slot, Swap(replaces, change))
+    before = b""
+
+    def write(header: bytes, salted: bytes, cluster_us: int) -> Replacement | None:
+        nonlocal before
+        before = salted[SALT_BYTES:]
+        return None if header and not overwrite else change
+
+    if is_written := await _is_decided(operations, key.slot, write):
+        await _end_replaced(operations, key.slot, before)
+    return is_written
+
+
+async def _end_replaced(operations: Operations, slot: bytes, before: bytes | None) -> None:
+    """Empty the owner record of the value `before`, if `slot` has another one now. Any sweep then frees its pages."""
+    if not (value_id := id_in(Record(before))):
+        return
+    database, stored_key = Database(0, operations, None, None, shared=False), slot_parts(slot)[1]
+    owner, now = database.owner_slot(value_id), await read_record(database, slot)
+    if now.data is not None and id_in(now) != value_id and database.may_write(owner):
+        # Another writer's root may name any pages.
+        await change_record(database, owner, lambda its: Replacement(PUT, ENDED) if its.data == stored_key else None)
 
 
 async def _is_decided(operations: Operations, slot: bytes, changer: Changer) -> bool:
@@ -120,8 +141,8 @@ async def write_collection(
     """
     head, (namespace, stored_key, _) = head_of(key.value), slot_parts(key.slot)
     assert head is not None
-    version = b"" if replaces else (await read_versions(operations, [key.slot]))[key.slot].version
-    if version and not overwrite:
+    before = Versioned(None, 0, b"") if replaces else (await read_versions(operations, [key.slot]))[key.slot]
+    if before.version and not overwrite:
         return False
     # A gateway may still be about to free the pages that have the old id.
     mark = CLIENT_ID_MARK if head.id.startswith(CLIENT_ID_MARK) else b""
@@ -138,13 +159,14 @@ async def write_collection(
         return await _is_decided(operations, key.slot, Swap(replaces, root[key.slot]))
     for _ in range(COMMITS_MAX):
         # A gateway changes the owner's page before it frees any other page.
-        result = await commit(operations, {key.slot: version, owner: version_of(owned.header)}, root)
+        result = await commit(operations, {key.slot: before.version, owner: version_of(owned.header)}, root)
         if isinstance(result, Committed):
+            await _end_replaced(operations, key.slot, before.value)
             return True
         if owner in result.current:
             raise Unavailable("its pages took so long that a gateway has freed them. Stop the gateways")
-        version = result.current[key.slot].version if key.slot in result.current else version
-        if version and not overwrite:
+        before = result.current.get(key.slot, before)
+        if before.version and not overwrite:
             return False
     raise Unavailable("other clients keep changing this key. Stop them")
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
@@ -76,6 +76,8 @@ class Sweeper:
         self._discarded: deque[tuple[float, Database, bytes]] = deque(maxlen=_REMEMBERED_MAX)
         #: Id of a committed value -> when it ends in cluster time, its database, and the slot of its root.
         self._ending: dict[bytes, tuple[int, Database, bytes]] = {}
+        #: The ids of values whose root this gateway has committed or read, the latest last.
+        self._rooted: OrderedDict[bytes, None] = OrderedDict()
         self._next_listing_s = 0.0
         #: By namespace: the pages that the previous sweep listed, and the values for which it found no root or owner.
         self._listed: dict[str, _Listed] = {}
@@ -92,8 +94,17 @@ class Sweeper:
             before, after = id_in(view.snapshot.roots[slot]), id_in(record)
             if before and before != after:
                 self.expect_end(before, 0, view.names[slot].database, slot)
+                self._rooted.pop(before, None)
+            if after and after != before:
+                self._note_root(after)
             if after and record.expires_at_us:
                 self.expect_end(after, record.expires_at_us, view.names[slot].database, slot)
+
+    def _note_root(self, value_id: bytes) -> None:
+        self._rooted[value_id] = None
+        self._rooted.move_to_end(value_id)
+        if len(self._rooted) > _REMEMBERED_MAX:
+            self._rooted.popitem(last=False)
 
     def discard(self, database: Database, slots: list[bytes]) -> None:
         """Delete pages soon. No root may ever point to them again."""
@@ -180,11 +191,14 @@ class Sweeper:
             return set()
         if owner == ENDED or len(owner) > KEY_BYTES_MAX:
             return listed
-        slot = database.hidden_slot(owner)
-        if not await _unnamed(database, value_id, await read_record(database, slot), old):
+        slot, was_rooted = database.hidden_slot(owner), value_id in self._rooted
+        if is_rooted := id_in(seen := await read_record(database, slot)) == value_id:
+            self._note_root(value_id)
+        if not await _unnamed(database, value_id, seen, old):
             return set()
         if (root := await fence(database, owner_slot, slot)) is None:
-            return set()
+            is_replaced = was_rooted and not is_rooted and seen.data is not None
+            return listed if is_replaced else set()
         self._named(slot, root)
         return await _unnamed(database, value_id, root, old) if id_in(root) == value_id else listed
 

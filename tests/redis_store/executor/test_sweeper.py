@@ -20,9 +20,12 @@ from quorumcache.core.client.transaction import resolve
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.core.messages.exact import CommitAll
 from quorumcache.driver.runtime.requests import ReadSlot
+from quorumcache.ops.backup import back_up
+from quorumcache.ops.backup_file import create_backup, open_backup
+from quorumcache.ops.restore import Restorer
 from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor import checks, commits, loader, store, sweeper
-from quorumcache.redis_store.records import PAGE_PREFIX, id_in, id_of_page
+from quorumcache.redis_store.records import PAGE_PREFIX, id_in
 from quorumcache.redis_store.structures import long_string
 from quorumcache.testing import LocalCluster
 from tests.support.changing_cluster import live
@@ -200,7 +203,7 @@ async def test_a_sweep_carries_no_value_past_the_revocation_of_its_writer(
 
         async def sweep(party: Party) -> int:
             await (party.sweep() if who == "gateway" else party.client.namespace("exact").sweep())
-            return len({id_of_page(key) for key in await stored_pages(party)})
+            return len(await sweeper._pages_by_value(party.database))
 
         async def leave_pages(key: str) -> None:
             """Let Alice replace a large value by a small one, and die before she frees the pages."""
@@ -210,11 +213,34 @@ async def test_a_sweep_carries_no_value_past_the_revocation_of_its_writer(
         await leave_pages("swept by alice")
         assert await sweep(alice) == 0
         await leave_pages("k")
-        await sweep(bob)
+        assert await sweep(bob) == 1
         assert await bob.run("get", "k") == b"forged"
         await cluster.change(amend.revoke_writer(cluster.configuration, "alice"))
         assert await bob.run("get", "k") is None
         assert await sweep(bob) == 0
+
+
+@pytest.mark.parametrize("how", ["set", "set after a sweep", "restore of a list", "restore of a string"])
+async def test_the_pages_go_if_a_writer_without_a_gateway_replaces_a_list(tmp_path: Path, how: str) -> None:
+    async with LocalCluster(namespaces=WITH_EXACT, writers=["default", "app"], tls=False) as cluster:
+        gateway, app = Party(await cluster.client()), await cluster.client("app")
+        restarted, has_list = Party(gateway.client), how == "restore of a list"
+        await (gateway.run("rpush", "k", *ITEMS) if has_list else gateway.run("set", "k", "old"))
+        with create_backup(tmp_path / "b") as file:
+            await back_up(cluster.signed, None, ["exact"], file, timeout_s=30)
+        await gateway.run("del", "k")
+        await gateway.run("rpush", "k", *ITEMS[::-1])
+        await gateway.sweep(0)
+        if how.startswith("set"):
+            await restarted.sweep()
+            await app.namespace("exact").set("k", b"old")
+        else:
+            with open_backup(tmp_path / "b") as backup:
+                backup.verify()
+                assert await Restorer(backup, app, (), None, overwrite=True).run(["exact"]) == {"restored": 1}
+        await (gateway if how == "set" else restarted).sweep()
+        assert len(await sweeper._pages_by_value(gateway.database)) == has_list
+        assert await (gateway.run("lrange", "k", 0, -1) if has_list else gateway.run("get", "k")) in (ITEMS, b"old")
 
 
 async def test_after_a_revocation_each_list_is_whole_or_missing(
