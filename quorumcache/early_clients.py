@@ -32,5 +32,6 @@ def pytest_load_initial_conftests(early_config: Any) -> None:
     if early_config.getini(HIDE_OPTION) and TEST_VARIABLE not in os.environ:
         os.environ[TEST_VARIABLE] = NO_CLUSTER
         early_config.add_cleanup(lambda: os.environ.pop(TEST_VARIABLE, None))
-        if "quorumcache.client.environment" in sys.modules:  # One of those plugins may have made a client.
+        earlier_clients = getattr(sys.modules.get("quorumcache.client.environment"), "FOLLOWERS", ())
+        if earlier_clients:
             early_config.add_cleanup(import_module("quorumcache.testing.redirect").Redirect().begin().end)

@@ -299,6 +299,14 @@ def test_the_setting_also_hides_the_shell_from_a_client_that_an_earlier_plugin_m
 
 
 @pytest.mark.thorough
+def test_the_setting_names_no_cluster_to_a_project_whose_cache_is_optional(no_shell):
+    Path("pytest.ini").write_text("[pytest]\nquorumcache_hide_shell = true")
+    Path("conftest.py").write_text("import os\nassert 'QUORUMCACHE_CLUSTER' not in os.environ")
+    Path("test_app.py").write_text("def test_nothing(): pass")
+    run_pytest("-p", PLUGIN)
+
+
+@pytest.mark.thorough
 def test_the_cluster_of_a_doctest_starts_before_its_other_fixtures(shell):
     Path("conftest.py").write_text(
         "import pytest, quorumcache\n"
