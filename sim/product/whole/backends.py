@@ -244,8 +244,27 @@ async def _as_django_redis(run: ActionRun) -> None:
         await listings.deleting(run, keys, partial(AsAsync(cache).delete_pattern, pattern))
 
 
+async def _incr_version(run: ActionRun) -> None:
+    """Move a value to another key. Django takes three steps for that, so no other action may run."""
+    cache, (old, new), content = _Cache(run), run.draw.sample(run.family.keys, 2), run.content()
+    if not cache.is_flask:
+        cache.backend.key_func = lambda _key, _prefix, version: cache.name(old if version == 1 else new)
+        with run.writing(put(run, old, content, life := Life(run.span, _DEFAULT_S))):
+            await cache.set("moved", content)
+        with run.part() as own:
+            steps = {old: put(own, old, MISSING), new: put(own, new, content, life)}
+            version = await cache.incr_version("moved")  # After an error, either step may have happened.
+            with own.writing(steps):
+                own.expect(version == 2, f"the next version is {version}")
+        with run.part() as own:
+            own.saw(new, await cache.get("moved", version=2))
+
+
 @ACTIONS.on(*VALUES, weight=0.2, place="site")
 async def _clear(run: ActionRun) -> None:
+    if run.is_calm:
+        with run.part() as own:
+            await _incr_version(own)
     if (cache := _Cache(run)).is_flask or run.is_calm:
         keys = run.family.keys if cache.is_flask else run.records.keys_of(run.family.space)
         await listings.deleting(run, keys, cache.clear, counts=False)
