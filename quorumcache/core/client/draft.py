@@ -122,7 +122,9 @@ def _timed_by(context: ClientContext, write: PendingWrite) -> bytes:
 def _fill_stamp(context: ClientContext, write: PendingWrite, stamp_range: StampRange, now_us: int) -> bytes:
     """Return the lowest stamp that the next attempt of a fill may have (§4, write 7a)."""
     assert context.writer is not None
-    time_us = min(max(stamp_range.earliest_us, write.time_min_us), TIME_US_MAX)
+    # A range without an end announces the time of another write, so no other stamp of this client may have that time.
+    own_us = context.clock.next_us(now_us) if stamp_range.latest_us == TIME_US_MAX else 0
+    time_us = min(max(stamp_range.earliest_us, write.time_min_us, own_us), TIME_US_MAX)
     # The client may have used this time before, so its own nonce could repeat a stamp.
     if not write.nonce or time_us == TIME_US_MAX:
         write.nonce = context.random_u64()

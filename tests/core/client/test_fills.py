@@ -12,7 +12,7 @@ from quorumcache.core.client import draft, refusal, write
 from quorumcache.core.client.outcome import Failed, Found, Missed, Written
 from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.client.write_queue import GAVE_WAY
-from quorumcache.core.model import PUT, header_time, stamp_of, stamp_time
+from quorumcache.core.model import PUT, TIME_US_MAX, header_time, stamp_of, stamp_time
 from tests.support.cluster import START_US, Client, Cluster, slot
 from tests.support.steps import S, finish, floor_liar, is_quiet, raise_floor, value_of
 
@@ -30,6 +30,18 @@ def fill(client: Client, stamp_range: StampRange, value: bytes = b"old") -> obje
     token = object()
     client.core.write(slot("a"), PUT, value, 0, token, stamp_range=stamp_range)
     return token
+
+
+def test_an_announced_time_is_apart_from_the_clients_other_stamps() -> None:
+    """A large value's root takes that time. A `touch` just after an equal time would replace the root."""
+    client = Cluster().client()
+    client.set("b", b"first")
+    client.cluster.advance(S)
+    now_us = client.core.clock.time_us(client.cluster.now_us)
+    other, announced = client.set("b", b"second"), finish(client, fill(client, StampRange(now_us, TIME_US_MAX)))
+    assert isinstance(announced, Written)
+    assert isinstance(other, Written)
+    assert abs(stamp_time(announced.stamp) - stamp_time(other.stamp)) > 1
 
 
 def test_a_fill_follows_the_entry_that_was_read_at_once() -> None:
