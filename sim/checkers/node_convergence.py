@@ -14,6 +14,7 @@ from collections.abc import Iterable
 
 from quorumcache.core.model import header_expires_at, header_is_delete, stamp_time
 from quorumcache.core.node.node import Node
+from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.store.records import StoredEntry
 from sim.checkers.base import Checker
 
@@ -87,6 +88,14 @@ class NodeConvergence(Checker):
         # A node that has evicted since `stamp` takes no such key below its floor.
         return not self._leave_out_if(node.slots.memory.pool_of(slot).evicted_us > stamp_time(stamp), _WITHOUT_ROOM)
 
+    def _differ_by_orphans(self, one: Key, other: Key, known: list[Key]) -> bool:
+        """Return whether each field that only one of two copies has is a lone orphan, which no node may copy."""
+        fields = [{entry.digest: (slot, entry) for slot, entry in key.fields.items()} for key in (one, other)]
+        different = [(fields[0] | fields[1])[digest] for digest in sorted(fields[0].keys() ^ fields[1].keys())]
+        return (one.base.digest == other.base.digest and bool(different)) and all(
+            self._is_lone_orphan(entry, [key.fields.get(slot) for key in known]) for slot, entry in different
+        )
+
     def _key(self, slot: bytes, nodes: list[Node]) -> str:
         keys = {node.index: node.slots.keys.get(slot) for node in nodes}
         known = [key for key in keys.values() if key is not None]
@@ -104,6 +113,8 @@ class NodeConvergence(Checker):
             bases = (each.base for each in known)
             if key is None and self._must_fetch(node, slot, highest.base, highest.generation, bases):
                 return f"node {node.index} has missed, below its floor, the key"
+            if key is not None and key.digest() != highest.digest() and self._differ_by_orphans(key, highest, known):
+                continue
             if key is not None and (key.generation, key.digest()) != (highest.generation, highest.digest()):
                 return f"node {node.index} has an incomplete or older copy of the key"
         return ""
