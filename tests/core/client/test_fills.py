@@ -35,10 +35,8 @@ def fill(client: Client, stamp_range: StampRange, value: bytes = b"old") -> obje
 def test_an_announced_time_is_apart_from_the_clients_other_stamps() -> None:
     """A large value's root takes that time. A `touch` just after an equal time would replace the root."""
     client = Cluster().client()
-    client.set("b", b"first")
-    client.cluster.advance(S)
-    now_us = client.core.clock.time_us(client.cluster.now_us)
-    other, announced = client.set("b", b"second"), finish(client, fill(client, StampRange(now_us, TIME_US_MAX)))
+    other, now_us = client.set("b", b"small"), client.core.clock.time_us(client.cluster.now_us)
+    announced = finish(client, fill(client, StampRange(now_us, TIME_US_MAX)))
     assert isinstance(announced, Written)
     assert isinstance(other, Written)
     assert abs(stamp_time(announced.stamp) - stamp_time(other.stamp)) > 1
