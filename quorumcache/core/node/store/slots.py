@@ -536,7 +536,7 @@ class Slots(Promises):
         return self.memory.pool_of(slot).evicted_us > time_us
 
     def leave(self, slot: bytes, *, evicted: bool = False) -> None:
-        """Remove a key of a shard that the node no longer serves. This raises no floor."""
+        """Remove a key without raising a floor: the node no longer serves its shard, or has never shown the key."""
         if self.journal is not None:
             note = self.journal.entries.setdefault
             note(slot, self.current[slot])

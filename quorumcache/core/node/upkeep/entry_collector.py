@@ -236,12 +236,16 @@ class EntryCollector(ReportCollector[EntryReport, m.ReportReply]):
             self._skip(base_slot, reports)
             return
         gone += [header for header, _ in chosen if is_dropped(node.configuration, header.raw)]
-        for header, entry in [pair for pair in chosen if not is_dropped(node.configuration, pair[0].raw)]:
+        taken = [pair for pair in chosen if not is_dropped(node.configuration, pair[0].raw)]
+        for header, entry in taken:
             if not slots.store_reported(header.slot, as_stored(node, header, entry), now_us):
                 if base_slot in slots.current:
-                    slots.drop(base_slot)
+                    # No floor may rise to a young stamp (§7, age). None has to, because nobody has seen these entries.
+                    is_old = slots.newest_us(base_slot) < now_us - slots.age_us
+                    slots.drop(base_slot) if is_old else slots.leave(base_slot)
                 self._await_room(base_slot, chosen)
                 return
+        for header, _ in taken:
             slots.settle_promises(header.slot, header.stamp, rank_of(header.raw))
         for header in gone:
             slots.keys[base_slot].raise_barrier(header.time_us)
