@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import Committed, Outcome
-from quorumcache.core.client.transaction.marks import Content, change_to
+from quorumcache.core.client.transaction.marks import Content
 from quorumcache.core.model import DELETE, PUT, slot_parts
 from quorumcache.driver.exact.transaction import commit
 from quorumcache.driver.pipeline import run_pipeline
@@ -151,7 +151,6 @@ def changes_of(view: View) -> dict[bytes, Replacement]:
         if record.data is not None
         or loaded[slot].version
         or slot not in view.read
-        or slot in view.deleted_strings
         or (loaded[slot].outside and view.names[slot].database.adopts)
     }
 
@@ -165,9 +164,7 @@ def _change_of(view: View, slot: bytes, record: Record) -> Replacement:
         view.salts[slot] = change.salt
         return change
     if record.data is None:
-        # A loader has to notice a string that came and went, but a commit skips the deletion of an empty slot.
-        came_and_went = slot in view.deleted_strings and not snapshot.roots[slot].version
-        return change_to(None, may_delete=not came_and_went)
+        return Replacement(DELETE)
     if slot not in view.salts:
         view.salts[slot] = _salt_of(view, slot, record)
     return Replacement(PUT, record.data, record.expires_at_us, view.salts[slot])

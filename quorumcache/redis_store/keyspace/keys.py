@@ -143,12 +143,8 @@ class Keys:
 
     def delete(self, key: bytes) -> bool:
         """Delete a key with its pages and its expiry time. Return whether it existed."""
-        slot, kind = self.slot(key), self.kind(key)
-        if kind == STRING:
-            self.view.deleted_strings.add(slot)
-        if (existed := kind is not None) or envelope.present(
-            self.view.root(slot).data or b"", 0, self.view.now_us
-        ).kind is Kind.STALE:
+        slot, existed = self.slot(key), self.kind(key) is not None
+        if existed or envelope.present(self.view.root(slot).data or b"", 0, self.view.now_us).kind is Kind.STALE:
             self.view.put_root(slot, NO_RECORD)
         return existed
 

@@ -105,8 +105,6 @@ class View:
         self.inspected: tuple[bytes, ...] = ()
         #: Slots whose fields in a namespace of type map or set were used.
         self.read_outside: set[bytes] = set()
-        #: Slots in which a command has deleted a string.
-        self.deleted_strings: set[bytes] = set()
         #: Slots whose keys have to move to the exact namespace before the commit.
         self.needs_root: set[bytes] = set()
         #: Whether a command found no key where a hash or set would have mattered.
