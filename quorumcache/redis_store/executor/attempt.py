@@ -10,7 +10,7 @@ from quorumcache.redis_store.executor.job import DROPPED, CommandJob, TooLarge, 
 from quorumcache.redis_store.executor.turns import GatewayTurns
 from quorumcache.redis_store.executor.waiters import Waiters, WaitingJob
 from quorumcache.redis_store.keyspace.view import JOINED_BYTES_MAX, NotLoaded, View
-from quorumcache.redis_store.records import kind_in
+from quorumcache.redis_store.records import NO_RECORD, STRING, Record, kind_in
 
 
 class Attempt:
@@ -49,6 +49,8 @@ class Attempt:
                 self.blocked.append(WaitingJob(job, result, view.now_us))
             else:
                 self.replies[job] = result
+            if job.is_write and job is not jobs[-1]:
+                view.passed_strings.update(slot for slot in job.names if _is_string(view.roots.get(slot, NO_RECORD)))
             if awaited or self.blocked:
                 self._serve()
 
@@ -96,3 +98,7 @@ class Attempt:
             waiter.claimed_by = self._claimed
             self._claimed.append(waiter)
         return waiter.claimed_by is self._claimed
+
+
+def _is_string(record: Record) -> bool:
+    return record.data is not None and kind_in(record.data) in (None, STRING)

@@ -19,7 +19,7 @@ from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor.job import TooLarge
 from quorumcache.redis_store.executor.loader import Loader
 from quorumcache.redis_store.executor.store import end_generation, put_records, raise_if_failed, write_records
-from quorumcache.redis_store.executor.sweeper import STAGING_S_MAX, Sweeper
+from quorumcache.redis_store.executor.sweeper import STAGING_S_MAX, Sweeper, remove_if_absent
 from quorumcache.redis_store.keyspace.view import RecordSnapshot, View
 from quorumcache.redis_store.records import Record, head_of, id_in, is_owner, kind_in
 from quorumcache.redis_store.salts import NEW, SETTLED, evictable_salt, root_salt
@@ -40,6 +40,7 @@ async def commit_view(
     unused = [slot for slot, _ in pages]
     try:
         owners = await _stage(database, pages)
+        await _stop_loaders(database, view)
         if is_unwanted():
             sweeper.discard(database, unused)
             return None
@@ -61,6 +62,12 @@ async def commit_view(
         return result.versions
     sweeper.discard(database, unused)
     return None
+
+
+async def _stop_loaders(database: Database, view: View) -> None:
+    """Write a tombstone for each string that came and went, because a commit skips the deletion of a missing key."""
+    gone = [slot for slot in sorted(view.passed_strings) if view.roots[slot].data is None]
+    await asyncio.gather(*(remove_if_absent(database, slot) for slot in gone if not view.snapshot.roots[slot].version))
 
 
 def may_have_missed_move(view: View) -> bool:
@@ -151,6 +158,7 @@ def changes_of(view: View) -> dict[bytes, Replacement]:
         if record.data is not None
         or loaded[slot].version
         or slot not in view.read
+        or slot in view.passed_strings
         or (loaded[slot].outside and view.names[slot].database.adopts)
     }
 

@@ -105,6 +105,9 @@ class View:
         self.inspected: tuple[bytes, ...] = ()
         #: Slots whose fields in a namespace of type map or set were used.
         self.read_outside: set[bytes] = set()
+        #: Slots in which a job has left a string for the next job. They are written even if they end as empty as they
+        #: began, because a running loader has to notice.
+        self.passed_strings: set[bytes] = set()
         #: Slots whose keys have to move to the exact namespace before the commit.
         self.needs_root: set[bytes] = set()
         #: Whether a command found no key where a hash or set would have mattered.

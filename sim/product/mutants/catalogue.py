@@ -82,6 +82,28 @@ def _sweep_signs_foreign_value(patches: Patches) -> None:
     patches.set(sweeper, "_is_foreign", lambda *_: False)
 
 
+@add("redis-storage, pages 4: beside another writer's value, a sweep frees pages that never had a root", focus="large")
+def _sweep_assumes_root(patches: Patches) -> None:
+    def assuming(unused: Any) -> Any:
+        def run(self: sweeper.Sweeper, database: Database, value_id: bytes, *pages: set[bytes]) -> Any:
+            self._note_root(value_id)
+            return unused(self, database, value_id, *pages)
+
+        return run
+
+    patches.wrap(sweeper.Sweeper, "_unused", assuming)
+
+
+@add("redis-storage, pages 4: a restore does not end the values that it replaces", workload="backups")
+def _restore_leaves_pages(patches: Patches) -> None:
+    patches.set(rewrite, "_end_replaced", _succeed)
+
+
+@add("redis-gateway: a commit writes nothing for a string that a pipeline has set and deleted", workload="whole")
+def _brief_string_unwritten(patches: Patches) -> None:
+    patches.set(commits, "_stop_loaders", _succeed)
+
+
 @_amid_stops(
     "redis-storage, pages 2: the root of a new key does not expect its owner record",
     workload="lifetimes",

@@ -117,7 +117,7 @@ class _Attempt:
         self._step = step
         self._transaction = transaction
         self._effects: dict[str, Effect] = {}
-        step.conditions, step.effects = {}, {}
+        step.conditions, step.effects, step.overwrites = {}, {}, True
 
     async def run(self) -> None:
         run = self._run
@@ -164,6 +164,7 @@ class _Attempt:
 
     async def _delete(self, key: Key) -> None:
         self._transaction.delete(key.name)
+        self._step.overwrites = False  # A loader does not notice if the key is missing (docs/reference/loaders.md).
         self._wrote(key, "is deleted", lambda old: None)
 
     def _saw(self, key: Key, result: object, condition: Condition) -> None:

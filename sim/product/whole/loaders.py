@@ -141,7 +141,8 @@ async def load(run: ActionRun) -> None:
         # A call may share a load of its own program, unless the program has overwritten the key since that began.
         # The same holds for the writes of others, while nodes remember them and the call can read them.
         known = [each.step for each in key.writes if each.step.span.start_us > run.now_us - OP_TIME_US]
-        newer = run.overwrites(key) + [x for x in known if x.overwrites and options["on_unavailable"] == "raise"]
+        known = [x for x in known if x.overwrites and key.name in x.effects and options["on_unavailable"] == "raise"]
+        newer = run.overwrites(key) + known
         newest_us = max((x.span.start_us for x in newer if _ended_before(x, run.span)), default=0)
         if not any(content == found and running.start_us >= newest_us for content, running in loaded):
             run.saw(key, found).sees_stale = bool(options["stale"])

@@ -135,6 +135,22 @@ async def test_the_clients_own_write_aborts_exec_only_if_it_comes_after_watch(tw
     await raw.close()
 
 
+@pytest.mark.parametrize("others", [(), ("no such key",)], ids=["one key", "two keys"])
+@pytest.mark.parametrize("options", [(), ("GET",)], ids=["blind", "GET"])
+async def test_a_set_stops_a_loader_even_if_its_batch_deletes_the_key_again(
+    two: Two, client: Client, options: Any, others: Any
+) -> None:
+    async def load() -> str:
+        pipeline = two.b.pipeline(transaction=False).execute_command("SET", "brief", 1, *options)
+        assert (await pipeline.delete("brief", *others).execute())[1] == 1
+        return "outdated"
+
+    exact = client.namespace("exact", serializer="str")
+    await exact.delete("brief")
+    assert await exact.get_or_set("brief", load, 60) == "outdated"
+    assert (await exact.get("brief"), await two.a.keys("brief"), await two.b.setnx("brief", 2)) == (None, [], True)
+
+
 async def test_an_emptied_hash_loses_its_time_to_live(two: Two) -> None:
     pipe = two.a.pipeline(transaction=False).hset("e", "f", 1).expire("e", 100).hdel("e", "f").hset("e", "f", 2)
     assert await pipe.ttl("e").execute() == [1, True, 1, 1, -1]

@@ -49,6 +49,18 @@ SCRIPTED = {
         "redis_store/executor/test_sweeper.py",
         "test_a_sweep_carries_no_value_past_the_revocation_of_its_writer",
     ),
+    "sweep-assumes-root": (
+        "redis_store/executor/test_sweeper.py",
+        "test_a_sweep_carries_no_value_past_the_revocation_of_its_writer",
+    ),
+    "restore-leaves-pages": (
+        "redis_store/executor/test_sweeper.py",
+        "test_the_pages_go_if_a_writer_without_a_gateway_replaces_a_list",
+    ),
+    "brief-string-unwritten": (
+        "redis_store/executor/test_executor.py",
+        "test_a_set_stops_a_loader_even_if_its_batch_deletes_the_key_again",
+    ),
     "sweep-without-fence": (
         "redis_store/executor/test_sweeper.py",
         "test_a_gateway_that_sleeps_between_pages_and_root_writes_its_pages_again",
