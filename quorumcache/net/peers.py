@@ -77,15 +77,22 @@ def send_all(links: dict[int, Link], outbox: Iterable[tuple[tuple[int, ...], Req
 class Peers:
     """Sessions with the given nodes, as an async context manager. Replies go to `on_reply(node, reply)`.
 
-    `key` is the key that this side proves, or None.
+    `key` is the key that this side proves, or None. `Link` describes `is_wanted`.
     """
 
-    def __init__(self, configuration: Configuration, nodes: Sequence[int], key: SigningKey | None) -> None:
+    def __init__(
+        self,
+        configuration: Configuration,
+        nodes: Sequence[int],
+        key: SigningKey | None,
+        is_wanted: Callable[[int], bool] = lambda _: True,
+    ) -> None:
         self.on_reply: Callable[[int, AnyReply], None] = lambda _node, _reply: None
         self.links: dict[int, Link] = {}
         self._configuration = configuration
         self._nodes = nodes
         self._key = key
+        self._is_wanted = is_wanted
         self._http: aiohttp.ClientSession | None = None
         self._event = asyncio.Event()
         #: Paces the handling of replies. Other work of the same job counts here too.
@@ -101,6 +108,7 @@ class Peers:
                 on_replies=self._on_replies,
                 on_change=self._on_change,
                 key=self._key,
+                is_wanted=self._is_wanted,
                 before_reply=self.background.give_way,
             )
             self.links[node] = link

@@ -66,7 +66,7 @@ class JobTasks:
         """Run `job` until the task is cancelled."""
         lifecycle, clock_us = self._lifecycle, self._clock_us
         await asyncio.sleep(max(0, job.begin_us - clock_us()) / 1e6)
-        async with Peers(job.configuration, job.peers(), self._key) as peers:
+        async with Peers(job.configuration, job.peers(), self._key, job.awaits) as peers:
 
             def send(outbox: Outbox) -> None:
                 self._after_step()

@@ -9,7 +9,7 @@ that survives a crash, and `NodeProgram` is one process on it. A lying node uses
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -26,6 +26,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
+from quorumcache.net.answers import REPLIES_BYTES_GOAL
 from quorumcache.net.pings import Pings
 from quorumcache.node.job_tasks import JobTasks
 from quorumcache.storage.directory import RUNNING, Directory
@@ -233,11 +234,12 @@ class NodeProgram:
                 await socket.pong(message.data)
             elif parts := self._answer((socket, channel), codec.decode_requests(channel.opener.open(message.data))):
                 await self._synced()
-                frame: bytes | None = channel.sealer.seal(codec.join(parts))
-                if frame is not None and self.machine.behaviour is not None:
-                    frame = await self.machine.behaviour.frame(frame)
-                if frame is not None:
-                    await socket.send_bytes(frame)
+                for payload in _payloads(parts):
+                    frame: bytes | None = channel.sealer.seal(payload)
+                    if frame is not None and self.machine.behaviour is not None:
+                        frame = await self.machine.behaviour.frame(frame)
+                    if frame is not None:
+                        await socket.send_bytes(frame)
         self._held.forget((socket, channel), self._clock_us())
 
     async def _synced(self) -> None:
@@ -281,3 +283,13 @@ class NodeProgram:
                 return None
             handshake.check_proof(proof.data, hello, channel)
         return channel
+
+
+def _payloads(replies: list[bytes]) -> Iterator[bytes]:
+    """Join encoded replies into payloads, which end at the same size as those of net/answers.py."""
+    start = size = 0
+    for end, reply in enumerate(replies, 1):
+        size += len(reply)
+        if size > REPLIES_BYTES_GOAL or end == len(replies):
+            yield codec.join(replies[start:end])
+            start, size = end, 0

@@ -64,6 +64,10 @@ class BackgroundJob(ABC):
         """True if the job has nothing left to do in this epoch."""
         return False
 
+    def awaits(self, request_id: int) -> bool:
+        """Return whether a request is still worth sending to a peer that was away."""
+        return True
+
     @abstractmethod
     def peers(self) -> list[int]:
         """Return the nodes that the job sends requests to. Call this when the job begins."""
@@ -86,6 +90,10 @@ class RecoveryJob(BackgroundJob):
     @property
     def finished(self) -> bool:
         return self._recovery.finished
+
+    def awaits(self, request_id: int) -> bool:
+        # The peer would otherwise send a page for each round that has ended without it.
+        return self._recovery.is_open(request_id)
 
     def peers(self) -> list[int]:
         node, asked = self._recovery.node, self.configuration

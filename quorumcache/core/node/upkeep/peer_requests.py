@@ -26,6 +26,9 @@ class PeerRequests:
         #: When to call `late` next.
         self.resend_at_us = 0
 
+    def __contains__(self, request_id: int) -> bool:
+        return request_id in self._open
+
     def begin(self, shard: int, peer: int, now_us: int) -> int:
         """Return the id of a new request to `peer` about `shard`."""
         self._next_id = (self._next_id + 1) & ((1 << 63) - 1)

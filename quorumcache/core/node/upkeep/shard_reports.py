@@ -174,6 +174,10 @@ class ReportCollector(ABC, Generic[R, P]):
             active.end_us = min(active.end_us, now_us + self.node.configuration.grace_us)
             self.deadline_us = min(self.deadline_us, active.end_us)
 
+    def is_open(self, request_id: int) -> bool:
+        """Return whether a running round waits for the reply to a request."""
+        return request_id in self._requests
+
     @property
     def _oldest_round(self) -> ReportRound[R]:
         return next(iter(self._rounds.values()))

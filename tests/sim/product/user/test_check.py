@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 import uuid
+from collections import Counter
 from datetime import UTC, datetime
 from functools import partial
 from time import monotonic
@@ -18,7 +19,12 @@ import pytest
 
 import sim
 from quorumcache import SyncClient
+from quorumcache.core import messages as m
+from quorumcache.core.model import slot_of
+from quorumcache.net.peers import Peers
 from quorumcache.testing import LocalCluster
+from quorumcache.wire import codec
+from sim.product.world.nodes import NodeProgram
 from tests.support.user_bugs import PROGRAMS, insist, repeated_incr
 
 each_program = pytest.mark.parametrize("program", PROGRAMS)
@@ -149,6 +155,43 @@ def test_hours_pass_on_every_clock_and_keys_expire() -> None:
         return hours, await cache.get("k", strict=True)
 
     assert sim.check(program, [0], timeline=NO_FAULTS) == [({5}, None)]
+
+
+@pytest.mark.thorough
+def test_the_replies_to_one_frame_may_need_several_frames() -> None:
+    async def program(cluster):
+        await (await cluster.client()).set("k", bytes(900_000))
+        digest, replies = cluster.configuration.digest, asyncio.Queue()
+        async with Peers(cluster.configuration, [0], None) as peers:
+            peers.on_reply = lambda node, reply: replies.put_nowait(reply)
+            peers.send(((0,), m.ReadFull(number, digest, [slot_of(b"default", b"k")])) for number in range(20))
+            return [len(codec.encode(await replies.get())) > 900_000 for _ in range(20)]
+
+    assert sim.check(program, [0], timeline=NO_FAULTS, time_s_max=30) == [[True] * 20]
+
+
+@pytest.mark.thorough
+def test_a_peer_that_returns_gets_no_request_of_the_rounds_that_a_recovery_has_given_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    answer, asked = NodeProgram._answer, Counter[tuple[type, int]]()
+
+    def count_and_answer(node, session, requests):
+        if node.node.index == 0:
+            asked.update((type(each), each.shard) for each in requests if isinstance(each, m.Report | m.ExactReport))
+        return answer(node, session, requests)
+
+    async def program(cluster):
+        cache = await cluster.client()
+        await cache.set("k", b"v")
+        await asyncio.sleep(5)
+        asked.clear()
+        await asyncio.sleep(120)
+        return await cache.get("k", strict=True)
+
+    monkeypatch.setattr(NodeProgram, "_answer", count_and_answer)
+    assert sim.check(program, [0], timeline="at 6 s wipe n1; at 7 s heal; at 7.01 s cut n0; at 90 s heal") == [b"v"]
+    assert 1 <= max(asked.values()) <= 2
 
 
 @pytest.mark.thorough
