@@ -65,7 +65,7 @@ class BackgroundJob(ABC):
         return False
 
     def awaits(self, request_id: int) -> bool:
-        """Return whether a request is still worth sending to a peer that was away."""
+        """Return whether a request is still worth sending to a peer that was away. Its reply may have megabytes."""
         return True
 
     @abstractmethod
@@ -92,7 +92,6 @@ class RecoveryJob(BackgroundJob):
         return self._recovery.finished
 
     def awaits(self, request_id: int) -> bool:
-        # The peer would otherwise send a page for each round that has ended without it.
         return self._recovery.is_open(request_id)
 
     def peers(self) -> list[int]:
@@ -135,6 +134,9 @@ class QuestionsJob(BackgroundJob):
 
     def peers(self) -> list[int]:
         return self._peers
+
+    def awaits(self, request_id: int) -> bool:
+        return self._questions.is_open(request_id)
 
     def pause_us(self, now_us: int) -> int | None:
         self._rests = not self._suspects

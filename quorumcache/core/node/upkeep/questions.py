@@ -56,6 +56,10 @@ class Questions:
         """Whether clients may wait for an open question."""
         return any(question.is_urgent for question, _ in self._open.values())
 
+    def is_open(self, request_id: int) -> bool:
+        """Return whether the question of a request has not ended."""
+        return request_id in self._open
+
     def wake(self, now_us: int) -> None:
         """End the questions that are answered or late, and send further ones."""
         for request_id, (question, end_us) in list(self._open.items()):

@@ -3,6 +3,7 @@
 import pytest
 
 from quorumcache.core import messages as m
+from quorumcache.core.node.lifecycle.jobs import QuestionsJob
 from quorumcache.core.node.store import suspects
 from quorumcache.core.node.upkeep.budget import Budget
 from quorumcache.core.node.upkeep.questions import LARGE_QUESTIONS_MAX, Questions
@@ -43,6 +44,14 @@ def test_only_first_and_timely_answers_count(peers: tuple[int, ...], late_us: in
     questions.wake(group.now_us + 10 * S)
     assert not group.nodes[Z].suspects
     assert not group.instances(Z).untouched
+
+
+def test_a_peer_that_returns_gets_only_open_questions() -> None:
+    questions = asking(group := missed_by_z(), "k")
+    job, request = QuestionsJob(questions, [A, B, C], group.now_us), questions.outbox[0][1]
+    assert job.awaits(request.id)
+    questions.wake(group.now_us + 10 * S)
+    assert not job.awaits(request.id)
 
 
 def test_a_full_share_keeps_out_no_other_source_and_clients_go_first(monkeypatch: pytest.MonkeyPatch) -> None:
