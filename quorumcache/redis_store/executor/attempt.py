@@ -42,15 +42,15 @@ class Attempt:
         for job in jobs:
             if joined_bytes > JOINED_BYTES_MAX:
                 raise TooLarge("ERR these jobs read too much together")  # The batch is split.
-            view.joined_bytes = 0
+            view.joined_bytes, ready_count = 0, len(view.ready)
             result = ErrorReply(DROPPED) if job.is_unwanted() else self._result_of(job.run)
             joined_bytes += view.joined_bytes
             if type(result) is Wait:
                 self.blocked.append(WaitingJob(job, result, view.now_us))
             else:
                 self.replies[job] = result
-            if job.is_write and job is not jobs[-1]:
-                view.passed_strings.update(slot for slot in job.names if _is_string(view.roots.get(slot, NO_RECORD)))
+            if job is not jobs[-1] and (written := view.ready[ready_count:]):
+                view.passed_strings.update(slot for slot in written if _is_string(view.roots.get(slot, NO_RECORD)))
             if awaited or self.blocked:
                 self._serve()
 

@@ -66,8 +66,11 @@ async def commit_view(
 
 async def _stop_loaders(database: Database, view: View) -> None:
     """Write a tombstone for each string that came and went, because a commit skips the deletion of a missing key."""
-    gone = [slot for slot in sorted(view.passed_strings) if view.roots[slot].data is None]
-    await asyncio.gather(*(remove_if_absent(database, slot) for slot in gone if not view.snapshot.roots[slot].version))
+    snapshot = view.snapshot
+    slots = sorted(view.passed_strings - snapshot.buried)
+    if gone := [slot for slot in slots if view.roots[slot].data is None and not snapshot.roots[slot].version]:
+        await asyncio.gather(*(remove_if_absent(database, slot) for slot in gone))
+        snapshot.buried.update(gone)
 
 
 def may_have_missed_move(view: View) -> bool:

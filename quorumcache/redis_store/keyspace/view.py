@@ -51,6 +51,8 @@ class RecordSnapshot:
         self.expiries_ms: dict[bytes, dict[bytes, int]] = {}
         #: A database and a pattern -> the keys that match.
         self.listings: dict[Name, list[bytes]] = {}
+        #: Empty slots that have got a tombstone for `View.passed_strings`. A second one would only disturb rivals.
+        self.buried: set[bytes] = set()
 
 
 class PageWrite(NamedTuple):

@@ -207,4 +207,4 @@ def _values_after(step: Step, key: str, value: Value | None, now_us: int) -> lis
     if value is not None and clock.start_us <= value.life.latest_us + step.sees_stale * value.life.stale_s * 1e6:
         views.append(value)
     results = [(view, effect(view) if effect else view) for view in views if condition is None or condition(view)]
-    return [value if result == view and not step.overwrites else result for view, result in results]
+    return [value if result == view and not (effect and step.overwrites) else result for view, result in results]
