@@ -112,9 +112,9 @@ class ReportCollector(ABC, Generic[R, P]):
         self._round_us = 2 * node.configuration.op_time_us
         #: Peer -> when its latest page arrived, of any shard.
         self._heard_us: dict[int, int] = {}
-        #: Peers that sent no page during a whole round, and none since. A round with enough reports does not wait for
-        #: them. Otherwise a dead node would cost the grace time in every shard.
-        self._missing: set[int] = set()
+        #: Peers that sent no page during a whole round, and none since, each with its last request. A round with enough
+        #: reports does not wait for them. Otherwise a dead node would cost the grace time in every shard.
+        self._missing: dict[int, int] = {}
         #: A peer with more unconfirmed bytes gets no further request until other peers catch up. Reports wait in
         #: memory, and a lying peer may have collected certificates for values that no node ever stored.
         self._unconfirmed_bytes_max = node.slots.memory.bytes_max // shards_at_once_max
@@ -140,7 +140,7 @@ class ReportCollector(ABC, Generic[R, P]):
         """Take a page of a peer's report."""
         if not isinstance(reply, self._page_type):
             return
-        self._missing.discard(peer)  # Even a page that is too late for its round shows that the peer runs.
+        self._missing.pop(peer, None)  # Even a page that is too late for its round shows that the peer runs.
         shard = self._requests.end(reply.id, peer, now_us)
         if shard < 0:
             return
@@ -163,7 +163,7 @@ class ReportCollector(ABC, Generic[R, P]):
         complete = len(active.complete)
         has_quorum = complete >= active.needed
         # With fewer than q reports, a peer that was late once may have the only copy. It gets the grace time.
-        lacks_only_missing = complete >= self._q and self._missing >= active.requests.keys()
+        lacks_only_missing = complete >= self._q and self._missing.keys() >= active.requests.keys()
         awaits_nobody = not active.requests or lacks_only_missing
         is_all = has_quorum and awaits_nobody
         has_all_peers = complete == len(active.peers) and not self._waits_for_quorum
@@ -175,8 +175,8 @@ class ReportCollector(ABC, Generic[R, P]):
             self.deadline_us = min(self.deadline_us, active.end_us)
 
     def is_open(self, request_id: int) -> bool:
-        """Return whether a running round waits for the reply to a request."""
-        return request_id in self._requests
+        """Return whether a round waits for the reply to a request, or the reply would show that a peer is back."""
+        return request_id in self._requests or request_id in self._missing.values()
 
     @property
     def _oldest_round(self) -> ReportRound[R]:
@@ -260,7 +260,9 @@ class ReportCollector(ABC, Generic[R, P]):
             self._ask(peer, active, now_us)
 
     def _end_round(self, active: ReportRound[R], now_us: int) -> None:
-        self._missing.update(peer for peer in active.requests if self._heard_us.get(peer, -1) < active.began_us)
+        for peer, request_id in active.requests.items():
+            if self._heard_us.get(peer, -1) < active.began_us:
+                self._missing[peer] = request_id
         self._requests.drop(active.requests.values())
         if len(active.complete) < active.needed:
             self._extensions_max = max(self._extensions_max, 2 * active.extended_count)  # Reports may be that slow.
