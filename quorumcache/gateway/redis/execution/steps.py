@@ -220,9 +220,14 @@ class RunningSteps:
             self._end(bug)
 
     async def _ask_later(self, parts: Sequence[Operation], asked: _StepReceiver) -> None:
-        """Do the same as `begin_pipeline`, but wait until the client accepts the operations."""
+        """Do the same as `begin_pipeline`, but wait until the client accepts the operations.
+
+        They may begin at different times. Equal reads share one outcome, or a later command could see an older value.
+        """
+        names = [part if type(part) is ReadSlot else at for at, part in enumerate(parts)]
+        distinct = dict(zip(names, parts, strict=True))
         try:
-            outcomes = await run_pipeline(self._space, parts)
+            outcomes = dict(zip(distinct, await run_pipeline(self._space, list(distinct.values())), strict=True))
         except QuorumCacheError as error:
             if not asked.done():
                 self._task = None
@@ -231,7 +236,7 @@ class RunningSteps:
             return
         if not asked.done():
             self._task = None
-            asked.set_result(outcomes)
+            asked.set_result([outcomes[name] for name in names])
 
     def _fail(self, error: QuorumCacheError) -> None:
         """End the commands of this step with an error."""

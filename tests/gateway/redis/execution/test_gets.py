@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from itertools import count
 from typing import Any
 
 import pytest
@@ -12,7 +13,7 @@ from quorumcache.client import Client
 from quorumcache.driver import pipeline
 from quorumcache.driver.pipeline import begin_reads
 from quorumcache.gateway.redis import RedisGateway
-from quorumcache.gateway.redis.execution import dispatch, gets
+from quorumcache.gateway.redis.execution import dispatch, gets, steps
 from tests.support.redis_gateway import PLAIN, WITH_EXACT, Raw, refused, serving, words
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -132,3 +133,24 @@ async def test_a_bug_in_a_later_step_is_reported_and_leaves_no_client_waiting(
         assert (await raw.rest(requests)).endswith(b"-ERR internal error: see the gateway's log\r\n")
         await raw.close()
     assert reported == [bug]
+
+
+async def test_the_reads_of_one_key_keep_their_order_if_they_have_to_queue(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    numbers = count(1)
+
+    async def last_first(space: Any, parts: list[Any]) -> list[Any]:
+        outcomes: list[Any] = []
+        for part in reversed(parts):
+            await client.set("rising", b"%d" % next(numbers))
+            outcomes[:0] = await pipeline.run_pipeline(space, [part])
+        return outcomes
+
+    await client.set("fixed", b"0")
+    async with serving(client, databases=PLAIN) as gateway, Redis(port=gateway.port) as r:
+        monkeypatch.setattr(steps, "begin_pipeline", lambda *_: None)
+        monkeypatch.setattr(steps, "run_pipeline", last_first)
+        reads = r.pipeline(transaction=False).get("rising").mget("fixed", "rising").get("rising")
+        first, (fixed, second), third = await reads.execute()
+    assert int(fixed) == 0 < int(first) <= int(second) <= int(third)
