@@ -25,6 +25,12 @@ def _succeeds(director: Director, op: Op) -> Iterator[int]:
         director.cluster.fail("liveness", f"{describe(op)} failed, although only f nodes were away")
 
 
+def _let_no_node_lie(director: Director) -> None:
+    """Keep within the fault model while f correct nodes are away."""
+    director.lie_only()
+    director.spare_peers()
+
+
 def _name_of(director: Director, client: ClientProcess) -> str:
     return next(each.name for each in director.cluster.configuration.writers if each.key == client.key.public)
 
@@ -62,7 +68,7 @@ def base_held_back(director: Director) -> Iterator[int]:
 def base_at_absent_nodes(director: Director) -> Iterator[int]:
     """Correct nodes return with the base of a failed creation. They have to take the key of their peers instead."""
     if _has_no_other_faults(director):
-        director.spare_peers()  # The absent nodes are the f faulty ones.
+        _let_no_node_lie(director)
         yield from _outlive_a_creation(director, director.keepers)
         yield 16 * director.op_time_us
         director.cut(director.behind, [director.reader])
@@ -93,7 +99,7 @@ def _read_after_reboots(director: Director) -> Iterator[int]:
 def late_base_with_liars(director: Director) -> Iterator[int]:
     """Correct nodes return with the base of a failed creation, and the liars claim to hold it too."""
     if _has_no_other_faults(director):
-        director.spare_peers()
+        _let_no_node_lie(director)
         yield from _outlive_a_creation(director, director.behind)
         stored = director.behind[0].node.slots.current.get(director.key[1])
         _deny_the_key(director, None if stored is None else stored.entry())
@@ -174,8 +180,7 @@ def deletion_at_absent_nodes(director: Director) -> Iterator[int]:
     nodes, writer, dying, holders = director.cluster.nodes, director.writer, director.reader, director.keepers
     if not _has_no_other_faults(director):
         return
-    director.set_role(None)
-    director.spare_peers()  # The absent nodes are the f faulty ones.
+    _let_no_node_lie(director)
     yield from director.ended(director.start_keyed(writer, "put 0"))
     director.hold(m.Commit, [dying], nodes)
     yield from director.ended(director.start_keyed(dying, "drop"))
