@@ -11,6 +11,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from quorumcache.core.client.outcome import Outcome
+from quorumcache.core.model import slot_parts
+from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.pipeline import Operation, begin_pipeline, run_pipeline
 from quorumcache.driver.runtime.requests import ReadSlot
@@ -222,12 +224,15 @@ class RunningSteps:
     async def _ask_later(self, parts: Sequence[Operation], asked: _StepReceiver) -> None:
         """Do the same as `begin_pipeline`, but wait until the client accepts the operations.
 
-        They may begin at different times. Equal reads share one outcome, or a later command could see an older value.
+        They may begin at different times. So reads of one string share an outcome, or a later one could be older.
         """
-        names = [part if type(part) is ReadSlot else at for at, part in enumerate(parts)]
-        distinct = dict(zip(names, parts, strict=True))
+        firsts: dict[ReadSlot, int] = {}
+        sources = [firsts.setdefault(part, at) if type(part) is ReadSlot else at for at, part in enumerate(parts)]
+        # A hash or set has several slots, so a shared read of one could overtake an earlier read of another.
+        sources = [first if first == at or self._is_string(parts[at].slot) else at for at, first in enumerate(sources)]
+        sent = {at: parts[at] for at in sources}
         try:
-            outcomes = dict(zip(distinct, await run_pipeline(self._space, list(distinct.values())), strict=True))
+            outcomes = dict(zip(sent, await run_pipeline(self._space, list(sent.values())), strict=True))
         except QuorumCacheError as error:
             if not asked.done():
                 self._task = None
@@ -236,7 +241,11 @@ class RunningSteps:
             return
         if not asked.done():
             self._task = None
-            asked.set_result([outcomes[name] for name in names])
+            asked.set_result([outcomes[at] for at in sources])
+
+    def _is_string(self, slot: bytes) -> bool:
+        namespace = self._space.configuration.namespace(slot_parts(slot)[0])
+        return namespace is not None and namespace.type not in FIELD_TYPES
 
     def _fail(self, error: QuorumCacheError) -> None:
         """End the commands of this step with an error."""

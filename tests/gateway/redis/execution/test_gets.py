@@ -14,6 +14,7 @@ from quorumcache.driver import pipeline
 from quorumcache.driver.pipeline import begin_reads
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.execution import dispatch, gets, steps
+from quorumcache.redis_store.executor import memory
 from tests.support.redis_gateway import PLAIN, WITH_EXACT, Raw, refused, serving, words
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -135,7 +136,28 @@ async def test_a_bug_in_a_later_step_is_reported_and_leaves_no_client_waiting(
     assert reported == [bug]
 
 
-async def test_the_reads_of_one_key_keep_their_order_if_they_have_to_queue(
+async def test_a_queued_read_of_a_field_does_not_overtake_a_read_of_its_hash(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def one_by_one(space: Any, parts: list[Any]) -> list[Any]:
+        outcomes: list[Any] = []
+        for part in parts:
+            await fields.set("f", b"%d" % next(numbers))
+            outcomes += await pipeline.run_pipeline(space, [part])
+        return outcomes
+
+    fields, numbers = client.map_("rising hash"), count(1)
+    monkeypatch.setattr(memory, "READS_FIRST", 16)
+    async with serving(client, databases=PLAIN) as gateway, Redis(port=gateway.port) as r:
+        await r.hset("rising hash", "f", 0)
+        monkeypatch.setattr(steps, "begin_pipeline", lambda *_: None)
+        monkeypatch.setattr(steps, "run_pipeline", one_by_one)
+        reads = r.pipeline(transaction=False).hget("rising hash", "f").hgetall("rising hash")
+        first, whole, last = await reads.hget("rising hash", "f").execute()
+    assert int(first) < int(whole[b"f"]) < int(last)
+
+
+async def test_the_reads_of_one_string_keep_their_order_if_they_have_to_queue(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     numbers = count(1)
