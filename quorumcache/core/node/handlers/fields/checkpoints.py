@@ -135,6 +135,9 @@ def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | Non
     slots, header, rounds = node.slots, wanted.header, node.slots.rounds
     if len(wanted.leaves) != HASH_BYTES:
         return m.Refusal(wanted.position, m.DENIED, 0, None, _NOT_PROPOSER)
+    is_granted = any(each.header.digest == header.digest for each in slots.open.get(header.slot, ()))
+    if is_granted and header.time_us > now_us - slots.promise_age_us:
+        return None  # A liar may have passed the proposal on before the proposer's own request came.
     if (refusal := _refusal_of_round(node, wanted.position, header, now_us)) is not None:
         return refusal
     base_slot, round_us = base_slot_of(header.slot), rounds.start_us(header.time_us)

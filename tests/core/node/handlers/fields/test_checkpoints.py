@@ -50,7 +50,7 @@ class WastefulKey:
         self.client.core.abandon(self.cluster.now_us)
         return commit
 
-    def propose(self, proposer, peers, after_us=20 * S):
+    def propose(self, proposer, peers, after_us=20 * S, replayed_at=()):
         """Return the commit of a checkpoint, which no node has got yet, or None if `peers` refuse it."""
         cluster, node = self.cluster, self.cluster.nodes[proposer]
         cluster.now_us += after_us
@@ -58,6 +58,8 @@ class WastefulKey:
             cluster.now_us += node.slots.rounds.length_us
         job = Compaction(node, lambda x, now: node.handle(x, now) if isinstance(x, m.Prepare) else None, first_id=0)
         job.wake(cluster.now_us)
+        for other in replayed_at:
+            cluster.answer(other, job.outbox[0][1])
         for peer in peers if job.outbox else ():
             job.receive(peer, cluster.answer(peer, job.outbox[0][1]), cluster.now_us)
         return next((request for _, request in job.outbox if isinstance(request, m.Commit)), None)
@@ -77,6 +79,15 @@ def test_q_nodes_make_a_checkpoint(f):
     case = WastefulKey("set", f)
     case.send(case.propose(0, range(1, 2 * f + 1)), 0)
     assert (len(case.key(0).fields), case.value()) == (1, {b"stays"})
+
+
+@pytest.mark.parametrize("replayed_at", [0, 1], ids=["proposer", "peer"])
+def test_a_liar_that_passes_a_proposal_on_does_not_prevent_the_checkpoint(replayed_at):
+    case = WastefulKey("set")
+    commit = case.propose(0, [1, 2], replayed_at=[replayed_at])
+    assert commit is not None
+    case.send(commit, 0, 1, 2)
+    assert ([len(case.key(node).fields) for node in range(3)], case.value(down=[3])) == ([1, 1, 1], {b"stays"})
 
 
 def test_a_proposer_gets_few_checkpoints_without_waste():
