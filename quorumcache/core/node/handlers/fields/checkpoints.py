@@ -135,9 +135,8 @@ def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | Non
     slots, header, rounds = node.slots, wanted.header, node.slots.rounds
     if len(wanted.leaves) != HASH_BYTES:
         return m.Refusal(wanted.position, m.DENIED, 0, None, _NOT_PROPOSER)
-    is_granted = any(each.header.digest == header.digest for each in slots.open.get(header.slot, ()))
-    if is_granted and header.time_us > now_us - slots.promise_age_us:
-        return None  # A liar may have passed the proposal on before the proposer's own request came.
+    if _may_grant_again(node, header, now_us):
+        return None
     if (refusal := _refusal_of_round(node, wanted.position, header, now_us)) is not None:
         return refusal
     base_slot, round_us = base_slot_of(header.slot), rounds.start_us(header.time_us)
@@ -156,6 +155,15 @@ def refusal_of(node: NodeState, wanted: Promise, now_us: int) -> m.Refusal | Non
     state.granted = own
     slots.keys[base_slot].raise_barrier(own.cut_us)
     return None
+
+
+def _may_grant_again(node: NodeState, header: Header, now_us: int) -> bool:
+    """Return whether the node has lately granted `header`. A liar may pass a proposal on before its proposer does."""
+    slots = node.slots
+    is_granted = any(each.header.digest == header.digest for each in slots.open.get(header.slot, ()))
+    # A promise outlasts its epoch, and the proposer may have been removed.
+    is_proposer = header.writer == slots.rounds.proposer(base_slot_of(header.slot), header.time_us)
+    return is_granted and is_proposer and header.time_us > now_us - slots.promise_age_us
 
 
 def is_same(node: NodeState, header: Header, own: Checkpoint) -> bool:

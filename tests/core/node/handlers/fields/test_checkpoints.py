@@ -2,16 +2,22 @@
 
 import pytest
 
+from quorumcache.core import merkle
 from quorumcache.core import messages as m
 from quorumcache.core.client.full_read import commit_of
 from quorumcache.core.client.outcome import NO_PERMISSION, Written
-from quorumcache.core.model import PUT, Malformed, parse_header
+from quorumcache.core.config import amend
+from quorumcache.core.model import PUT, Malformed, digest_of, parse_header
 from quorumcache.core.node.store.fields.checkpoint_state import NEEDLESS_MAX, NEEDLESS_PAUSE_US
 from quorumcache.core.node.upkeep.compaction import Compaction
+from quorumcache.core.node.upkeep.epoch_state import carry
 from quorumcache.core.node.upkeep.recovery import Recovery
+from quorumcache.core.proofs.certificate import intent_string
 from quorumcache.core.proofs.orphans import check_comparable
 from quorumcache.core.types.base import checkpoint_slot, field_slot
 from quorumcache.core.types.counter import encode_totals, writers_of
+from tests.support.batches import Alone
+from tests.support.cluster import key_of
 from tests.support.craft import craft
 from tests.support.fields import base_slot, cluster_of, put, remove, slot_at, value_of
 from tests.support.steps import S, finish
@@ -88,6 +94,19 @@ def test_a_liar_that_passes_a_proposal_on_does_not_prevent_the_checkpoint(replay
     assert commit is not None
     case.send(commit, 0, 1, 2)
     assert ([len(case.key(node).fields) for node in range(3)], case.value(down=[3])) == ([1, 1, 1], {b"stays"})
+
+
+@pytest.mark.parametrize(("replaced", "late_us", "is_granted"), [(2, 0, True), (2, 20 * S, False), (3, 0, False)])
+def test_a_grant_is_repeated_only_soon_and_for_a_member(replaced, late_us, is_granted):
+    case = WastefulKey("set")
+    header = case.propose(3, [0, 1]).bundles[0].items[0].header
+    before, old, proposer = case.cluster.configuration, case.cluster.nodes[0], case.cluster.nodes[3]
+    after = amend.replace_node(before, before.nodes[replaced].name, key_of("spare").public)
+    node, group = Alone(after, index=0, chain=(before,)).node, after.group_of(case.base).id
+    carry(old.slots, node.slots, old.key, case.cluster.now_us, node.verifier.chain)
+    intent = proposer.sign(intent_string(after.digest, group, merkle.root_of(digest_of(header))))
+    request = m.Prepare(1, after.digest, group, proposer.key, intent, [header])
+    assert bool(node.handle(request, case.cluster.now_us + late_us).signature) == is_granted
 
 
 def test_a_proposer_gets_few_checkpoints_without_waste():
