@@ -24,8 +24,14 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help install demo up lab test test-all test-thorough test-ci test-nightly test-slow test-lowest test-newest test-postgres test-programs test-like-redis test-deploy test-machine attack fuzz check docs reference bench sim likely-seeds model soak coverage notebooks notebooks-save
 
-help:  ## Show this list.
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
+EVERYDAY := demo up lab check test sim docs test-nightly
+DESCRIBE := sed -E 's/^([a-z-]+):.*\#\# (.*)/  make \1\t\2/' | expand -t 24
+
+help:
+	@echo "Every day:"
+	@for target in $(EVERYDAY); do grep -hE "^$$target:.*## " $(MAKEFILE_LIST); done | $(DESCRIBE)
+	@printf '\nNow and then:\n'
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | grep -v $(EVERYDAY:%=-e '^%:') | $(DESCRIBE)
 
 install: $(READY)  ## Install all extras and the tools of developers into .venv.
 
@@ -55,9 +61,12 @@ test-thorough: $(READY)  ## Run the tests marked thorough: more seeds, mutants a
 test-ci: $(READY)  ## Run test and test-all in one go, and fail if redis-server is missing.
 	$(PYTEST) -m "not slow" --require-redis $(ARGS)
 
-test-nightly: test-ci notebooks  ## Run all shares of the tests, search until each mutant is caught, and execute all notebooks.
+PARTS := test-ci likely-seeds notebooks test-lowest test-newest
 
-test-slow: $(READY)  ## Run all tests that CI leaves out: long loads, browsers, PostgreSQL.
+test-nightly:  ## Run the long tests, mutants, notebooks and other versions. For some of these: PARTS="likely-seeds notebooks"
+	$(MAKE) --keep-going --jobs 1 $(PARTS)
+
+test-slow: $(READY)  ## Run the tests marked slow: long loads, browsers, PostgreSQL.
 	$(PY) -m pytest -q -m slow $(ARGS)
 
 test-lowest: $(READY)  ## Test with the lowest versions of the dependencies, and each extra by itself.
@@ -128,7 +137,7 @@ else
 	$(if $(ARGS),,for each in recipes hits agents workers-day faulty-day outbox in-use redis-in-use interrupted; do $(PY) -m sim.product seeds --workload $$each --count 10 || exit; done)
 endif
 
-likely-seeds: $(READY)  ## Find again the seeds that the tests try first for each mutant.
+likely-seeds: $(READY)  ## Hunt each mutant, fail if one survives, and renew the lists of seeds.
 	$(PY) -m tests.sim.likely_seeds --jobs 2 $(ARGS)
 
 soak: $(READY)  ## Run fresh seeds of all scenarios, and kill real nodes under load: make soak MINUTES=60, or SEEDS=10000.

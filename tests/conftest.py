@@ -33,7 +33,7 @@ from tests.support.forked import Forked
 from tests.support.virtual_time import CLOCK, VirtualLoop
 from tests.support.watchdog import Watchdog
 
-pytest_plugins = [f"tests.support.{name}" for name in ("left_out", "liars", "quick", "seeded", "shares")]
+pytest_plugins = [f"tests.support.{name}" for name in ("left_out", "liars", "quick", "sample", "seeded")]
 pytest.register_assert_rewrite("tests.interfaces.cluster")
 
 _WATCHDOG = pytest.StashKey[Watchdog]()

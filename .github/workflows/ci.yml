@@ -27,15 +27,3 @@ jobs:
           cache: pip
           cache-dependency-path: constraints.txt
       - run: .ci/run
-
-  newest-python:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.15"
-      - run: make test PYTHON=python3.15

@@ -109,7 +109,7 @@ async def test_operations_continue_when_a_node_is_paused_and_resumed() -> None:
 
 
 @pytest.mark.thorough
-@pytest.mark.one_share
+@pytest.mark.nightly
 async def test_f_nodes_of_seven_killed_one_after_another() -> None:
     async with LocalCluster(f=2, processes=True, writers=("a", "b"), tls=False) as cluster:
         async with _loaded(cluster) as load:

@@ -189,7 +189,7 @@ async def test_uwsgi(cluster: LocalCluster, tmp_path: Path, more: str) -> None:
     await asyncio.to_thread(_request_jobs, tmp_path, command_for, signal.SIGINT)
 
 
-@pytest.mark.one_share
+@pytest.mark.nightly
 async def test_celerys_prefork_pool(cluster: LocalCluster, tmp_path: Path) -> None:
     pytest.importorskip("celery")
     (tmp_path / "tasks.py").write_text(PRELUDE + MODULE + CELERY.replace("JOBS_COUNT", str(JOBS_COUNT)), "utf-8")

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.one_share
+@pytest.mark.nightly
 @pytest.mark.thorough
 @pytest.mark.timeout(300)
 def test_three_parties_vote_a_liar_out(tmp_path: Path) -> None:

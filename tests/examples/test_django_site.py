@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.one_share
+@pytest.mark.nightly
 @pytest.mark.thorough
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(("script", "count"), [([], 4), (["workers"], 2)])

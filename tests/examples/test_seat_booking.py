@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.one_share
+@pytest.mark.nightly
 @pytest.mark.thorough
 def test_the_example_finds_the_bug_and_passes_the_mend(tmp_path: Path) -> None:
     run = Path(__file__).parents[2] / "examples/seat-booking/run"

@@ -1,4 +1,4 @@
-"""Writes the seeds that tests try first. Run it after a change of the core or of a simulator.
+"""Hunts each mutant and each way of storing an entry, and writes the seeds that the next hunt tries first.
 
 It tries each listed seed, and searches only if that one misses. The exit status is 1 if a search finds nothing.
 """
@@ -22,16 +22,16 @@ from tests.sim import ways
 from tests.sim.product.scripted import SCRIPTED
 
 COMMAND: Final = "python -m tests.sim.likely_seeds"
-_HEAD: Final = f"# The seeds that tests try first. An outdated seed only costs time. `{COMMAND}` writes them.\n"
+_HEAD: Final = f"# The seeds that hunts try first. An outdated seed only costs time. `{COMMAND}` writes them.\n"
 _HERE: Final = Path(__file__).parent
 
 
 class Listing(NamedTuple):
-    """The file of one simulator. `find(name, first, only_first)` returns a seed that catches a mutant, or None."""
+    """The file of one simulator. `find(name, first)` returns a seed that catches a mutant, or None."""
 
     path: Path
     names: Sequence[str]
-    find: Callable[[str, int, bool], int | None]
+    find: Callable[[str, int], int | None]
     #: The first seed of a mutant that the file does not name.
     default: int
 
@@ -40,18 +40,14 @@ class Listing(NamedTuple):
         listed = tomllib.loads(self.path.read_text())
         return {name: listed.get(name, self.default) for name in self.names}
 
-    def survivor(self, name: str, only_listed: bool) -> str:
-        """Return `name` if no seed catches this mutant, and otherwise an empty string."""
-        return name if self.find(name, self.read()[name], only_listed) is None else ""
 
-
-def _find_in_protocol(name: str, first: int, only_first: bool) -> int | None:
-    found = hunt_one(name, 0 if only_first else 400, first=first, only_aimed=True)
+def _find_in_protocol(name: str, first: int) -> int | None:
+    found = hunt_one(name, 400, first=first, only_aimed=True)
     return found.survived if found.checker else None
 
 
-def _find_in_product(name: str, first: int, only_first: bool) -> int | None:
-    found = hunt(name, first, 1 if only_first else 100)
+def _find_in_product(name: str, first: int) -> int | None:
+    found = hunt(name, first, 100)
     return None if found is None else found[1].seed
 
 
@@ -67,7 +63,7 @@ LISTINGS: Final = {
 def renew(listing: Listing, names: Sequence[str], pool: Executor) -> list[str]:
     """Renew the seeds of the mutants `names`, and return those without a seed. An interruption loses no result."""
     seeds, missing = listing.read(), []
-    hunts = {pool.submit(listing.find, name, seeds[name], False): name for name in names}
+    hunts = {pool.submit(listing.find, name, seeds[name]): name for name in names}
     for ended in counted(as_completed(hunts), len(hunts), "mutants"):
         name, crash = hunts[ended], ended.exception()
         if crash is not None or (seed := ended.result()) is None:

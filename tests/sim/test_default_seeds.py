@@ -2,8 +2,6 @@
 
 from itertools import combinations
 
-import pytest
-
 from sim import scenarios
 from sim.engine.features import features_of
 from sim.engine.plan import plan_of
@@ -38,9 +36,3 @@ def test_the_source_code_shows_the_ways() -> None:
     assert found > {"handlers.commit.commit", "handlers.fields.checkpoints.stored", *ways.OUT_OF_REACH}
     for module in ("adoption", "exact.disputes", "exact.entries_beside_locks", "leftovers", "missed_keys", "recovery"):
         assert any(way.startswith(f"upkeep.{module}.") for way in found), module
-
-
-@pytest.mark.thorough
-@pytest.mark.timeout(1800)
-def test_seeds_take_every_way_of_storing_or_dropping_an_entry(assert_found) -> None:
-    assert_found(lambda only_listed: ", ".join(ways.search(only_listed=only_listed)[1]))

@@ -8,7 +8,7 @@ import pytest
 from tests.sim.likely_seeds import LISTINGS, Listing, main
 
 
-def find(name: str, first: int, only_first: bool) -> int | None:
+def find(name: str, first: int) -> int | None:
     return {"same": first, "moved": first + 2, "usual": 1, "hidden": None}[name]
 
 

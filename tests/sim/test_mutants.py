@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,9 +11,6 @@ import sim
 from sim.mutants import MUTANTS, applied, hunt
 from sim.mutants.hunt import hunt_one
 from sim.settings import SimConfig
-from tests.sim.likely_seeds import LISTINGS
-
-LIKELY_SEEDS = LISTINGS["protocol"].read()
 
 
 def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,14 +27,6 @@ def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.Mo
     assert hunt_one("votes-while-it-recovers", 10).survived == 4
     assert hunt_one("votes-while-it-recovers", 10, mutated=False).survived == 2
     assert hunt_one("votes-while-it-recovers", 3)[:3] == ("votes-while-it-recovers", 3, "")
-
-
-@pytest.mark.thorough
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", LIKELY_SEEDS)
-def test_a_seed_catches_each_mutant(name: str, assert_found: Any) -> None:
-    """Mutants of other scripts are left out, because tests/sim/test_scripts.py covers them."""
-    assert_found(partial(LISTINGS["protocol"].survivor, name))
 
 
 def test_mutants_leave_no_trace() -> None:

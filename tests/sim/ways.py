@@ -124,11 +124,11 @@ def ways_of(seed: int) -> set[str]:
     return {ways[code] for code in running & ways.keys()}
 
 
-def search(tell: Tell = lambda _done, _remark: None, *, only_listed: bool = False) -> tuple[list[int], list[str]]:
+def search(tell: Tell = lambda _done, _remark: None) -> tuple[list[int], list[str]]:
     """Run the listed seeds and then others. Return a few seeds that take the ways, and the ways that none takes."""
     missing, useful = set(all_ways().values()) - OUT_OF_REACH.keys(), dict[int, set[str]]()
-    others = () if only_listed else range(_SEEDS_MAX)
-    for count, seed in enumerate(dict.fromkeys((*tomllib.loads(LISTED.read_text())["seeds"], *others)), 1):
+    listed = tomllib.loads(LISTED.read_text())["seeds"]
+    for count, seed in enumerate(dict.fromkeys((*listed, *range(_SEEDS_MAX))), 1):
         if missing & (taken := ways_of(seed)):
             useful[seed] = taken
             missing -= taken

@@ -35,7 +35,7 @@ def test_the_page_has_failures_and_the_lines_at_the_milestone(
     assert text.endswith("  replay: again\n2 runs: 1 failed\n")
 
 
-@pytest.mark.one_share
+@pytest.mark.nightly
 @pytest.mark.thorough
 def test_a_number_of_seeds_gives_the_lines_that_ran() -> None:
     done = subprocess.run([*COMMAND, "--seeds", "1", "--details"], cwd=ROOT, capture_output=True, text=True, check=True)

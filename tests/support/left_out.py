@@ -35,13 +35,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
     ]
     if config.getoption("part", None) == "quick":
         parts[:1] = ["longer tests (make test-all)"]
-    if config.getoption("share", None):
-        parts.append("the other shares (make test-nightly)")
-    if outdated_count := sum("outdated seed" in str(report.longrepr) for report in skipped):
-        parts.append(f"{outdated_count} whose listed seeds are outdated (make likely-seeds)")
+    if config.getoption("sample", None):
+        parts.append("further thorough tests (make test-nightly)")
     if redis_count := sum(map(_lacks_redis, skipped)):
         parts.append(f"{redis_count} that need redis-server")
-    if others_count := len(skipped) - redis_count - outdated_count:
+    if others_count := len(skipped) - redis_count:
         parts.append(f"{others_count} that cannot run on this machine (ARGS=-rs says why)")
     if parts:
         terminalreporter.write_line(f"Left out: {', '.join(parts)}.")

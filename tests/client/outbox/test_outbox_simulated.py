@@ -69,7 +69,7 @@ def test_an_unconfirmed_write_to_a_new_key_does_not_outlast_its_removal(
 
 
 @pytest.mark.thorough
-@pytest.mark.one_share
+@pytest.mark.nightly
 def test_blocking_workers_that_are_killed_count_exactly_once(tmp_path: Path) -> None:
     def worker(cluster: Any, directory: str, left: list[int]) -> None:
         outbox = cluster.sync_client().outbox(directory)

@@ -116,7 +116,7 @@ async def test_a_waiting_move_fails_if_its_destination_has_another_type(server: 
     await asyncio.to_thread(compare_waits, server, gateway.port, gateway.port, [("BRPOPLPUSH other k 0", "SET k v")])
 
 
-@pytest.mark.one_share
+@pytest.mark.nightly
 @pytest.mark.thorough
 @pytest.mark.timeout(600)
 async def test_each_waiting_command_meets_each_change_of_its_key(server: str, gateway: RedisGateway) -> None:

@@ -5,8 +5,6 @@ import shlex
 import subprocess
 import sys
 import time
-from functools import partial
-from typing import Any
 
 import pytest
 
@@ -17,7 +15,6 @@ from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.runner import run_seed
 from sim.product.workloads import WITHOUT_FAULTS, WORKLOADS
 from sim.product.workloads.redis import SORTS
-from tests.sim.likely_seeds import LISTINGS
 from tests.sim.product.scripted import SCRIPTED
 
 CHECKERS = {
@@ -89,13 +86,6 @@ def test_a_failure_prints_the_command_that_replays_it(capsys: pytest.CaptureFixt
     replay = shlex.split(capsys.readouterr().out.partition("python -m sim.product")[2])
     assert main(replay) == 1
     assert "VIOLATION model" in capsys.readouterr().out
-
-
-@pytest.mark.thorough
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", LISTINGS["product"].names)
-def test_random_seeds_catch_the_mutant(name: str, assert_found: Any) -> None:
-    assert_found(partial(LISTINGS["product"].survivor, name))
 
 
 @pytest.mark.thorough
