@@ -1,7 +1,7 @@
 """`--sample` runs only a fixed sample of the thorough tests, as CI does.
 
 The sample has each case that runs on a blocking driver or behind an agent, and about a twelfth of the other cases.
-Outside tests/sim, it also has the first case of each test function. It has no test with the mark `nightly`.
+Outside tests/sim, it also has the first case of each test function. It has no other test with the mark `nightly`.
 """
 
 from __future__ import annotations
@@ -18,12 +18,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--sample", action="store_true", help="run only CI's sample of the thorough tests")
 
 
+def _has_other_driver(item: pytest.Item) -> bool:
+    params = item.callspec.params if hasattr(item, "callspec") else {}
+    return params.get("_driver", "loop") != "loop" or params.get("route") == "agent"
+
+
 def _is_sampled(item: pytest.Item, *, is_first_case: bool) -> bool:
+    if _has_other_driver(item):
+        return True
     if item.get_closest_marker("nightly"):
         return False
     if not item.get_closest_marker("thorough"):
-        return True
-    if hasattr(item, "callspec") and "_driver" in item.callspec.params:
         return True
     if is_first_case and not item.nodeid.startswith("tests/sim/"):
         return True
