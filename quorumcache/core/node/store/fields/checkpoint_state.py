@@ -77,6 +77,11 @@ class CheckpointState:
         #: Set while the key may still have fields that its checkpoint makes void.
         self.sweep: Sweep | None = None
 
+    @property
+    def awaits_checkpoint(self) -> bool:
+        """Whether a checkpoint with the node's grant may still come."""
+        return self.granted is not None or self.is_unsure
+
     def note_stored(self, raw: bytes) -> None:
         """Keep the drafts true after the key has got the entry `raw`."""
         if self.drafts and is_checkpoint(raw):
