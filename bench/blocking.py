@@ -26,7 +26,7 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 TREE_VARIABLE: Final = "QUORUMCACHE_BENCH_TREE"
 sys.path.insert(0, os.environ.get(TREE_VARIABLE, str(ROOT)))
 
-from bench.cluster import arguments, free_ports, processor_s, running_cluster, write_json  # noqa: E402
+from bench.cluster import arguments, free_ports, processor_s, running_cluster, shuffled, write_json  # noqa: E402
 from bench.peers import running  # noqa: E402
 from quorumcache import SyncClient  # noqa: E402
 
@@ -139,8 +139,8 @@ def main() -> None:
         for threads_count in options.threads:
             for operation in ("get", "set"):
                 rounds: dict[str, list[tuple[float, float]]] = {name: [] for name in sides}
-                for number in range(options.rounds):
-                    for name in list(sides)[:: -1 if number % 2 else 1]:
+                for _ in range(options.rounds):
+                    for name in shuffled(sides):
                         rounds[name].append(sides[name](operation, threads_count, options.seconds))
                 for name, theirs in rounds.items():
                     ratios = [ours[0] / other[0] for ours, other in zip(rounds["SyncClient"], theirs, strict=True)]

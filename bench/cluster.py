@@ -7,13 +7,14 @@ import asyncio
 import json
 import multiprocessing
 import os
+import random
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from multiprocessing.synchronize import Event
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from bench.delays import Route, running_proxy
 from quorumcache.cli.event_loops import run_loop as run_loop
@@ -32,6 +33,8 @@ from quorumcache.node import RunningNode
 from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 from quorumcache.storage import storage_of
 from quorumcache.wire.keys import SigningKey
+
+T = TypeVar("T")
 
 #: The kinds of storage. `process` and `power` say what entries in SQLite survive: a crash of the process, or a power
 #: cut.
@@ -176,6 +179,13 @@ def _routes(configuration: Configuration, distances_ms: Sequence[int]) -> list[R
     listed = [int(node.address.rpartition(":")[2]) for node in configuration.nodes]
     hidden = [port for port in free_ports(2 * len(listed)) if port not in listed][: len(listed)]
     return [Route(*ports, ms / 1e3) for *ports, ms in zip(listed, hidden, distances_ms, strict=True)]
+
+
+def shuffled(sides: Iterable[T]) -> list[T]:
+    """Return the order in which `sides` take their turns in one round. A fixed order would favour one of them."""
+    order = list(sides)
+    random.shuffle(order)
+    return order
 
 
 def arguments(description: str) -> argparse.ArgumentParser:

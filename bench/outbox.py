@@ -15,7 +15,7 @@ from collections.abc import Callable
 from statistics import median
 
 from bench.blocking import redis_client
-from bench.cluster import arguments, processor_s, running_cluster, write_json
+from bench.cluster import arguments, processor_s, running_cluster, shuffled, write_json
 from quorumcache import SyncClient
 from quorumcache.client.outbox.file import OutboxFile
 
@@ -42,7 +42,7 @@ def compare(cache: SyncClient, nodes: list[int], directory: str, rounds: int, se
             "outbox, process": (lambda: quick.counter("visits").add(), quick.flush, nodes),
             "outbox, power": (lambda: safe.counter("visits").add(), safe.flush, nodes),
         }
-        taken = [{name: measure(*side, seconds) for name, side in sides.items()} for _ in range(rounds)]
+        taken = [{name: measure(*side, seconds) for name, side in shuffled(sides.items())} for _ in range(rounds)]
     return {
         f"{name}: {figure}, µs": median(each[name][at] for each in taken)
         for name in sides

@@ -21,7 +21,7 @@ from django.conf import settings
 from django.core.cache.backends.redis import RedisCache
 
 from bench.blocking import redis_client
-from bench.cluster import STORAGES, arguments, running_cluster, write_json
+from bench.cluster import STORAGES, arguments, running_cluster, shuffled, write_json
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.django import QuorumCache
 
@@ -48,8 +48,8 @@ def play(cache: Any, calls: list[str], *, is_scoped: bool) -> float:
 def measure(sides: dict[str, Any], pages: dict[str, list[str]], rounds: int) -> dict[str, dict[str, list[float]]]:
     """Return the milliseconds of each page on each side, for each round."""
     times: dict[str, dict[str, list[float]]] = {page: defaultdict(list) for page in pages}
-    for number in range(rounds):
-        for side in list(sides)[:: -1 if number % 2 else 1]:
+    for _ in range(rounds):
+        for side in shuffled(sides):
             sides[side].clear()
             for page, calls in pages.items():
                 times[page][side].append(play(sides[side], calls, is_scoped=side == "scope"))

@@ -27,7 +27,7 @@ from typing import Any, Final, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.cluster import arguments, processor_s, run_loop, running_cluster, write_json
+from bench.cluster import arguments, processor_s, run_loop, running_cluster, shuffled, write_json
 from bench.gateway import CONNECTIONS, benchmark, running_gateway, running_redis
 from bench.hotpath import concurrent
 from bench.peers import Operation, Pair, quorumcache_pair, redis_pair
@@ -130,12 +130,19 @@ async def rows(options: Any) -> AsyncIterator[Row]:
                             yield Row(f"us of a set, nodes: {count}{name}", cost, plain_set, goal, is_cost=True)
 
 
+async def _in_any_order(row: Row) -> tuple[float, float]:
+    """Return our figure and the peer's."""
+    sides = (row.ours, row.peer)
+    figures = {number: await sides[number]() for number in shuffled((0, 1))}
+    return figures[0], figures[1]
+
+
 async def compare(comparisons: AsyncIterator[Row], rounds_count: int, json_path: Path | None) -> dict[str, Any]:
     """Measure and print each row. The JSON file is written after each, so that an interrupted run keeps its results."""
     figures = {}
     print(f"{'':36}{'ours':>10}{'peer':>11}{'ratio':>9}{'range':>17}   goal")
     async for row in comparisons:
-        _warm_up, *rounds = [(await row.ours(), await row.peer()) for _ in range(1 + rounds_count)]
+        _warm_up, *rounds = [await _in_any_order(row) for _ in range(1 + rounds_count)]
         ours, peer = map(median, zip(*rounds, strict=True))
         ratios = [one / other for one, other in rounds]
         ratio = median(ratios)

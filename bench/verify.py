@@ -16,7 +16,7 @@ from statistics import median
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.cluster import arguments, run_loop, running_cluster, write_json
+from bench.cluster import arguments, run_loop, running_cluster, shuffled, write_json
 from quorumcache.client import Client
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.wire.keys import SigningKey
@@ -56,7 +56,7 @@ async def measure(signed: SignedConfiguration, writer: SigningKey, pids: list[in
                 await client.set_many(dict.fromkeys(keys[at : at + batch], VALUE))
         random.Random(0).shuffle(keys)
         costs: dict[tuple[str, bool], list[tuple[float, float]]] = {}
-        for verify in (False, True) * ROUNDS:
+        for verify in shuffled((False, True) * ROUNDS):
             async with Client(signed, verify=verify) as client:
                 for turn in ("first", "second"):
                     costs.setdefault((turn, verify), []).append(await cost_us(client, keys, pids))
