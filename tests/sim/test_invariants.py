@@ -27,7 +27,7 @@ def nothing(*_: object) -> None:
         (Memory, "release", nothing, (), "a batch counts|the bytes that it holds"),
         (Memory, "unpromised_all", nothing, (), "the bytes of its promises"),
         (Key, "_changed", nothing, ("types",), "a key's digest"),
-        (Promises, "_count_in_key", nothing, ("types",), "the promises of its fields"),
+        (Promises, "count_promised", nothing, ("types",), "the promises of its fields"),
         (Promises, "horizon_for", lambda *_: 0, (), "the horizon covers"),
         (Instances, "put", Instances.put_back, ("exact",), "the disk has the votes"),
     ],
