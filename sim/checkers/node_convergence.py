@@ -6,6 +6,7 @@ For a key with fields, all nodes that have its generation must have the same fie
 
 Keys that a node has no room for are not checked. Neither are slots whose entry a Byzantine writer signed, because a
 Byzantine node may commit that entry at the last moment. Nodes must not copy an orphan that at most f of them hold (§9).
+That excuses only the orphan itself. It excuses an acknowledged base or field only if the run may have lost its key.
 """
 
 from __future__ import annotations
@@ -16,7 +17,9 @@ from quorumcache.core.model import header_expires_at, header_is_delete, stamp_ti
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.store.records import StoredEntry
-from sim.checkers.base import Checker
+from quorumcache.core.types.base import generation_of
+from sim.checkers.base import Checker, View
+from sim.world.record import OK, Op
 
 _OF_ADVERSARY = "keys that a Byzantine writer wrote last"
 _WITHOUT_ROOM = "keys that a node has no room for"
@@ -27,6 +30,17 @@ class NodeConvergence(Checker):
 
     name = "in step"
     needs = ("repair",)
+    about = ""
+
+    def __init__(self, view: View) -> None:
+        super().__init__(view)
+        #: The headers that a client has written or read with success, each with its base slot.
+        self._acknowledged: dict[bytes, bytes] = {}
+
+    def ended(self, op: Op) -> None:
+        """Record the base and fields that `op` has completed."""
+        if op.type not in ("", "exact") and op.outcome == OK and not op.overtaken:
+            self._acknowledged |= dict.fromkeys([op.base_header, *(raw for raw, _ in op.fields)], op.base)
 
     def healed(self) -> None:
         """Compare all slots. Nodes had time for some rounds with each peer."""
@@ -76,6 +90,8 @@ class NodeConvergence(Checker):
         signers = [then.nodes[grant.node].key for grant in certificate.grants]
         holders_count = sum(each is not None and each.digest == entry.digest for each in stored)
         is_lone = max(holders_count, sum(present.node_by_key(key) is not None for key in signers)) <= present.f
+        if is_lone and (base := self._acknowledged.get(entry.header)):
+            return self.may_be_lost(base, stamp_time(generation_of(entry.header)))
         return self._leave_out_if(is_lone, "orphans that at most f nodes hold")
 
     def _must_fetch(
@@ -105,7 +121,9 @@ class NodeConvergence(Checker):
             return ""
         highest = max(known, key=lambda key: key.generation)
         if self._is_lone_orphan(highest.base, [key.base for key in known]):
-            return ""
+            holders = {index for index, key in keys.items() if key and key.base.digest == highest.base.digest}
+            others = [node for node in nodes if node.index not in holders]
+            return self._key(slot, others) if len(holders) < len(known) else ""
         for node in nodes:
             key = keys[node.index]
             if key is None and node.slots.floor_of(slot) < stamp_time(highest.generation):

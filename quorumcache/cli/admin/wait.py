@@ -25,11 +25,16 @@ def wait(
 
     A node may be stopped when each group has one more ready node than a quorum. A ready node has recovered, accepts
     writes and compare-and-set, and has the right time and a fast disk. Its clients have connected again. Exit status 3
-    if the time is over before that. The command then names the nodes that are not ready.
+    if the time is over before that. The command then names the nodes that are not ready. After nodes were replaced, it
+    also warns of shared keys that cannot be read while a node is stopped.
 
     Example: [bold]systemctl restart quorumcache-node@n0 && quorumcache admin wait --ready[/bold]
     """
     from quorumcache.cli.event_loops import run_loop
+    from quorumcache.cli.progress import progress_line
+    from quorumcache.cli.status import print_disputed
+    from quorumcache.ops.blocked_keys import keys_with_lone_orphans
+    from quorumcache.ops.examination import DEEP_TIMEOUT_S_MIN
     from quorumcache.ops.readiness import shards_given_up, wait_until_ready
     from quorumcache.ops.survey import survey
 
@@ -48,4 +53,9 @@ def wait(
             "without SQLite storage now, older keys of these shards are lost.",
             err=True,
         )
+    if configuration.previous:
+        with progress_line() as show:
+            show("looking for keys that need all nodes")
+            fragile = run_loop(keys_with_lone_orphans(configuration, timeout_s=DEEP_TIMEOUT_S_MIN))
+        print_disputed(fragile)
     say("Ready: one node may be stopped.")

@@ -252,13 +252,12 @@ def test_a_read_ends_if_the_holders_of_a_refused_deletion_forget_it() -> None:
     assert finish(client, "read") == Missed(2)
 
 
-@pytest.mark.parametrize(("holders", "vouchers"), [({0, 1}, 3), ({0}, 1)])
-def test_a_miss_is_certain_if_f_plus_one_nodes_hold_an_end_that_the_third_has_reaped(
-    holders: set[int], vouchers: int
-) -> None:
+@pytest.mark.parametrize("holders", [{0, 1}, {0}])
+def test_a_miss_is_uncertain_only_until_all_holders_have_reaped_an_end(holders: set[int]) -> None:
     cluster, key = after_retirement({*holders, 2})[0].new, base_slot("set")
     cluster.nodes[2].slots.drop(key)
     cluster.down = {3}
-    outcome = read(cluster.client(), key)
-    assert isinstance(outcome, Missed)
-    assert outcome.vouchers == vouchers
+    assert read(cluster.client(), key) == Missed(1)
+    for node in (0, 1):
+        cluster.nodes[node].slots.drop(key)
+    assert read(cluster.client(), key) == Missed(3)
