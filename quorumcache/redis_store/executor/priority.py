@@ -7,6 +7,8 @@ meanwhile. The record is only advice, and expires after `HOLD_US`.
 
 from __future__ import annotations
 
+import asyncio
+import logging
 import secrets
 from collections.abc import Iterable, Sequence
 from itertools import islice
@@ -25,6 +27,9 @@ from quorumcache.redis_store.records import PRIORITY_KEY
 
 HOLD_US = 5_000_000
 _SLOTS_MAX: Final = 256
+#: How long an executor that stops waits for the end of its priority.
+_CLOSE_S_MAX: Final = 2.0
+_LOG: Final = logging.getLogger(__name__)
 #: The gateway that has priority, and the slots.
 _PRIORITY: Final = msgspec.msgpack.Decoder(tuple[bytes, list[bytes]])
 
@@ -39,6 +44,8 @@ class Priority:
         self.yielded: set[bytes] = set()
         #: A batch of this gateway that has lost a race -> all slots that it used, even if no job names them.
         self.wanted: dict[object, Iterable[bytes]] = {}
+        #: The slots of the records that this gateway has tried to write.
+        self._asked: set[bytes] = set()
 
     async def take(self, database: Database, slots: Iterable[bytes]) -> bytes:
         """Ask for priority. Return the header to pass to `give_back`, or no bytes if a batch has priority already."""
@@ -49,7 +56,9 @@ class Priority:
                 None if header and now_us < header_time(header) + HOLD_US else Replacement(PUT, value, now_us + HOLD_US)
             )
 
-        (outcome,) = await run_pipeline(database.strings, [ChangeSlot(database.hidden_slot(PRIORITY_KEY), change)])
+        slot = database.hidden_slot(PRIORITY_KEY)
+        self._asked.add(slot)
+        (outcome,) = await run_pipeline(database.strings, [ChangeSlot(slot, change)])
         return outcome.header if isinstance(outcome, Decided) else b""
 
     async def give_back(self, taken: bytes) -> None:
@@ -57,6 +66,19 @@ class Priority:
         slot = header_slot(taken)
         delete = ChangeSlot(slot, lambda header, salted, now_us: Replacement(DELETE) if header == taken else None)
         await run_pipeline(self._spaces[slot], [delete])
+
+    async def close(self) -> None:
+        """End any priority that a cancelled batch has left, even if `take` has not returned."""
+
+        def delete_own(header: bytes, salted: bytes, now_us: int) -> Replacement | None:
+            return Replacement(DELETE) if self._id in salted else None
+
+        try:
+            async with asyncio.timeout(_CLOSE_S_MAX):
+                for slot in sorted(self._asked):
+                    await run_pipeline(self._spaces[slot], [ChangeSlot(slot, delete_own)])
+        except (TimeoutError, QuorumCacheError) as error:
+            _LOG.info("a priority may stay until it expires: %r", error)
 
     async def refresh(self) -> None:
         """Update `yielded`."""
