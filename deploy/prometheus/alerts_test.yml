@@ -15,6 +15,17 @@ tests:
         eval_time: 15m
         exp_samples: []
 
+  - name: the critical alert lasts while all nodes are down
+    interval: 1m
+    input_series:
+      - {series: 'quorumcache_node_tolerated_faults{cluster="c", node="n0"}', values: 1 1 stale}
+      - {series: 'up{cluster="c", node="n0", job="quorumcache-node"}', values: 1 1 0+0x90}
+      - {series: 'up{cluster="c", node="n1", job="quorumcache-node"}', values: 1 1 0+0x90}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing", severity="critical"})
+        eval_time: 90m
+        exp_samples: [{labels: '{alertname="QuorumcacheTooManyFailures"}', value: 1}]
+
   - name: a restart raises nothing
     interval: 1m
     input_series:

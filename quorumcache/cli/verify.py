@@ -40,12 +40,13 @@ def verify(
     from quorumcache.errors import InvalidProof, Misuse
     from quorumcache.files.evidence import EVIDENCE_FORMAT
     from quorumcache.files.proof import FORMAT_BYTES_MAX, check_proof
-    from quorumcache.ops.backup_file import BACKUP_PREFIX
+    from quorumcache.ops.backup_file import BACKUP_PREFIX, check_readable
 
     trust = trust_of(cluster)
     try:
         with file.open("rb") as opened:
             data = opened.read(PROOF_FILE_BYTES_MAX + 1)
+            check_readable(file, data, is_seekable=opened.seekable())
     except OSError as problem:
         raise Misuse(f"{file}: cannot be read: {problem.strerror}") from None
     if data.startswith(BACKUP_PREFIX):

@@ -1,6 +1,9 @@
 """A backup holds every kind of key, and a restore writes only verified entries of a trusted cluster."""
 
 import asyncio
+import gzip
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -9,8 +12,9 @@ from quorumcache.cli import exit_codes
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
 from quorumcache.files.data_keys import read_data_keys
+from quorumcache.ops.backup_file import BACKUP_MAGIC
 from quorumcache.testing import LocalCluster
-from tests.support.backups import run_beside
+from tests.support.backups import options_for, run_beside
 from tests.support.changing_cluster import live
 
 PLAIN = ("default", "exact", "fast", "secret")
@@ -134,3 +138,30 @@ async def test_a_backup_without_the_right_to_read_an_exact_namespace_asks_for_a_
         cluster.founded.write(place)
         assert "sessions needs the --key" in await run_beside("backup", file, "--cluster", place, code=5)
         await run_beside("backup", file, "--cluster", place, "--namespace", "default")
+
+
+async def test_backup_and_verify_name_the_keys_that_a_restore_would_leave_out(tmp_path: Path) -> None:
+    file = tmp_path / "backup"
+    async with LocalCluster(tls=False, writers=["default", "other"]) as cluster:
+        clients = [await cluster.client(name) for name in ("default", "other")]
+        for key, count in (("crowded", 65), ("fitting", 64)):
+            for number in range(count):
+                await clients[number % 2].siblings(key).write(b"%d" % number)
+        made = await run_beside("backup", file, *options_for(cluster, tmp_path / "cluster"))
+    for output in (made, await run_beside("verify", file)):
+        assert "siblings: 'crowded' in siblings. Merge" in output
+
+
+async def test_a_dash_or_a_compressed_file_is_a_misuse(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    (file := tmp_path / "backup.gz").write_bytes(gzip.compress(BACKUP_MAGIC))
+    assert "gzip -d" in await run_beside("verify", file, code=exit_codes.EXIT_MISUSE)
+    assert "standard output" in await run_beside("backup", "-", code=exit_codes.EXIT_MISUSE)
+    assert not (tmp_path / "-").exists()
+
+
+def test_the_package_runs_the_command_which_does_not_call_a_piped_backup_invalid() -> None:
+    command = [sys.executable, "-m", "quorumcache", "verify", "/dev/stdin"]
+    done = subprocess.run(command, input=BACKUP_MAGIC, capture_output=True, timeout=120, check=False)
+    assert done.returncode == exit_codes.EXIT_MISUSE
+    assert b"is a pipe" in done.stderr
