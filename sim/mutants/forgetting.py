@@ -8,6 +8,8 @@ from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.write import ExactWrite
+from quorumcache.core.client.fields.full_read import FullKeyRead
+from quorumcache.core.client.transaction import commit
 from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.handlers.reports import time_at
 from quorumcache.core.node.store.exact.instances import Instances
@@ -131,3 +133,17 @@ def _write_follows_forgotten_end(patches: Patches) -> None:
 @add("3: a node that answers EVICTED drops its promises up to the stamp")
 def _evicted_keeps_promises(patches: Patches) -> None:
     commit_rules(patches, settle_on_evict=False)
+
+
+@add("18, rule 1: a deletion overwrites an expired value")
+def _expired_value_not_deleted(patches: Patches) -> None:
+    patches.set(commit, "may_revive", lambda header: False)
+
+
+@add("9, former keys 6: a view without the key confirms no orphan")
+def _floor_confirms_orphan(patches: Patches) -> None:
+    @patches.around(FullKeyRead, "_settle_base")
+    def mutant(settle: Any, self: FullKeyRead, target: Any, now_us: int) -> None:
+        settle(self, target, now_us)
+        if self._context.is_orphan(target):
+            self._base_holders |= {node for node, view in self._tally.answers.items() if view.base is None}

@@ -22,9 +22,10 @@ class Trace(Protocol):
     def operation(self, name: str, namespace: str, keys: int) -> AbstractContextManager[Callable[[str], None]]:
         """Return a context manager that the client enters during one operation. `keys` is the number of its keys.
 
-        `name` is "read", "write", "read_many", "write_many" or "load". The manager yields a function, which the client
-        calls with the outcome: "found", "missed", "written", "unchanged", "loaded", "unavailable", "unknown", "denied",
-        "mismatch" or "mixed". An exception passes through the manager.
+        `name` is "read", "write", "read_many", "write_many", "load", or "list" for one page of a listing, with 0 keys.
+        The manager yields a function, which the client calls with the outcome: "found", "missed", "written",
+        "unchanged", "loaded", "listed" or "mixed". If any key has failed, the outcome is "unavailable", "unknown",
+        "denied" or "mismatch". An exception passes through the manager.
         """
 
 

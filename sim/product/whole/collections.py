@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from quorumcache.client.collections.counter import AMOUNT_MAX
+from quorumcache.client.watch import Gap
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import Life, Span, Step, Value
 from sim.product.whole.records import COLLECTIONS, NAMED, Key
@@ -37,11 +38,15 @@ def _without(value: Value, names: Collection[Any], *more: tuple[Any, Any]) -> Va
     return value._replace(content=tuple(sorted([*(each for each in value.content if each[0] not in names), *more])))
 
 
-def put_field(run: ActionRun, name: Any, content: Any, life: Life, replaced: Collection[Any] = ()) -> Step:
+def put_field(
+    run: ActionRun, name: Any, content: Any, life: Life, replaced: Collection[Any] = (), *, may_create: bool = True
+) -> Step:
     """Note the write of a field. It may create the key first, and is repeated if the key ends meanwhile (§6)."""
     key, names = run.key, (name, *replaced)
 
-    def effect(old: Value | None) -> Value:
+    def effect(old: Value | None) -> Value | None:
+        if old is None and not may_create:
+            return None
         return _without(old or Value((), life), names, (name, content))
 
     def again(old: Value | None) -> Value | None:
@@ -51,13 +56,14 @@ def put_field(run: ActionRun, name: Any, content: Any, life: Life, replaced: Col
         return effect(old) if step.effects and may_end else old
 
     step = run.may(
-        key, f"[{name!r}] = {content!r:.40} for {life.ttl_s} {[*replaced] or ''}", effect, names, is_news=True
+        key, f"[{name!r}] = {content!r:.40} for {life.ttl_s} {[*replaced] or ''}", effect, names, is_news=may_create
     )
     key.note_life(life)
     if run.program.writer == PARTNER:
         key.of_partner.add(name)
-    run.beside(key, step, lambda old: old or Value((), life))
-    run.beside(key, step, again)
+    if may_create:
+        run.beside(key, step, lambda old: old or Value((), life))
+        run.beside(key, step, again)
     return step
 
 
@@ -134,6 +140,17 @@ async def ttl(run: ActionRun) -> None:
 @ACTIONS.on(*COLLECTIONS, weight=0.5)
 async def _exists(run: ActionRun) -> None:
     run.saw_existence(run.key, await _handle(run).exists())
+
+
+@ACTIONS.on(*COLLECTIONS, weight=0.2)
+async def _watch(run: ActionRun) -> None:
+    """Check that a handle's watch is that of its own key. watches.py checks what such a watch reports."""
+    async with run.client.watch(key=run.key.name) as first:
+        token = first.token
+    # The token fits only a watch of the same key and namespace.
+    async with _handle(run).watch(resume=token, values=True, interval=0.03, expired=True) as watch:
+        event = await watch.next(0)
+    run.expect(event is None or isinstance(event, Gap), f"a resumed watch of expiries begins with {event}")
 
 
 @ACTIONS.on(*COLLECTIONS, weight=0.7)
@@ -272,6 +289,7 @@ class _Merger:
     def __init__(self, run: ActionRun) -> None:
         self._run = run
         self.read: list[bytes] = []
+        self.written: list[bytes] = []
         self.steps: dict[None, Step] = {}
 
     def loads(self, data: bytes) -> list[bytes]:
@@ -281,7 +299,10 @@ class _Merger:
     def dumps(self, value: list[bytes]) -> bytes:
         run, content = self._run, b"<%d>" % next(self._run.records.numbers)
         saw_all(run, run.key, value)
-        self.steps[None] = put_field(run, content, True, run.default_life, value)
+        self.steps[None] = put_field(run, content, True, run.default_life, value, may_create=not value)
+        run.expect(value == self.read, f"{self.read} are not merged: {value}")
+        self.written = value
+        self.read = []  # An update reads again if its key has ended.
         return content
 
 
@@ -301,6 +322,7 @@ async def _merge(run: ActionRun) -> None:
             must_write = len(found) > (not skips)
         else:
             found, must_write = await handle.value([]), False
-    run.expect(found == merger.read and must_write == bool(merger.steps), f"{merger.read} are not merged: {found}")
+    read = merger.written if merger.steps else merger.read
+    run.expect(found == read and must_write == bool(merger.steps), f"{read} are not merged: {found}")
     if not must_write:
         saw_all(run, run.key, found)
