@@ -64,6 +64,9 @@ def alone(modules: griffe.ModulesCollection, path: str) -> griffe.Module:
         thing = modules[path].final_target if modules[path].is_alias else modules[path]
     except (KeyError, griffe.AliasResolutionError):
         return module
+    is_second_name = thing.is_attribute and str(thing.value) in thing.parent.members
+    if is_second_name:  # As in `Change = WatchEvent`.
+        return alone(modules, f"{thing.parent.path}.{thing.value}")
     thing.public, module.members["thing"] = True, thing
     return module
 

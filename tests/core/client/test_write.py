@@ -261,17 +261,22 @@ def test_writes_behind_one_in_flight_collapse_into_the_newest() -> None:
     assert client.core.counts["write_attempts"] == 2
 
 
-def test_a_queued_write_is_sent_even_if_the_write_before_it_fails() -> None:
+@pytest.mark.parametrize("do_reads_work", [False, True])
+def test_a_queued_write_fails_with_the_one_before_it_only_if_nodes_are_silent(do_reads_work: bool) -> None:
     cluster = Cluster()
-    cluster.down = {0, 1}
+    for node in (0, 1):
+        cluster.lies[node] = lambda request, reply: reply if do_reads_work and isinstance(request, m.Read) else None
     client = cluster.client()
     first = client.write("a", b"1")
     client.run()
     second = client.write("a", b"2")
-    cluster.advance(5 * S)
+    cluster.advance(4 * S)
+    client.read("b")
+    client.run()
+    cluster.advance(S)
     assert isinstance(client.outcomes[first], Failed)
-    cluster.down = set()
-    assert isinstance(finish(client, second), Written)
+    cluster.lies.clear()
+    assert isinstance(finish(client, second), Written if do_reads_work else Failed)
 
 
 def test_writes_of_one_loop_iteration_are_one_batch() -> None:
