@@ -110,6 +110,8 @@ class ReplyMemory:
     def __init__(self, together: ReplyBudget) -> None:
         self._together = together
         self._made_bytes = 0
+        #: The small results in a row. Commands on one key run in turn, so no single step may reach `_reads_max`.
+        self._small_count = 0
         self._reading = 0
         #: How many values to read at once, chosen by the size of the last ones. `_took_s` is when those arrived.
         self._reads_max = READS_FIRST
@@ -152,9 +154,12 @@ class ReplyMemory:
             self._together.be_careful()
         if self._reads_max > READS_FIRST:
             self._took_s = asyncio.get_running_loop().time()
+        are_small = size * max(count, self._reads_max) < count * READ_BYTES_GOAL // 4
+        self._small_count = self._small_count + count if are_small else 0
         if size > READ_BYTES_GOAL:
             self._reads_max = max(1, count * READ_BYTES_GOAL // size)
-        elif count >= self._reads_max and size < READ_BYTES_GOAL // 4:
+        elif self._small_count >= self._reads_max:
+            self._small_count = 0
             self._reads_max = min(4 * self._reads_max, READS_MAX)
 
     def stop_reading(self) -> None:
@@ -168,3 +173,4 @@ class ReplyMemory:
         self.stop_reading()
         self._together.forget(self)
         self._made_bytes = 0
+        self._small_count = 0

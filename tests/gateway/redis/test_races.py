@@ -108,3 +108,13 @@ def test_reads_in_a_pipeline_of_a_plain_database_never_go_backwards():
     seen = run(program, round_trip_ms=20)
     assert seen == sorted(seen)
     assert seen[0] < seen[-1]
+
+
+def test_two_reads_of_each_key_do_not_keep_the_batches_of_a_pipeline_small():
+    async def program(cluster):
+        redis = await gateway_of(cluster, databases={0: DatabaseNames("default", "maps", "sets")})
+        await redis(*(f"SET {key} v" for key in range(20)))
+        async with asyncio.timeout(0.2):  # Ten round trips.
+            return await redis(*(f"{command} {key}" for key in range(20) for command in ("GET", "TTL")))
+
+    assert run(program, round_trip_ms=20) == [b"v", -1] * 20
