@@ -87,6 +87,13 @@ assert name == "child" or os.wait()[1] == 0
 """)
 
 
+def test_a_worker_without_an_event_loop_deletes_a_large_value(host: Host) -> None:
+    with SyncClient(agent=host.path, namespace="exact") as cache:
+        cache.set("large", bytes(1_100_000))
+        host.run('exact = cache.namespace("exact"); assert exact.exists("large"); exact.delete("large")')
+        assert not cache.exists("large")
+
+
 def test_the_lock_of_a_dead_worker_ends(host: Host) -> None:
     host.run('with cache.namespace("exact").lock("job", ttl=1, renew=True): os._exit(0)')
     with SyncClient(agent=host.path, namespace="exact") as cache, cache.lock("job", ttl=30, wait=30) as lock:
