@@ -15,6 +15,7 @@ from quorumcache.core import merkle, model
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, rules
 from quorumcache.core.node.state import NodeLimits
+from quorumcache.core.types.base import NAME_BYTES_MAX
 from quorumcache.driver.namespace.operations import MANY_MAX
 from quorumcache.driver.runtime import window
 from quorumcache.gateway import http
@@ -183,7 +184,8 @@ def test_the_documented_limits_match_the_code() -> None:
     defaults = Configuration.__dataclass_fields__
     page = text_of("docs/reference/limits.md") + text_of("docs/internals/architecture.md")
     for row in (
-        f"| key, field | {model.KEY_BYTES_MAX:,} bytes each |",
+        f"| key | {model.KEY_BYTES_MAX:,} bytes |",
+        f"| name in a map, member of a set | {NAME_BYTES_MAX:,} bytes |",
         f"| namespace | {model.NAMESPACE_BYTES_MAX} bytes |",
         f"| value | {model.VALUE_BYTES_MAX:,} bytes,",
         f"| batch | {model.BATCH_COUNT_MAX:,} headers, about {m.BATCH_BYTES_MAX >> 20} MiB;",
@@ -201,7 +203,6 @@ def test_the_documented_limits_match_the_code() -> None:
         f"| shards | [chosen by `init`](administration.md#settings-of-a-cluster), {rules.SHARDS_MAX:,} at most |",
     ):
         assert row in page, row
-    assert model.KEY_BYTES_MAX == model.FIELD_BYTES_MAX
     protocol = "".join(page.read_text(encoding="utf-8") for page in sorted((ROOT / SPEC).glob("*.md")))
     for words in (
         f"at most {model.HEADER_BYTES_MAX:,})",
