@@ -22,9 +22,16 @@ if TYPE_CHECKING:
 
 SAVED_CHARS_MAX: Final = 1 << 29
 #: These columns hold text, even if it looks like a number.
-_TEXT_COLUMNS: Final = ("recipe", "code", "digest", "violated", "version_python", "key", "value", "stamp", "writer")
+_TEXT_COLUMNS: Final = (
+    *("recipe", "code", "digest", "violated", "version_python"),
+    *("namespace", "key", "field", "value", "stamp", "writer"),
+)
 _IN_REPORT: Final = re.compile(r'<template class="recipe">(.*?)</template>')
-_DECIMAL_COMMA: Final = r"-?[\d.]+,\d+(?:[eE][-+]?\d+)?"
+#: A number with one of these marks before its decimals. The other mark, a space or an apostrophe may group its digits.
+_NUMBERS: Final = {
+    mark: rf"-?(?:\d+|[1-9]\d?\d?(?:[{other} '’{chr(0xA0)}{chr(0x202F)}]\d\d\d)+)(?:[{mark}]\d+)?(?:[eE][-+]?\d+)?"
+    for mark, other in (".,", ",.")
+}
 #: A spreadsheet may run text that begins like this as a formula. An apostrophe before the text prevents that.
 _FORMULA: Final = re.compile(r"'*[-+=@\s]")
 _NO_RECIPE: Final = (
@@ -49,8 +56,11 @@ def save_table(table: pd.DataFrame, path: str | PathLike[str]) -> None:
         for at, kind in enumerate(table.dtypes):
             if kind.kind in "OU":
                 table.isetitem(at, table.iloc[:, at].astype(object).map(_as_text))
+        text = table.to_csv(index=has_index)
+        if "\r" in text:  # The writer quotes only the characters of its own line ends.
+            text = table.to_csv(index=has_index, lineterminator="\r\n")
         # A Byzantine node can put zero bytes into keys, and readers of CSV refuse these.
-        Path(path).write_text(table.to_csv(index=has_index).replace("\0", "\\x00"), encoding="utf-8", newline="")
+        Path(path).write_text(text.replace("\0", "\\x00"), encoding="utf-8", newline="")
 
 
 def _as_text(cell: object) -> object:
@@ -133,7 +143,7 @@ def _is_parquet(file: Path) -> bool:
 def _text_of(file: Path) -> str:
     try:
         # `read_text` reserves memory for the most that it may read.
-        return read_text(file, min(file.stat().st_size or 1 << 24, SAVED_CHARS_MAX))
+        return read_text(file, min(file.stat().st_size or 1 << 24, SAVED_CHARS_MAX), keeps_line_ends=True)
     except FileNotFoundError:
         raise BadSetting(f"{file}: no such file") from None
     except (OSError, NotText) as problem:
@@ -151,6 +161,7 @@ def _parquet(file: Path) -> pd.DataFrame:
 
 def _csv(text: str, file: Path) -> pd.DataFrame:
     pd = tables.pandas()
+    text = re.sub(r'("[^"]*")|\r\n?', lambda found: found[1] or "\n", text)  # A quoted cell keeps its line ends.
     lines = re.sub(r"\A\s*sep=.\n", "", text).strip("\n")
     separator = max(",;\t", key=lines.partition("\n")[0].count)
     try:
@@ -164,22 +175,31 @@ def _csv(text: str, file: Path) -> pd.DataFrame:
     figures = table.columns.difference(_TEXT_COLUMNS)
     if {"digest", "value"} <= set(table.columns):  # In a table of runs, `value` is a program's result.
         figures = figures.union(["value"])
-    has_commas = separator != "," and any(table[name].str.fullmatch(_DECIMAL_COMMA).any() for name in figures)
+    mark = _decimal_mark(table[figures], separator)
     for name in figures:
-        table[name] = _typed_column(table[name], has_commas)
+        table[name] = _typed_column(table[name], mark)
     return table
 
 
-def _typed_column(column: pd.Series, has_commas: bool) -> pd.Series:
-    """Return a column of text as truth values or numbers, if all its cells are such.
+def _decimal_mark(figures: pd.DataFrame, separator: str) -> str:
+    """Return the mark before decimals with which more cells are numbers. A cell such as 1,234 fits both marks."""
+    counts = {
+        mark: sum(cells.str.fullmatch(number).sum() for _, cells in figures.items())
+        for mark, number in _NUMBERS.items()
+    }
+    if counts["."] != counts[","]:
+        return max(counts, key=counts.__getitem__)
+    has_commas = any(cells.str.fullmatch(r"-?\d+,\d+").any() for _, cells in figures.items())
+    return "," if has_commas and separator != "," else "."
 
-    If the file `has_commas` before decimals, points separate thousands.
-    """
+
+def _typed_column(column: pd.Series, mark: str) -> pd.Series:
+    """Return a column of text as truth values or numbers, if all its cells are such. `mark` stands before decimals."""
     cells = column.str.strip()
     if len(cells) and cells.str.lower().isin(("true", "false")).all():
         return cells.str.lower() == "true"
-    if has_commas:
-        cells = cells.str.replace(r"\.(?=\d{3}\b)", "", regex=True).str.replace(",", ".")
+    plain = cells.str.replace(rf"[^-+\deE{mark}]", "", regex=True).str.replace(",", ".")
+    cells = plain.where(cells.str.fullmatch(_NUMBERS[mark]), cells)
     try:
         return cells.map(int) if cells.str.fullmatch(r"-?\d+").all() else cells.map(lambda cell: float(cell or "nan"))
     except ValueError:

@@ -29,6 +29,10 @@ def round_trips(latencies: Any) -> list[float | None]:
         "Round trip (ms),To,From\n12.5,b,a\n30,c,a\n20,c,b\n",
         "Offices,May,,\nid,from,to,round trip\n1,a,b,12.5\n2,a,c,30\n3,b,c,20\n",
         "Offices,,\n,b,c\na,12.5,30\nb,,20\n",
+        "from,to,latency_us\na,b,12500\na,c,30000\nb,c,20 ms\n",
+        "id,from,to,RTT (s)\n1,a,b,0.0125\n2,a,c,0.030\n3,b,c,0.02\n",
+        "here,there,avgDelayNs\na,b,12500000\na,c,3e7\nb,c,2e7\n",
+        "Ping [µs],b,c\na,12500,30000\nb,-,20000\n",
         "Source,b,c\na,12.5,30\nb,,20\n",
     ],
 )
@@ -46,6 +50,12 @@ def test_a_point_that_may_separate_thousands_is_not_guessed(tmp_path: Path) -> N
 def test_the_column_of_times_is_not_guessed() -> None:
     with pytest.raises(sim.BadSetting, match="The columns are from, to, p50, p99"):
         round_trips(pd.DataFrame([("a", "b", 1, 2)], columns=["from", "to", "p50", "p99"]))
+
+
+@pytest.mark.parametrize("column", ["latency_ticks", "RTT (min)", "distance km"])
+def test_an_unknown_unit_is_refused(column: str) -> None:
+    with pytest.raises(sim.BadSetting, match="the unit of"):
+        round_trips(pd.DataFrame([("a", "b", 1)], columns=["from", "to", column]))
 
 
 def test_dicts_and_data_frames_give_the_same_table() -> None:
