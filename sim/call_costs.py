@@ -5,7 +5,7 @@ The total of a run would also count the upkeep of the nodes, and the closing che
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from quorumcache.core import messages as m
@@ -74,8 +74,6 @@ def measure(engine: Engine) -> None:
     engine.network.send = sending  # type: ignore[method-assign]
 
 
-def mean_costs(ops: Sequence[Op]) -> dict[str, float]:
-    """Return the mean of each of `COSTS`. They are NaN if no call was measured."""
-    measured = [op.known["costs"] for op in ops if "costs" in op.known]
-    totals = map(sum, zip(*measured, strict=True)) if measured else [float("nan")] * len(COSTS)
-    return {name: total / max(1, len(ops)) for name, total in zip(COSTS, totals, strict=True)}
+def mean_costs(sums: Mapping[int, float], count: int) -> dict[str, float]:
+    """Return the mean of each of `COSTS` over `count` calls. They are NaN if no call was measured."""
+    return {name: sums[at] / count if sums else float("nan") for at, name in enumerate(COSTS)}

@@ -15,14 +15,20 @@ R = TypeVar("R")
 
 def add_seed(parser: argparse.ArgumentParser, kind: Callable[[str], int]) -> None:
     """Let a command take its seed as `--seed 7`, or as `7`. `seed_of` returns it."""
-    either = parser.add_mutually_exclusive_group(required=True)
-    either.add_argument("--seed", type=kind, help="the number that decides the run")
-    either.add_argument("bare_seed", nargs="?", type=kind, metavar="SEED", help="the same as --seed")
+    parser.add_argument("--seed", type=kind, help="the number that decides the run")
+    # `seed_of` checks this one. Otherwise the value of an unknown option would be reported as a bad seed.
+    parser.add_argument("bare_seed", nargs="?", metavar="SEED", help="the same as --seed")
+    parser.set_defaults(seed_parser=parser)
 
 
 def seed_of(options: argparse.Namespace) -> int:
-    """Return the seed that a command was given."""
-    return int(options.bare_seed if options.seed is None else options.seed)
+    """Return the seed that a command was given. Exit with the command's usage unless it has exactly one."""
+    parser = options.seed_parser
+    if (options.seed is None) == (options.bare_seed is None):
+        parser.error("give one seed, as in --seed 7")
+    if options.seed is None:
+        options = parser.parse_args([f"--seed={options.bare_seed}"])
+    return int(options.seed)
 
 
 def mapped(function: Callable[[T], R], items: Iterable[T], jobs: int) -> Iterator[R]:

@@ -110,6 +110,7 @@ class Engine(Cluster):
                 self._later_played += sum(len(ops) for _, _, _, ops in steps)
                 self._load(steps)
         self._lanes.clear()
+        self.wait_for(self._have_calls_ended)  # Healing would let them succeed.
         if not self.world.stopped:
             self._heal()
         for each in loads:
@@ -142,6 +143,9 @@ class Engine(Cluster):
         """Return whether a part of the plan is still to come."""
         is_scripted = self.director is not None and not self.director.over
         return bool(self._lanes) or is_scripted or self.world.now_us < end_us
+
+    def _have_calls_ended(self) -> bool:
+        return not self._caller.open and all(count <= 0 for count in self._running.values())
 
     def _schedule(self, place: tuple[int, int]) -> None:
         steps = self._lanes.get(place)

@@ -128,7 +128,7 @@ def transcript(found: Run, trace: Trace | None = None) -> str:
     """
     plan = found.plan
     lines = [
-        f"seed {found.seed}: {found.config.nodes} nodes (f = {found.config.f}), {plan.topology}, "
+        f"seed {found.seed}: {found.config.nodes} nodes (f = {found.config.f}), {found.network}, "
         f"{plan.keys} keys, {plan.shards} shards, max_skew {plan.max_skew_us // 1000} ms, "
         f"op_time {plan.op_time_us // 1000} ms, grace {plan.grace_us // 1000} ms",
         f"features: {', '.join(plan.features) or 'none'}",

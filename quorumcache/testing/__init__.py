@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from quorumcache.testing.calls import Call, steady
     from quorumcache.testing.local import LocalCluster
     from quorumcache.testing.merge_rules import check_merge
-    from quorumcache.testing.playback import Played
+    from quorumcache.testing.recording import Played
 
 __all__ = ["Call", "LocalCluster", "Played", "check_merge", "run_liar", "steady"]
 
@@ -18,7 +18,7 @@ _MODULES: Final = {
     "steady": "calls",
     "LocalCluster": "local",
     "check_merge": "merge_rules",
-    "Played": "playback",
+    "Played": "recording",
     "run_liar": "byzantine",
 }
 

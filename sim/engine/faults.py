@@ -6,7 +6,7 @@ import random
 from typing import Final
 
 from quorumcache.core import messages as m
-from quorumcache.core.model import stamp_time
+from quorumcache.core.model import TIME_US_MAX, stamp_time
 from sim.engine.administrators import Administrators
 from sim.engine.cluster import Cluster
 from sim.world.nodes import NodeProcess
@@ -94,7 +94,8 @@ class Faults:
         elif kind == "rolling":
             order = list(range(len(cluster.nodes)))
             draw.shuffle(order)
-            self._restart_next(order, 0)
+            self._restart_next(len(cluster.record.faults), order)
+            end_us = TIME_US_MAX  # Until its last restart.
             detail = "of " + ", ".join(map(str, order))
         elif self._administrators is None:
             return
@@ -103,7 +104,7 @@ class Faults:
             detail = ""
         elif kind == "epoch":
             detail = self._administrators.order(choice)
-        cluster.record.faults.append((world.now_us, kind, target, detail))
+        cluster.record.lasting_fault((world.now_us, kind, target, detail), end_us)
 
     def _can_spare(self, node: NodeProcess) -> bool:
         """Return whether fewer than f other members lie, or lack their data."""
@@ -158,18 +159,22 @@ class Faults:
         if node.down and node.restart_count == count:
             node.restart(wipe=node.wiped)
 
-    def _restart_next(self, order: list[int], turn: int) -> None:
-        """Restart the next node of `order` without its memory, as soon as all nodes are up and have recovered."""
+    def _restart_next(self, row: int, order: list[int]) -> None:
+        """Restart the next node of `order` without its memory, as soon as all nodes are up and have recovered.
+
+        `row` is the position of the rolling restart among the recorded faults.
+        """
         cluster = self._cluster
-        if self._over or turn == len(order):
+        if self._over or not order:
+            cluster.record.fault_ends_us[row] = cluster.now_us
             return
         if any(node.down or node.recovers() for node in cluster.nodes):
-            cluster.world.at(cluster.now_us + ROLLING_LOOK_US, self._restart_next, order, turn)
+            cluster.world.at(cluster.now_us + ROLLING_LOOK_US, self._restart_next, row, order)
             return
-        node = cluster.nodes[order[turn]]
+        node = cluster.nodes[order[0]]
         node.forget()
         cluster.world.at(cluster.now_us + ROLLING_DOWN_US, self._restart, node.number, node.restart_count)
-        cluster.world.at(cluster.now_us + ROLLING_DOWN_US + ROLLING_LOOK_US, self._restart_next, order, turn + 1)
+        cluster.world.at(cluster.now_us + ROLLING_DOWN_US + ROLLING_LOOK_US, self._restart_next, row, order[1:])
 
     def _end_lag(self, target: int, _second: object) -> None:
         self._cluster.network.deaf.pop(target, None)

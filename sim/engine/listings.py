@@ -20,7 +20,8 @@ NAME: Final = "listing"
 _NAMESPACE: Final = b"sim"
 #: The key of the feature "leases". Its operations are not in the run's history.
 LEASED_SLOT: Final = slot_of(_NAMESPACE, b"leased")
-_PARTS_MAX: Final = 200
+#: A listing may take one part for each key, and so many more.
+_SPARE_PARTS: Final = 200
 _MOVES_MAX: Final = 3
 #: How many keys each listing asks for at a time. High and low counts test different code. With a high count, the core
 #: returns doubtful keys at once. With a low one, it first waits for the answers of all nodes.
@@ -43,7 +44,8 @@ def _list_once(cluster: Cluster, client: ClientProcess, count: int) -> None:
     listed: list[bytes] = []
     starts = [m.Position(shards[0]) for shards in configuration.shards_of_groups.values()]
     moves = 0
-    for _ in range(_PARTS_MAX):
+    parts_max = (1 + _MOVES_MAX) * len(cluster.slots) + _SPARE_PARTS
+    for _ in range(parts_max):
         if not starts or cluster.world.stopped:
             break
         outcomes: list[Outcome] = []
@@ -70,7 +72,7 @@ def _list_once(cluster: Cluster, client: ClientProcess, count: int) -> None:
         else:
             starts[0] = outcome.stop
     else:
-        cluster.fail(NAME, f"a listing of {len(cluster.slots)} keys did not end after {_PARTS_MAX} parts")
+        cluster.fail(NAME, f"a listing of {len(cluster.slots)} keys did not end after {parts_max} parts")
     if cluster.world.stopped:
         return
     if len(set(listed)) < len(listed):

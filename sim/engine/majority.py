@@ -9,7 +9,7 @@ It uses the messages `ReadFull` and `Commit` of our protocol, so that the same l
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -127,7 +127,8 @@ class _MajorityClient(ClientProcess):
             op.writer, op.expires_at_us = self.key.public, now_us + ttl_us if ttl_us else 0
         self._announce(op)
         self._ask(_Round(op, m.ReadFull(2 * number, self.configuration.digest, [slot])))
-        self.world.at(now_us + self.configuration.op_time_us, self._give_up, op)
+        wait_us = 0 if self._given_up() else self.configuration.op_time_us
+        self.world.at(now_us + wait_us, self._give_up, op)
         return op
 
     def crash(self) -> None:
@@ -156,6 +157,20 @@ class _MajorityClient(ClientProcess):
         assert entry is not None
         bundle = m.Bundle(_BLANK, b"", [m.Item(0, entry.header, entry.salted)])
         self._ask(_Round(op, m.Commit(2 * op.id + 1, self.configuration.digest, [bundle]), entry))
+
+    def send_again(self, keys: Collection[bytes]) -> None:
+        """See `ClientProcess.send_again`."""
+        for asked in self._rounds.values():
+            for info in self.configuration.nodes:
+                if info.key in keys and info.index not in asked.answers:
+                    self.network.send(self.address, info.index, asked.request)
+
+    def _has_quorum_without(self, dead: set[int]) -> bool:
+        return 2 * len(dead) < len(self._nodes)
+
+    def _end_waits(self, _first: object, _second: object) -> None:
+        for op in list(self.open.values()) if self._given_up() else ():
+            self._give_up(op, None)
 
     def _ask(self, asked: _Round) -> None:
         self._rounds[asked.request.id] = asked

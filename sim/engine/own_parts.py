@@ -52,11 +52,7 @@ def plan_for(config: SimConfig, seed: int) -> Plan:
     calls = calls_for(config, seed)
     if story is None and not calls:
         raise BadSetting("the workload has no calls")
-    span_us = (
-        max(1, story.around(config.workload, calls, plan.op_time_us).end_us)
-        if story is not None
-        else round(calls[-1].at_s * 1e6) + LAST_CALL_US
-    )
+    span_us = max(1, story.around(calls).end_us) if story is not None else round(calls[-1].at_s * 1e6) + LAST_CALL_US
     return replace(
         plan,
         steps=(),

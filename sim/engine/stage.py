@@ -15,6 +15,7 @@ from sim.engine.cluster import Cluster
 from sim.settings import BadSetting, SimConfig, name_of, without_numpy
 from sim.world.clock import World
 from sim.world.links import Links
+from sim.world.nodes import NodeProcess
 from sim.world.record import MISS, Op
 
 _STEPS_AHEAD_MAX: Final = 10_000
@@ -160,15 +161,18 @@ class ClusterStage(Stage):
     def schedule(self) -> None:
         """Schedule the timeline and the user's faults."""
         cluster, story = self._cluster, self._cluster.config.story
+        for client in cluster.clients:
+            client.keeps_requests = story is not None or bool(self._config.own_faults)
         if story is not None:
             for node in (cluster.nodes[number] for number in story.nodes_with("lie")):
                 if isinstance(node, OwnLiar):
                     node.lies = ()
             for span in story.links:
                 cluster.world.at(self._start_us + span.start_us, self._begin_link, span.fault)
-                if span.end_us is not None:
-                    cluster.world.at(self._start_us + span.end_us, self._end_link, span.fault)
-            for event in (*story.events, Event(max(story.end_us, cluster.plan.span_us), "heal", ())):
+                if span.end_us is not None or story.ending == "end":
+                    end_us = story.end_us if span.end_us is None else span.end_us
+                    cluster.world.at(self._start_us + end_us, self._end_link, span.fault)
+            for event in story.events_with_end(len(self.nodes)):
                 cluster.world.at(self._start_us + event.at_us, self._happen, event)
         super().schedule()
 
@@ -189,6 +193,8 @@ class ClusterStage(Stage):
         cluster.record.faults.append((cluster.now_us, "stage", -1, text))
         if isinstance(span, LinkSpan):
             cluster.network.follow(self._links)
+            if not begins and kind != "slow":
+                self._reconnect(cluster.nodes)
             return
         process, network = cluster.nodes[span.node], cluster.network
         match kind, begins:
@@ -209,6 +215,16 @@ class ClusterStage(Stage):
             case "lie", _:
                 assert isinstance(process, OwnLiar)
                 process.lies = (span.lie,) if begins else ()
+        if kind in ("kill", "wipe"):
+            for client in cluster.clients:
+                client.note_process(process.key.public, is_running=not begins)
+        if not begins and kind in ("kill", "wipe", "cut"):
+            self._reconnect([process])
+
+    def _reconnect(self, nodes: Iterable[NodeProcess]) -> None:
+        keys = {node.key.public for node in nodes}
+        for client in self._cluster.clients:
+            client.send_again(keys)
 
     def _edges_of(self, node: int) -> list[tuple[int, int]]:
         return [pair for other in self._cluster.graph.nodes if other != node for pair in ((node, other), (other, node))]
@@ -227,10 +243,13 @@ class Caller:
         self._calls = iter(cluster.calls)
         #: By the number of its open read: each "fetch".
         self._fetches: dict[int, Call] = {}
+        #: The numbers of the operations that have not ended.
+        self.open: set[int] = set()
         self._schedule()
 
     def ended(self, op: Op) -> None:
-        """Write the key of a "fetch" that missed."""
+        """Note the end of an operation, and write the key of a "fetch" that missed."""
+        self.open.discard(op.id)
         call = self._fetches.pop(op.id, None)
         if call is not None and op.outcome == MISS and self._cluster.phase == "faults":
             self._start("write", call)
@@ -249,4 +268,6 @@ class Caller:
     def _start(self, kind: str, call: Call) -> Op:
         assert call.client is not None
         slot, ttl_us = slot_of(b"sim", call.key.encode()), round(call.ttl_s * 1e6) if kind == "write" else 0
-        return self._cluster.clients[call.client].start(kind, slot, phase="faults", ttl_us=ttl_us)
+        op = self._cluster.clients[call.client].start(kind, slot, phase="faults", ttl_us=ttl_us)
+        self.open.add(op.id)
+        return op

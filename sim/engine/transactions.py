@@ -120,8 +120,8 @@ class TransactionLoad:
             pairs = [(client.address, node.number) for node in cluster.nodes]
             pairs += [(node, address) for address, node in pairs]
             cluster.network.cut(pairs)
-            cluster.record.faults.append((cluster.now_us, "stall", client.number, ""))
             length_us = int(cluster.op_time_us * self._stalls.uniform(1, 1.3))
+            cluster.record.lasting_fault((cluster.now_us, "stall", client.number, ""), cluster.now_us + length_us)
             cluster.world.at(cluster.now_us + length_us, lambda *_: cluster.network.mend(pairs))
 
     def _note(self, access: Access) -> Callable[[Outcome], None]:

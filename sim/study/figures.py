@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
+from sim.study.study import Study
+
 if TYPE_CHECKING:
     import pandas as pd
     from matplotlib.axes import Axes
@@ -28,6 +30,8 @@ def plot_latency(result: Tables, ax: Axes | None = None, **options: Any) -> Axes
     """
     from sim.study import plots
 
+    if isinstance(result, Study):
+        return result.plot_latency(ax, **options)
     return plots.latency_of(result.ops[result.ops["phase"] == "faults"], result.faults, ax, **options)
 
 

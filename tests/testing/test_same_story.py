@@ -27,6 +27,24 @@ async def test_real_calls_outlast_a_short_cut() -> None:
 
 
 @pytest.mark.thorough
+async def test_real_nodes_that_never_heal_confirm_no_write() -> None:
+    async with LocalCluster(timeline="at 0 s cut n0 n1; never heal", op_time=1) as cluster:
+        played = await cluster.play(partial(steady, seconds=2, keys=1, reads=0))
+    assert failed_count(played.ops) == len(played.ops) > 0
+
+
+@pytest.mark.thorough
+async def test_real_nodes_that_bring_a_deleted_value_back_get_no_clean_verdict() -> None:
+    async with LocalCluster(live=True, byzantine=dict.fromkeys(["n0", "n1", "n2", "n3"], "stale")) as cluster:
+        cache = await cluster.client()
+        await cache.set("k", b"old")
+        await cache.delete("k")
+        assert await cache.get("k") == b"old"
+    assert cluster.history().verdict.stale == 1
+    assert list(cluster.history().faults.detail) == ["stale"] * 4
+
+
+@pytest.mark.thorough
 async def test_a_fault_after_a_restart_meets_the_same_calls_as_in_the_simulator() -> None:
     story = "at 0.1 s kill n0; at 0.2 s heal n0; at 0.215 s cut n1; at 0.415 s heal n1; at 0.5 s end"
     workload = partial(steady, rate=100)

@@ -25,7 +25,8 @@ class DiskLoad(Load):
     def _refuse(self) -> Program[None]:
         cluster, node = self.cluster, self.draw.choice(self._correct)
         length_us = self.draw.randrange(cluster.op_time_us)
-        cluster.record.faults.append((cluster.now_us, "disk", node.number, f"for {length_us / 1000:.1f} ms"))
+        row = (cluster.now_us, "disk", node.number, f"for {length_us / 1000:.1f} ms")
+        cluster.record.lasting_fault(row, cluster.now_us + length_us)
         node.refuses_writes = node.state.refuses_move = True
         yield self.sleep(length_us)
         node.thaw()

@@ -10,6 +10,7 @@ from aiohttp import WSMessage, WSMsgType
 
 from quorumcache.core import messages as m
 from quorumcache.driver.runtime import requests as r
+from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.engine import Engine
 from sim.mutants.base import Patches
 from sim.product.user.cores import Cores
@@ -21,7 +22,7 @@ from sim.product.world.processor import keys_in
 from sim.world.crypto import Ledger
 
 
-def charge_work(patches: Patches, cores: Cores, clients: Mapping[Engine, str]) -> None:
+def charge_work(patches: Patches, cores: Cores, clients: Mapping[BaseEngine, str]) -> None:
     """Charge signatures, frames and the operations of `clients`. Call this before `replace_machine`."""
     sign, verify, send, receive, submit = FastKey.sign, Ledger.verify, Socket.send, Socket.receive, Engine.submit
 

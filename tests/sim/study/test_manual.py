@@ -50,6 +50,12 @@ def test_timelines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.thorough
+def test_fault_injection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    seen = run_page("simulator/fault-injection.md", tmp_path, monkeypatch)["seen"]
+    assert list(seen.faults["kind"]) == ["lie", "kill"]
+
+
+@pytest.mark.thorough
 def test_sizing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     few, many = run_page("reference/simulator-sizing.md", tmp_path, monkeypatch)["table"]["value"]
     assert few < many

@@ -155,6 +155,20 @@ def test_an_interval_with_few_samples_has_no_step() -> None:
     assert [value for value in ax.lines[1].get_ydata() if not math.isnan(value)] == [11, 11]
 
 
+def test_no_step_crosses_the_start_of_a_fault_or_a_pause() -> None:
+    starts_s = [i / 100 for i in (*range(35), *range(900, 915))]
+    steps = plot_latency(result_of(starts_s, [(0.145, 10, "cut", "node 0")])).lines[1].get_xydata()
+    assert [at_s for at_s, ms in steps if not math.isnan(ms)] == pytest.approx([0, 0.14, 0.15, 0.34, 9, 9.14])
+
+
+def test_a_plot_of_many_calls_keeps_the_slowest() -> None:
+    result = result_of([i / 1000 for i in range(7000)])
+    result.ops.loc[[3001, 3002], "latency_ms"] = [90_000, 80_000]
+    shown_ms = plot_latency(result).lines[0].get_ydata()
+    assert {90_000, 80_000} <= set(shown_ms)
+    assert len(shown_ms) <= 3000
+
+
 def test_faults_that_overlap_get_their_names_in_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     faults = [(1, 4, "cut", "node 0"), (1, 4, "cut", "node 1"), (2, 3, "kill", "node 2"), (9.9, 10, "pause", "node 3")]
     ax = plot_latency(result_of([0, 5, 10], faults))

@@ -158,3 +158,30 @@ def test_the_stepper_fits_the_screen_and_jumps_to_the_lie(
     browser.switch_to.default_content()
     browser.save_screenshot(tmp_path / "stepper.png")
     assert not [entry for entry in browser.get_log("browser") if "srcdoc" in entry["message"]]
+
+
+@pytest.mark.timeout(600)
+def test_real_nodes_outlive_an_interrupted_cell(address: str, browser: webdriver.Chrome, tmp_path: Path) -> None:
+    def command(name: str) -> None:
+        browser.execute_script("jupyterapp.commands.execute(arguments[0])", name)
+
+    def see(text: str) -> None:
+        outputs = "jupyterapp.shell.currentWidget.model.toJSON().cells.map(cell => cell.outputs)"
+        WebDriverWait(browser, 180).until(lambda _: text in browser.execute_script(f"return JSON.stringify({outputs})"))
+        browser.save_screenshot(tmp_path / f"{text}.png")
+
+    open_on_a_laptop(browser, address.format("08_real_faults.ipynb"))
+    command("notebook:clear-all-cell-outputs")
+    waiting = {"cell_type": "code", "source": "import time; print('waiting', flush=True); time.sleep(600)"}
+    browser.execute_script("jupyterapp.shell.currentWidget.model.sharedModel.insertCell(3, arguments[0])", waiting)
+    for _ in range(4):
+        command("notebook:run-cell-and-select-next")
+    see("waiting")
+    command("notebook:interrupt-kernel")
+    see("KeyboardInterrupt")
+    find(browser, "//span[contains(., '| Idle')]")
+    for _ in range(8):
+        command("notebook:run-cell-and-select-next")
+    see("of 2 reads with a value")
+    command("notebook:run-all-below")
+    see("availability")

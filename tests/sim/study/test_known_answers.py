@@ -1,0 +1,263 @@
+"""Each column of docs/reference/simulator-columns.md, in runs whose answer follows from arithmetic."""
+
+import asyncio
+import math
+import platform
+import time
+from contextlib import suppress
+from functools import partial
+from statistics import mean, median
+
+import pytest
+
+import quorumcache
+import sim
+from quorumcache.driver.runtime.engine import QUORUM_GRACE_S
+from quorumcache.version import VERSION
+from quorumcache.wire import codec
+from sim import Call
+from sim.study.engines import trace_of
+from sim.world.clients import QUORUM_GRACE_US
+
+
+def evenly(count, gap_s, kind="read", *, first_s=1.0, keys=None):
+    return [Call(first_s + n * gap_s, kind, f"k{n % (keys or count)}", 0) for n in range(count)]
+
+
+def on_core(calls, **settings):
+    return sim.run(seed=1, workload=lambda draw: calls, **{"faults": 0, "clients": 1} | settings)
+
+
+def as_program(calls, options=None, **settings):
+    """Make each call at its time with a real client. The run's value has the callers' own measurements."""
+
+    async def program(cluster):
+        cache = await cluster.client(**options or {})
+
+        async def make(call):
+            await asyncio.sleep(call.at_s - time.monotonic())
+            began_s = time.monotonic()
+            is_served = False
+            with suppress(quorumcache.QuorumCacheError):
+                await (cache.set(call.key, b"v") if call.kind == "write" else cache.get(call.key))
+                is_served = True
+            return is_served, 1000 * (time.monotonic() - began_s)
+
+        served, took_ms = zip(*await asyncio.gather(*map(make, calls)), strict=True)
+        return {"served": mean(served), "median_ms": median(took_ms)}
+
+    return sim.run(seed=1, program=program, **{"faults": 0} | settings)
+
+
+def cells(run, names):
+    row = run.summary()
+    return [row[name] for name in names.split()]
+
+
+both_engines = pytest.mark.parametrize("engine", [on_core, as_program])
+
+
+@both_engines
+def test_each_outcome_is_counted(engine):
+    """The cut comes between the two round trips of the write at 4 s."""
+    calls = [*evenly(3, 0.3, "write"), *evenly(4, 0.2, first_s=3), Call(4, "write", "k9", 0), *evenly(2, 1, first_s=5)]
+    run = engine(calls, round_trip_ms=100, timeline="at 4.08 s cut n0 n1; never heal")
+    assert cells(run, "ops ok miss failed unknown pending available hit") == [10, 6, 1, 2, 1, 0, 0.7, 0.75]
+    assert cells(run, "faults_done violations violated") == [2, 0, ""]
+
+
+@both_engines
+@pytest.mark.parametrize(("timeline", "answering"), [(None, 4), ("at 0.5 s cut n3; never heal", 3)])
+def test_a_read_takes_one_round_trip_and_a_write_two(engine, timeline, answering):
+    calls = [*evenly(10, 0.05, "write", first_s=0.6), *evenly(10, 0.03, first_s=1.1)]
+    run = engine(calls, round_trip_ms=20, timeline=timeline)
+    assert cells(run, "read_p50_ms write_p50_ms") == pytest.approx([20, 40], rel=0.1)
+    assert all(map(math.isnan, cells(run, "read_p99_ms write_p99_ms")))
+    assert cells(run, "write_messages write_signatures read_signatures") == [2 * (4 + answering), 1 + answering, 0]
+
+
+@both_engines
+@pytest.mark.parametrize(("timeline", "answering"), [(None, 4), ("at 0.5 s cut n3; never heal", 3)])
+def test_a_call_costs_the_messages_of_its_client(engine, timeline, answering):
+    run = engine([Call(1, "read", "k", 0), Call(1.1, "write", "k", 0)], round_trip_ms=20, timeline=timeline)
+    sent = []
+    trace_of(run.raw, sent.append)
+    assert cells(run, "read_messages messages") == [4 + answering, len(sent)]
+
+    def bytes_of(count, *kinds):
+        those = [each.message for each in sent if type(each.message).__name__.removesuffix("Reply") in kinds]
+        return sum(len(codec.encode(message)) for message in those[:count])
+
+    sizes = [bytes_of(4 + answering, "Read"), bytes_of(2 * (4 + answering), "Prepare", "Commit")]
+    assert cells(run, "read_bytes write_bytes") == sizes
+
+
+@pytest.mark.parametrize("kind", ["read", "write"])
+def test_the_p99_is_the_timeout_if_two_of_a_hundred_calls_time_out(kind):
+    calls = [Call(at_s, kind, f"k{n}", 0) for at_s in range(50) for n in range(10)]
+    run = on_core(calls, timeline="at 48.5 s cut n0 n1", op_time_ms=400, checkers=())
+    assert cells(run, f"{kind}_p99_ms available") == pytest.approx([400, 0.98], rel=0.001)
+
+
+def test_a_violation_stops_the_run_and_leaves_calls_pending():
+    calls = [Call(0.1, "write", "k"), Call(2, "read", "k"), Call(2.01, "write", "j"), Call(3, "read", "k")]
+    freshness = [each for each in sim.CHECKERS if each.name == "freshness"]
+    calls.insert(1, Call(1, "write", "k"))
+    run = on_core(calls, round_trip_ms=20, timeline="at 0 s let n0 n1 n2 n3 lie stale", over=True, checkers=freshness)
+    assert cells(run, "ops pending violations violated") == [4, 1, 1, "freshness"]
+    assert run.summary()["virtual_s"] == pytest.approx(2.02, abs=0.005)
+
+
+def kill_all(stage):
+    stage.kill(*stage.nodes)
+
+
+def cut_two(stage):
+    stage.cut("n0", "n1")
+
+
+QUIET = {"features": [], "byzantine_nodes": 0, "byzantine_writers": 0}
+ONE_BUSY_KEY = partial(sim.steady, seconds=1, keys=1, reads=0)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"timeline": "at 0 s kill n0 n1 n2 n3; never heal"},
+        {"timeline": "at 0 s pause n0 n1"},
+        {"timeline": "at 0 s cut n0 n1; never heal", "workload": ONE_BUSY_KEY},
+        {"faults": [kill_all], "workload": ONE_BUSY_KEY, **QUIET},
+        {"faults": [cut_two], "clients": 1, **QUIET},
+    ],
+)
+def test_faults_last_until_the_last_call_has_ended(settings):
+    assert cells(sim.run(seed=1, **settings), "available pending violations") == [0, 0, 0]
+
+
+@pytest.mark.parametrize("engine", [on_core, as_program, partial(on_core, majority=True)])
+@pytest.mark.parametrize("kind", ["read", "write"])
+@pytest.mark.parametrize(
+    ("timeline", "available"),
+    [
+        ("at 2 s kill n0 n1; at 6 s heal", 0.6),  # Clients give dead nodes up after half a second.
+        ("at 2 s kill n0 n1; at 2.2 s heal", 1),
+        ("at 1 s cut n0 n1; at 9 s heal", 0.7),  # They wait for silent nodes for five seconds.
+    ],
+)
+def test_one_timeline_gives_one_availability(engine, kind, timeline, available):
+    run = engine(evenly(25, 0.4, kind, first_s=0.3), timeline=timeline)
+    assert cells(run, "available violations") == [pytest.approx(available, abs=0.07), 0]
+    assert QUORUM_GRACE_US == QUORUM_GRACE_S * 1e6
+
+
+def test_a_long_run_remembers_its_early_outage():
+    calls = evenly(200, 0.1, first_s=0.01, keys=4)
+    outage = {"timeline": "at 0 s cut n0 n1; at 10 s heal", "op_time_ms": 80}
+    run = on_core(calls, operations_kept=100, **outage)
+    assert cells(run, "ops available") == [200, 0.5]
+    assert cells(run, "read_messages read_p50_ms") == pytest.approx(
+        cells(on_core(calls, **outage), "read_messages read_p50_ms")
+    )
+    assert [len(line.get_xdata()) for line in sim.plot_latency(run).lines[:2]] == [100, 100]
+
+
+def test_many_keys_are_no_violation():
+    assert on_core(evenly(200, 0.01, "write")).violations == []
+
+
+def test_a_drawn_crash_lasts_while_its_node_is_down():
+    run = sim.run(seed=1, features=["crash", "epochs"], operations=60)
+    crashes = run.faults.query("kind == 'crash'")
+    down = run.states.query("state == 'down'").set_index("start_us").end_us
+    assert len(crashes) > 0
+    assert list(crashes.end_us) == list(down[crashes.start_us])
+
+
+def test_a_call_that_timed_out_was_not_served():
+    calls = [*evenly(40, 0.1, first_s=0.05), Call(6, "read", "last")]
+    run = as_program(calls, {"call_timeout": 0.2}, timeline="at 2 s pause n0 n1; at 4.5 s heal")
+    assert cells(run, "available value_served") == pytest.approx([21 / 41] * 2)
+
+
+@pytest.mark.thorough
+def test_a_refused_call_was_not_served():
+    run = as_program(evenly(1500, 0.001, "write", first_s=1.9), timeline="at 2 s cut n0 n1; never heal")
+    assert cells(run, "ops available") == [1500, pytest.approx(1 / 15, abs=0.01)]
+
+
+@pytest.mark.thorough
+def test_latency_includes_the_wait_in_the_client():
+    run = as_program(evenly(1500, 0.0002, "write"), costs=sim.Costs.reference().times(100), round_trip_ms=2)
+    assert run.summary()["write_p50_ms"] == pytest.approx(run.value["median_ms"], rel=0.02)
+
+
+def test_four_loads_in_twenty_calls_are_sixteen_hits():
+    def program(cluster):
+        cache = cluster.sync_client()
+        for number in range(20):
+            cache.get_or_set(f"k{number % 4}", lambda: b"v", ttl=100)
+            time.sleep(0.1)
+
+    assert sim.run(program=program, faults=0).summary()["hit"] == 0.8
+
+
+def test_a_read_of_the_library_has_a_row_only_if_the_call_fails_with_it():
+    async def program(cluster):
+        cache = await cluster.client()
+        await cache.set_("tags").add("red")
+        assert await cache.set_("tags").contains("red")
+        await asyncio.sleep(5)
+        with pytest.raises(quorumcache.Unavailable):
+            await cache.set_("others").add("red")
+
+    run = sim.run(program=program, timeline="at 3 s kill n0 n1; never heal")
+    assert cells(run, "error ops ok failed hit") == ["", 3, 2, 1, 1]
+
+
+def test_a_cancelled_write_is_unknown_and_an_abandoned_one_pending():
+    async def program(cluster):
+        cache = await cluster.client()
+        await asyncio.sleep(2)
+        abandoned = asyncio.create_task(cache.set("a", b""))
+        with suppress(TimeoutError):
+            await asyncio.wait_for(cache.set("b", b""), 1)
+        raise ValueError(abandoned.done())
+
+    run = sim.run(program=program, timeline="at 1 s cut n0 n1; never heal")
+    assert cells(run, "ops pending unknown error violated") == [2, 1, 1, "ValueError: False", "program"]
+
+
+def test_the_call_of_a_killed_client_does_not_count():
+    async def worker(cluster):
+        cache = await cluster.client()
+        await asyncio.sleep(max(0, 1.95 - time.monotonic()))
+        await cache.get("k")
+
+    async def program(cluster):
+        await sim.process(worker, cluster)
+
+    run = sim.run(program=program, round_trip_ms=100, timeline="at 2 s kill client 1; at 3 s heal")
+    assert list(run.ops.outcome) == ["pending", "miss"]
+    assert cells(run, "error ops available") == ["", 1, 1]
+
+
+async def ten_writes(cluster, seconds):
+    cache = await cluster.client()
+    for _ in range(10):
+        await cache.set("k", b"")
+    await asyncio.sleep(seconds - time.monotonic())
+    return 2 * seconds
+
+
+def test_a_sweep_has_the_settings_the_result_and_the_busy_shares():
+    grid = {"timeline": [None, "at 0 s kill n3; never heal"]}
+    costs = {"write_us": 1000, "call_us": 4000}  # A node pays twice for each write.
+    table = sim.sweep(grid, [7], jobs=1, program=partial(ten_writes, seconds=2), costs=costs, faults=0)
+    for row in table.itertuples():
+        assert (row.node_busy, row.client_busy, row.virtual_s) == pytest.approx((0.01, 0.02, 2), rel=0.01)
+        assert (row.seed, row.seconds, row.value, row.config_nodes) == (7, 2, 4, 4)
+        assert (row.version_quorumcache, row.version_python) == (VERSION, platform.python_version())
+        assert row.digest in row.recipe
+        assert row.code in row.recipe
+    assert table.timeline[1] == grid["timeline"][1]
+    assert (table.digest.nunique(), table.code.nunique()) == (2, 1)
