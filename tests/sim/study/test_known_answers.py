@@ -214,6 +214,13 @@ def test_a_read_of_the_library_has_a_row_only_if_the_call_fails_with_it():
     assert cells(run, "error ops ok failed hit") == ["", 3, 2, 1, 1]
 
 
+def test_the_pages_of_a_large_value_are_no_calls():
+    async def program(cluster):
+        await (await cluster.client()).set("large", bytes(1_100_000))
+
+    assert list(sim.run(program=program, faults=0).ops.query("kind == 'write'").key) == ["large"]
+
+
 def test_a_cancelled_write_is_unknown_and_an_abandoned_one_pending():
     async def program(cluster):
         cache = await cluster.client()
