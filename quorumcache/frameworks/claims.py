@@ -96,6 +96,8 @@ class Claim:
         self._read_at_us = 0
         #: The cluster time just before the last `read`. Any write of the key since then may have released the claim.
         self.since_us = 0
+        #: The stamp that `take` has put into the claim. An entry with a later one releases the claim.
+        self.stamp = b""
         #: The claim's own header, once it is taken.
         self.header = b""
         #: A read of the key that counts as made under the claim, if `take` has made one.
@@ -106,6 +108,8 @@ class Claim:
         self.was_tried = False
         #: While this is set, a write of the key may still arrive, so the claim has to stay.
         self.is_writing = False
+        #: Whether the holder's write may be too old to release the claim.
+        self.outlasts_write = False
         #: Whether the holder has changed the key, and the stamp of its value if that is known.
         self.has_written, self.written = False, b""
 
@@ -129,6 +133,7 @@ class Claim:
         # An empty slot gets a stamp below the holder's write, but above any value that nodes have forgotten.
         empty_us = self.since_us - space.configuration.max_skew_us - 1
         stamp = header_stamp(header) if header else stamp_of(empty_us, bytes(32), 0)
+        self.stamp = stamp
         self._seen = stamp if type(seen) is Found else None
 
         def is_free(header: bytes, salted: bytes) -> bool:
@@ -255,8 +260,9 @@ class Claims:
             queue.first.release()
             if claim.was_tried and not claim.is_writing and not self.engine.closed:
                 self._note_spent(claim, spent, began_s)
-        if claim.was_tried and (self.is_exiting or not claim.has_written):
-            await self.delete_spent()  # Without a write, nothing else releases the claim.
+        is_released = claim.has_written and not claim.outlasts_write
+        if claim.was_tried and (self.is_exiting or not is_released):
+            await self.delete_spent()
 
     def _note_spent(self, claim: Claim, before: _Spent, began_s: float) -> None:
         now_s, waiting = time.monotonic(), self._spent.get(claim.slot, _Spent())
