@@ -16,10 +16,10 @@ from prometheus_client import CollectorRegistry
 from quorumcache import PrometheusCollector, Unavailable
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.driver.namespace.outages import NodesSilent, OutageProbe, outage_of
 from quorumcache.driver.namespace.runners import DirectRunner
 from quorumcache.frameworks import django, flask
 from quorumcache.frameworks.clients import close_all
-from quorumcache.frameworks.outage import NodesSilent, Outage
 from quorumcache.testing import LocalCluster
 from tests.support.agents import LocalAgent
 from tests.support.monitoring import until
@@ -136,12 +136,12 @@ async def test_calls_fail_at_once_if_one_node_lies_and_another_is_down(cluster: 
 async def test_one_unreadable_key_is_no_outage(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     client = await cluster.client()
     await client.set_many({"good": b"1", "bad": b"unreadable"})
-    outage = Outage(client._operations)
-    monkeypatch.setattr(outage, "_lacks_quorum", lambda read: getattr(read, "salted", b"").endswith(b"unreadable"))
-    outage.recent_keys.extend([b"good", b"bad"])
+    probe = OutageProbe(client._operations)
+    monkeypatch.setattr(probe, "_lacks_quorum", lambda read: getattr(read, "salted", b"").endswith(b"unreadable"))
+    outage_of(client._operations).recent_keys.extend([b"good", b"bad"])
     await cluster.kill(0)
     await until(lambda: bool(client.unreachable))
-    assert not await outage._are_silent()
+    assert not await probe._are_silent()
 
 
 @pytest.mark.parametrize("is_node_away", [False, True])
@@ -151,8 +151,8 @@ async def test_values_that_outlast_the_timeout_are_no_outage(
     """A probe reads values only beside a node that is away, and then it gives them their time."""
     client, some, value_reads = await cluster.client(), DirectRunner.some, []
     await client.set("page", b"large")
-    outage = Outage(client._operations.with_settings(timeout=0.3))
-    outage.recent_keys.append(b"page")
+    probe = OutageProbe(client._operations.with_settings(timeout=0.3), for_backend=True)
+    outage_of(client._operations).recent_keys.append(b"page")
 
     async def slowly(runner: DirectRunner, requests: Any, *rest: Any) -> Any:
         if any(b"page" in each.slot for each in requests):
@@ -165,7 +165,7 @@ async def test_values_that_outlast_the_timeout_are_no_outage(
     if is_node_away:
         await cluster.kill(0)
     await until(lambda: bool(client.unreachable) == is_node_away)
-    await outage.probe()
+    await probe.run()
     assert len(value_reads) == is_node_away
 
 
@@ -174,7 +174,7 @@ async def test_one_uncertain_miss_beside_a_stopped_node_is_no_outage(cluster: Lo
     client = await cluster.client()
     await cluster.kill(0)
     await until(lambda: bool(client.unreachable))
-    is_silent = partial(Outage(client._operations)._is_silent, (0, 1, 2, 3))
+    is_silent = partial(OutageProbe(client._operations)._is_silent, (0, 1, 2, 3))
     assert (is_silent([Missed(3), Missed(1)]), is_silent([Missed(3), Failed(UNAVAILABLE, "")])) == (False, True)
 
 

@@ -3,11 +3,15 @@
 import asyncio
 
 import sim
+from quorumcache.driver.runtime import single_flight
+from quorumcache.driver.runtime.single_flight import KEEP_S_MAX
+from sim.mutants.base import patched
 
 
 def calmly(program, **settings):
     """Return the result of `program(cluster)` in virtual time, without drawn faults."""
-    return sim.check(program, seeds=[0], faults=0, **settings)[0]
+    with patched(single_flight, "KEEP_S_MAX", KEEP_S_MAX):  # conftest.py lets other tests wait longer.
+        return sim.check(program, seeds=[0], faults=0, **settings)[0]
 
 
 async def two_clients(cluster, namespace="default"):

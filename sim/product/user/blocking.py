@@ -56,6 +56,7 @@ def simulate_blocking_clients(patches: Patches, simulation: Simulation) -> None:
     patches.set(process, "os", SimpleNamespace(getpid=lambda: loop.number))  # Threads and loop are one process.
     patches.set(clients, "_shared", _OfEachLife())
     patches.set(Backend, "_entries", property(entries_of))
+    patches.add(Backend, "_opened", property(entries_of, lambda backend, _: vars(backend).update(_opened=None)))
     simulate_outboxes(patches, lambda: life.on_death if (life := RUNNING_LIFE.get()) else loop.on_end)
 
 

@@ -66,7 +66,7 @@ async def test_loaders_are_limited_only_during_an_outage(
             database.peak, through._limit._outage_end_s = 0, 0.0
             assert all(await asyncio.gather(*map(get, KEYS)))
             assert database.peak == peak
-    assert (limited.counts["outage_loads"], caplog.text.count("too few nodes")) == ((18, 1) if peak == 2 else (0, 0))
+    assert (limited.counts["outage_loads"], caplog.text.count("so loaders run")) == ((18, 1) if peak == 2 else (0, 0))
 
 
 async def test_without_a_quorum_loaders_take_turns_and_wait_for_no_lock() -> None:
