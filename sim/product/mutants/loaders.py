@@ -63,3 +63,24 @@ def _late_runs_unlimited(patches: Patches) -> None:
 @_add("loaders: a refresh that finds nothing leaves the old value", workload="hits")
 def _old_value_outlasts_refresh(patches: Patches) -> None:
     patches.set(Lease, "drop", lambda self, slot: asyncio.sleep(0))
+
+
+@_add("loaders: a late caller shares any run")
+def _late_caller_joins(patches: Patches) -> None:
+    patches.set(SingleFlight, "join_since", lambda self, key, call, since, shows_deletes: self.join(call))
+
+
+@_add("tags: a result counts with any later token", workload="whole", action="tags.load")
+def _label_ignores_headers(patches: Patches) -> None:
+    patches.wrap(get_or_set, "label_of", lambda real: lambda tokens: real({x: y[:1] for x, y in tokens.items()}))
+
+
+@_add("tags: a caller shares a run that has other tokens", workload="whole", action="tags.load")
+def _run_shared_across_tokens(patches: Patches) -> None:
+    patches.set(get_or_set, "has_newer", lambda tokens, others: False)
+    _late_caller_joins(patches)
+
+
+@_add("tags: a miss creates no token", workload="whole", action="tags.load")
+def _token_never_created(patches: Patches) -> None:
+    patches.set(get_or_set, "create_tokens", lambda operations, slots, result_s: asyncio.sleep(0))

@@ -22,6 +22,7 @@ from sim.product.whole import (
     outbox,
     redis,
     scopes,
+    tags,
     values,
 )
 from sim.product.whole.action_run import Action
@@ -56,7 +57,7 @@ FEATURES: Final = {
     "redis": Feature(redis, ("exact", "exact", "exact", "exact", "default", *NAMED)),
     "http": Feature(http, ("default", "exact", "counters")),
 }
-_PARTS: Final = dict.fromkeys((*(each.part for each in FEATURES.values()), edges, duties))
+_PARTS: Final = dict.fromkeys((*(each.part for each in FEATURES.values()), edges, duties, tags))
 ACTIONS: Final[dict[str, Action]] = {each.name: each for part in _PARTS for each in part.ACTIONS}
 #: Each argument of `--aim`, with the settings that it stands for.
 AIMS: Final[dict[str, dict[str, Any]]] = {

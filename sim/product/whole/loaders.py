@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from quorumcache.driver.runtime.single_flight import Abandoned
-from sim.product.plan import OP_TIME_US, log_uniform
+from sim.product.plan import log_uniform
 from sim.product.whole import listings
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import FOR_EVER, Life, Span, Step
@@ -139,8 +139,8 @@ async def load(run: ActionRun) -> None:
         else:
             found = await _cached(run, loader, ttl=ttl, **options)(key.name.removeprefix(run.family.prefix))
         # A call may share a load of its own program, unless the program has overwritten the key since that began.
-        # The same holds for the writes of others, while nodes remember them and the call can read them.
-        known = [each.step for each in key.writes if each.step.span.start_us > run.now_us - OP_TIME_US]
+        # The same holds for the writes of others, if the cache answers the call.
+        known = [each.step for each in key.writes]
         known = [x for x in known if x.overwrites and key.name in x.effects and options["on_unavailable"] == "raise"]
         newer = run.overwrites(key) + known
         newest_us = max((x.span.start_us for x in newer if _ended_before(x, run.span)), default=0)

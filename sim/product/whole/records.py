@@ -22,6 +22,8 @@ MORE_SPACES: Final = (
     NamespaceInfo("secret", encryption="client"),
     NamespaceInfo("locks", type="exact"),
     NamespaceInfo("guarded", writers=("app",), readers=("app",)),
+    NamespaceInfo("tagged-default"),
+    NamespaceInfo("tagged-secret", encryption="client"),
 )
 #: The namespaces of the model.
 VALUES: Final = ("default", "exact", "secret")
@@ -80,6 +82,8 @@ class Family:
         self.space, self.has_claims = space, has_claims
         self.prefix = f"{KEY_START}{number}:"
         self.calls_count = 0
+        #: By tag or tagged key: the number that its latest finished invalidation drew at its start (see tags.py).
+        self.invalidated: defaultdict[str, int] = defaultdict(int)
         shared = list[Step]()
         self.keys = [Key(space, self.prefix + each, shared if space == "exact" else []) for each in _ENDINGS]
 
