@@ -2,13 +2,14 @@
 
 import asyncio
 import re
+import time
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 import sim
-from quorumcache import OutcomeUnknown, Unavailable
+from quorumcache import LockLost, OutcomeUnknown, Unavailable
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/python/recipes.md"
 RECIPES = {}
@@ -57,58 +58,47 @@ async def metering(cluster):
         assert await caches[0].namespace("exact").get("used:ada") == 111
 
 
-async def tags(cluster):
-    """A call that begins after an invalidation never gets the previous price."""
-    (editor, *readers), price = await clients_of(cluster, 3), {"stored": 0, "invalidated": 0}
+async def semaphore(cluster):
+    """Return the most holders at one time."""
+    spans = []
 
-    async def load():
-        found = price["stored"]
-        await asyncio.sleep(0.3)
-        return found
+    async def worker():
+        with suppress(LockLost):
+            async with RECIPES["semaphore"](await cluster.client(), "exports", 2):
+                began_s = time.monotonic()
+                await asyncio.sleep(1)
+                span = began_s, time.monotonic()
+            spans.append(span)
 
-    async def read(cache):
-        for _ in range(8):
-            oldest = price["invalidated"]
-            assert await RECIPES["get_tagged"](cache, "menu", ["tea", "shop"], load) >= oldest
-            await asyncio.sleep(0.1)
+    await asyncio.gather(*(sim.process(worker) for _ in range(5)))
+    most = max(sum(began_s <= at_s < ended_s for began_s, ended_s in spans) for at_s, _ in spans)
+    assert most <= 2
+    return most
 
-    async def edit():
-        for tag in ("tea", "shop", "tea"):
-            await asyncio.sleep(0.5)
-            price["stored"] += 1
+
+def test_a_semaphore_fills_its_places():
+    assert sim.check(semaphore, seeds=[0], faults=0) == [2]
+
+
+async def handed_lock(cluster):
+    view, job = await clients_of(cluster, 2)
+
+    async def retried(name, cache, *arguments):
+        while True:
             with suppress(Unavailable, OutcomeUnknown):
-                await RECIPES["invalidate_tag"](editor, tag)
-                price["invalidated"] = price["stored"]
+                return await RECIPES[name](cache, "import", *arguments)
+            await asyncio.sleep(1)
 
-    await asyncio.gather(edit(), *map(read, readers * 2))
-
-
-def test_a_tagged_value_ends_if_its_tag_is_lost_or_invalidated_during_the_load():
-    async def program(cluster):
-        (cache, other), runs = await clients_of(cluster, 2), []
-
-        async def load():
-            runs.append(1)
-            if len(runs) == 1:
-                await RECIPES["invalidate_tag"](other, "tea")
-            return len(runs)
-
-        def menu():
-            return RECIPES["get_tagged"](cache, "menu", ["tea", "shop"], load)
-
-        await asyncio.sleep(1)
-        assert await menu() == 1
-        assert await asyncio.gather(*(menu() for _ in range(20))) == [2] * 20
-        await RECIPES["invalidate_tag"](other, "milk")
-        assert await menu() == 2
-        await other.touch("tag:shop", 1)  # The nodes then forget the tag, as after an eviction.
-        await asyncio.sleep(30)
-        assert [await menu(), await menu()] == [3, 3]
-
-    sim.check(program, seeds=[0], faults=0)
+    assert await retried("take", view, "first", "1h")
+    assert await retried("take", job, "first", "1h")
+    assert not await retried("take", view, "second", "1h")
+    await retried("release", job, "first")
+    assert await retried("take", view, "second", "1h")
+    await retried("release", job, "first")  # The queue delivers the job again.
+    assert not await retried("take", view, "third", "1h")
 
 
 @pytest.mark.parametrize("seeds", [range(1), pytest.param(range(1, 6), marks=pytest.mark.thorough)])
-@pytest.mark.parametrize("program", [presence, rate_limit, metering, tags])
+@pytest.mark.parametrize("program", [presence, rate_limit, metering, semaphore, handed_lock])
 def test_a_recipe_survives_faults(program, seeds):
     sim.check(program, seeds=seeds)
