@@ -17,3 +17,13 @@ def test_an_option_that_cannot_be_obeyed_is_refused_without_the_password(option:
     with pytest.raises(Misuse, match=option.partition("=")[0]) as raised:
         dsn_of(f"postgresql://u:secret@h/d?{option}")
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(("given", "mode"), [("verify-full", "verify-full"), ("true", "require")])
+def test_ssl_means_sslmode(given: str, mode: str) -> None:
+    assert dsn_of(f"postgresql+asyncpg://h/d?ssl={given}").text == f"postgresql://h/d?sslmode={mode}"
+
+
+def test_ssl_cannot_weaken_sslmode() -> None:
+    with pytest.raises(Misuse, match="both"):
+        dsn_of("postgresql://h/d?sslmode=verify-full&ssl=disable")

@@ -424,3 +424,42 @@ async def test_a_dsn_may_have_the_options_of_libpq(server: postgres.Postgres) ->
     )
     await stores.check_values(store)
     await store.close()
+
+
+async def test_saves_work_when_the_database_is_writable_again(store: PostgresStore, connection: Any) -> None:
+    await connection.execute("CREATE TABLE entries (key text PRIMARY KEY, value bytea)")
+    await connection.execute("ALTER DATABASE postgres SET default_transaction_read_only = on")
+    try:
+        await asyncio.gather(*(store.load(["k"]) for _ in range(5)))
+        with pytest.raises(StoreFailed, match="read-only"):
+            await store.save([put("k", b"first", 1)])
+    finally:
+        await connection.execute("ALTER DATABASE postgres RESET default_transaction_read_only")
+    await asyncio.gather(*(store.save([put(key, b"second", 2)]) for key in "klmno"))
+    assert await store.load(["k"]) == {"k": b"second"}
+
+
+async def test_callers_share_one_attempt_to_reach_a_silent_server() -> None:
+    accepted = []
+    silent = await asyncio.start_server(lambda _, writer: accepted.append(writer), "127.0.0.1", 0)
+    store = PostgresStore(f"postgresql://app@127.0.0.1:{silent.sockets[0].getsockname()[1]}/app", timeout=1)
+    for attempts_count in (1, 2):
+        errors = await asyncio.gather(*(store.load(["k"]) for _ in range(12)), return_exceptions=True)
+        assert {type(error) for error in errors} == {StoreFailed}
+        assert len(accepted) == attempts_count
+    await store.close()
+    for each in (*accepted, silent):
+        each.close()
+
+
+async def test_the_first_write_may_have_a_binary_key(store: PostgresStore, connection: Any, tmp_path: Path) -> None:
+    await connection.execute("CREATE TABLE entries (key bytea PRIMARY KEY, value bytea)")
+    async with WriteBehind(FakeClient(FakeCache()), store, queue=tmp_path / "queue") as files:
+        await files.set(b"\xff\0", b"a file")
+    assert await store.load([b"\xff\0"]) == {b"\xff\0": b"a file"}
+
+
+async def test_a_dsn_may_have_the_option_ssl(server: postgres.Postgres, connection: Any) -> None:
+    store = PostgresStore(f"{server.dsn}&ssl=prefer")
+    assert await store.load(["k"]) == {}
+    await store.close()

@@ -2,13 +2,15 @@
 
 import sqlite3
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from quorumcache.client.backing import SqliteStore
+from quorumcache.client.backing import SqliteStore, WriteBehind, WriteThrough
 from quorumcache.errors import ChangesFailed, InvalidKey, InvalidValue, Misuse, StoreFailed
 from tests.support import stores
+from tests.support.fake_client import FakeCache, FakeClient
 from tests.support.stores import gone, put
 
 
@@ -187,3 +189,44 @@ async def test_text_that_looks_like_a_number_comes_back_unchanged(
     texts = ["7", "1.0", "0.1", "-0.0", "007", " 7 ", "+7", "1e+18", "1e999", "5.", ".5", "7\0", str(2**63 + 1), "[1]"]
     await store.save([put(repr(text), text.encode(), 1) for text in texts])
     assert await store.load(["own", *map(repr, texts)]) == {"own": b"2.5"} | {repr(x): x.encode() for x in texts}
+
+
+def query(folder: Path, statement: str) -> list[tuple]:
+    with closing(sqlite3.connect(folder / "app.db", isolation_level=None)) as database:
+        return database.execute(statement).fetchall()
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "literal"),
+    [
+        ("varchar(200)", b"paid", "'paid'"),
+        ("CLOB", b"007", "'007'"),
+        ("bigint", b"7", "7"),
+        ("double", b"7.0", "7"),
+        ("date", b"2027-01-03", "'2027-01-03'"),
+        ("varbinary(9)", b"a", "x'61'"),
+        ("", b"a", "x'61'"),
+    ],
+)
+async def test_queries_find_a_value_and_each_value_comes_back(store, tmp_path, kind, value, literal) -> None:
+    query(tmp_path, f"CREATE TABLE entries (key varchar(40) PRIMARY KEY, value {kind})")
+    query(tmp_path, "INSERT INTO entries VALUES ('saved as a blob', x'6f6c64')")
+    await store.save([put("k", value, 1)])
+    assert query(tmp_path, f"SELECT key FROM entries WHERE value = {literal}") == [("k",)]
+    assert await store.load(["saved as a blob"]) == {"saved as a blob": b"old"}
+    for data in (b"\xff", b"a\0b", b"7", b"07", b" 7", b"1.0", b"-0.0", b"1e3", b"0.1", b"9" * 30, b""):
+        await store.save([put("k", data, 2)])
+        assert await store.load(["k"]) == {"k": data}
+
+
+async def test_the_first_write_may_have_a_binary_key(store, tmp_path) -> None:
+    query(tmp_path, "CREATE TABLE entries (key BLOB PRIMARY KEY, value BLOB)")
+    async with WriteThrough(FakeClient(FakeCache()), store) as files:
+        await files.set(b"\xff\0", b"a file")
+    assert query(tmp_path, "SELECT * FROM entries") == [(b"\xff\0", b"a file")]
+
+
+async def test_a_first_binary_key_for_a_text_column_is_not_acknowledged(store, tmp_path) -> None:
+    async with WriteBehind(FakeClient(FakeCache()), store, queue=tmp_path / "queue") as files:
+        with pytest.raises(InvalidKey, match="cannot be kept as text"):
+            await files.set(b"\xff", b"a file")
