@@ -11,6 +11,7 @@ from sim.product.mutants import (
     agents,
     catalogue,
     checkpoints,
+    database,
     lasting,
     load,
     loaders,
@@ -21,5 +22,5 @@ from sim.product.mutants import (
 )
 
 PRODUCT_MUTANTS = mutants_in(
-    checkpoints, lasting, agents, day, load, loaders, outbox, revocation, scopes, verify, catalogue
+    checkpoints, lasting, agents, database, day, load, loaders, outbox, revocation, scopes, verify, catalogue
 )

@@ -74,6 +74,11 @@ class Programs(Generic[S]):
         while len(self._running) > 1:
             self._stage.kill(self._running.pop())
 
+    def scale_up(self) -> None:
+        """Start the processes again that `scale_down` has removed."""
+        while len(self._running) < _COUNT:
+            self._running.append(self._start())
+
     async def _run(self, work: Callable[[S], Awaitable[T]]) -> T:
         self._running = [self._start() if each.is_dead else each for each in self._running]
         process = self._draw.choice([each for each in self._running if not each.is_paused] or self._running)

@@ -33,7 +33,7 @@ CHECKERS = {
     "redis-in-use": {"in-use", "ready"},
     "locks": {"locks"},
     "large": {"model", "pages-freed"},
-    "behind": {"write-behind"},
+    "behind": {"write-behind", "cache-agrees", "turns"},
     "outbox": {"outbox"},
     "leak": {"leaked-key", "pages-whole"},
     "journal": {"journal", "pages-whole", "pages-freed"},
