@@ -63,7 +63,8 @@ def _limit(table: dict[tuple[int, int], list[Op]] | dict[bytes, None]) -> None:
 
 def measure(engine: Engine) -> None:
     """Let a `Meter` see all messages of `engine`."""
-    meter, send = Meter(), engine.network.send
+    meter = Meter()
+    send = engine.network.send
     clients = {client.address: client for client in engine.clients}
 
     def sending(source: int, target: int, message: m.Request | m.Reply, extra_us: int = 0) -> None:

@@ -48,7 +48,8 @@ class Agent:
 
     async def start(self) -> None:
         """Try to connect. Workers may come even if that fails. Raises PermissionDenied for an unknown key."""
-        operations, problem = self.client._operations, None
+        operations = self.client._operations
+        problem = None
         try:
             await operations.connection.open()
         except Unavailable as error:
@@ -114,7 +115,8 @@ class Agent:
 
     def metrics(self) -> Metrics:
         """Return the metrics of the agent and its client."""
-        metrics, sessions = client_metrics(self.client), self._sessions
+        metrics = client_metrics(self.client)
+        sessions = self._sessions
         number = metrics.number
         number("agent_connections", "Connections of workers.", len(sessions))
         number("agent_connections_blocked", "Connections that do not read.", sum(x.is_blocked for x in sessions))

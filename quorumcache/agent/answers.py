@@ -27,11 +27,15 @@ class AnswerQueue:
 
     def add(self, frame: bytes) -> int:
         """Queue `frame`, and return by how much `size_bytes` has grown."""
-        own, rest, added_bytes = frame, b"", len(frame)
+        own = frame
+        rest = b""
+        added_bytes = len(frame)
         if len(frame) >= LARGE_BYTES:
-            own, before = frame[:_OWN_BYTES], self._frames[-1][1] if self._frames else b""
+            own = frame[:_OWN_BYTES]
+            before = self._frames[-1][1] if self._frames else b""
             if len(before) == len(frame) - _OWN_BYTES and frame.endswith(before):
-                rest, added_bytes = before, _OWN_BYTES
+                rest = before
+                added_bytes = _OWN_BYTES
             else:
                 rest = frame[_OWN_BYTES:]
         self._frames.append((own, rest))
@@ -40,7 +44,9 @@ class AnswerQueue:
 
     def take(self) -> list[bytes]:
         """Remove the first frames, and return their parts."""
-        frames, parts, taken_bytes = self._frames, list[bytes](), 0
+        frames = self._frames
+        parts = list[bytes]()
+        taken_bytes = 0
         while frames and taken_bytes < TAKE_BYTES:
             own, rest = frames.popleft()
             parts += own, rest

@@ -25,7 +25,9 @@ class Shared:
     """The state for one engine. `problem` is the outcome of all requests while the agent takes none."""
 
     def __init__(self, engine: Engine, keyring: Keyring | None, problem: Failed | None, events: Counter[str]) -> None:
-        self.engine, self.problem, self.events = engine, problem, events
+        self.engine = engine
+        self.problem = problem
+        self.events = events
         self._keyring = keyring
         self.round_robin = RoundRobin(engine)
         #: All connections together hold at most so many bytes. It only grows, until they are counted again.
@@ -49,7 +51,8 @@ class Shared:
 
     def describe_state(self) -> None:
         """Renew `state_frame`. A worker has to hear of it at once only if `version` has changed."""
-        engine, knowledge = self.engine, self.engine.knowledge
+        engine = self.engine
+        knowledge = self.engine.knowledge
         evidence = list(knowledge.evidence)
         state = w.State(self.problem, engine.is_lost, engine.unreachable, knowledge.counts, evidence, takes_counts=True)
         self.state_frame, self.version = w.frame_of(state), self._version()
@@ -58,7 +61,9 @@ class Shared:
         return self.engine.changes_count, self.engine.is_lost, len(self.engine.knowledge.evidence)
 
     def _describe_epoch(self) -> None:
-        engine, configuration, keyring = self.engine, self.engine.configuration, self._keyring
+        engine = self.engine
+        configuration = self.engine.configuration
+        keyring = self._keyring
         encryptions: dict[bytes, Encryption] = {}
         secrets = {}
         for info in configuration.namespaces:
@@ -69,7 +74,8 @@ class Shared:
                     encryptions[info.name.encode()], secrets[info.name] = encryption, keyring(info.name)._secrets()
             except Misuse as error:
                 _log.warning("workers cannot use the namespace %s: %s", info.name, error)
-        knowledge, texts = engine.knowledge, {digest: to_toml(each) for digest, each in engine.signed.items()}
+        knowledge = engine.knowledge
+        texts = {digest: to_toml(each) for digest, each in engine.signed.items()}
         earlier = [to_toml(SignedConfiguration(each)) for each in knowledge.earlier_configurations]
         self.requests = Requests(configuration, encryptions)
         self.description = w.Description(

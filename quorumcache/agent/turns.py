@@ -25,7 +25,8 @@ class WorkerTurns:
     """The tickets of one worker. `working` counts the tickets for work of all workers, by slot."""
 
     def __init__(self, engine: Engine, working: Counter[bytes]) -> None:
-        self._engine, self._working = engine, working
+        self._engine = engine
+        self._working = working
         self._waits: dict[bytes, r.AwaitTurn] = {}
         self._by_slot: dict[bytes, list[Ticket]] = {}
         #: The tickets that neither waited nor had the turn at the last `sweep`.
@@ -55,7 +56,8 @@ class WorkerTurns:
         """Do `LeaveQueue`."""
         if (wait := self._waits.pop(name, None)) is None:
             return
-        ticket, slot = wait.ticket, wait.ticket.slot
+        ticket = wait.ticket
+        slot = wait.ticket.slot
         self._by_slot[slot].remove(ticket)
         if not self._by_slot[slot]:
             del self._by_slot[slot]
@@ -71,7 +73,8 @@ class WorkerTurns:
 
     def sweep(self) -> None:
         """Give up the tickets that were unused twice in a row. Their worker may be stopped."""
-        at_us, before = now_us(), self._unused
+        at_us = now_us()
+        before = self._unused
         ended = [name for name, wait in self._waits.items() if wait.operation is None or wait.operation.finished]
         self._unused = {name for name in ended if self._waits[name].ticket.until_us < at_us}
         for name in sorted(before & self._unused):

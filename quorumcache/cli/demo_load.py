@@ -80,7 +80,8 @@ class _Load:
         figures = self._workload.figures
         while not self._stopping:
             key = self._workload.key()
-            began, start_s = self._history.begin(), time.perf_counter()
+            began = self._history.begin()
+            start_s = time.perf_counter()
             outcome = await client.read(key)
             self._history.end(key, began, outcome)
             end_s = time.perf_counter()
@@ -111,7 +112,8 @@ class _Load:
         value = self._workload.value(author, self._numbers[author])
         writer = client.writer
         assert writer is not None
-        began, start_s = self._history.announce(key, value, writer), time.perf_counter()
+        began = self._history.announce(key, value, writer)
+        start_s = time.perf_counter()
         outcome = await client.write(key, value, ttl=self._workload.ttl())
         self._history.end(key, began, outcome)
         end_s = time.perf_counter()

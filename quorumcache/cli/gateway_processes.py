@@ -124,7 +124,9 @@ def _end_with_parent() -> None:
 async def _hand_out(
     sockets: list[socket.socket], channels: list[socket.socket], processes: list[BaseProcess], watch_stdin: bool
 ) -> None:
-    loop, end, turns = asyncio.get_running_loop(), end_of_service(with_stdin=watch_stdin), deque(channels)
+    loop = asyncio.get_running_loop()
+    end = end_of_service(with_stdin=watch_stdin)
+    turns = deque(channels)
     starting = set(channels)
     on_hangup(lambda: None if starting else _pass_on_hangup(processes))
 

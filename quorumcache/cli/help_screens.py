@@ -100,10 +100,12 @@ def _option_name(option: Any, context: Any) -> str:
 
 def _sentences(parameter: Any) -> Iterator[str]:
     """Yield the description of `parameter`, then its range, its default and its environment variable."""
-    description, default = parameter.help or "", parameter.default
+    description = parameter.help or ""
+    default = parameter.default
     yield description
     bounded = getattr(parameter, "type", parameter)  # Later versions of Typer keep the bounds in the parameter.
-    low, high = getattr(bounded, "min", None), getattr(bounded, "max", None)
+    low = getattr(bounded, "min", None)
+    high = getattr(bounded, "max", None)
     if high is not None:
         yield f"At most {high}." if low is None else f"From {low} to {high}."
     elif low:

@@ -140,7 +140,8 @@ def _explained(report: TransferReport, *, follow: bool) -> Iterator[None]:
 @contextlib.contextmanager
 def _end_on_signal() -> Iterator[asyncio.Event]:
     """Yield an event that the first SIGINT or SIGTERM sets. A second signal has its usual effect."""
-    end, loop = asyncio.Event(), asyncio.get_running_loop()
+    end = asyncio.Event()
+    loop = asyncio.get_running_loop()
 
     def restore() -> None:
         for number, handler in before.items():

@@ -39,7 +39,8 @@ class _TextFormatter(logging.Formatter):
 @contextmanager
 def service_log(log_format: str, slow_ms: int = SLOW_MS_DEFAULT) -> Iterator[None]:
     """Log to standard error while the block runs. In JSON, an error that ends the service is a log line too."""
-    handler, root = logging.StreamHandler(), logging.getLogger()
+    handler = logging.StreamHandler()
+    root = logging.getLogger()
     is_json = log_format == "json"
     handler.setFormatter(JsonFormatter() if is_json else _TextFormatter("%(asctime)s %(levelname)s %(message)s"))
     level, slow_s, Timings.slow_s = root.level, Timings.slow_s, slow_ms / 1000

@@ -39,7 +39,8 @@ def outbox(
     from quorumcache.client.outbox.attendance import backlog_warning
     from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
 
-    retried, dropped = _numbers_in(retry), _numbers_in(drop)
+    retried = _numbers_in(retry)
+    dropped = _numbers_in(drop)
     if not os.path.isfile(directory / OUTBOX_FILE):
         raise Misuse(f"{directory} has no {OUTBOX_FILE} that you may read: name the directory of an outbox")
     file = OutboxFile(str(directory))
@@ -81,7 +82,8 @@ def _print_text(status: OutboxStatus, letters: list[OutboxLetter]) -> None:
 def _change_of(letter: OutboxLetter) -> str:
     if not letter.type:
         return "unknown changes"
-    name, size = repr(letter.name), f"{len(letter.data or b'')} bytes"
+    name = repr(letter.name)
+    size = f"{len(letter.data or b'')} bytes"
     calls = {"set": f"add {name}", "map": f"set {name} to {size}", "siblings": f"write {size}"}
     if letter.type == "counter":
         return f"counter {letter.key!r}, add {letter.amount}"

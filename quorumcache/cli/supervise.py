@@ -73,7 +73,8 @@ def supervise(
 
 
 async def _run(supervisor: Supervisor, convictions: Callable[[], list[Conviction]], interval_s: float) -> None:
-    end, said = end_of_service(), ""
+    end = end_of_service()
+    said = ""
     report_started()
     while not end.is_set():
         try:

@@ -246,8 +246,10 @@ def _gateway(
     from quorumcache.ops.transfer.address import Address
     from quorumcache.ops.transfer.server import Server
 
-    path, password = options.cluster_path(cluster), secrets.token_hex()
-    writer, data = options.read_key(options.key_path(path, key) if may_write else key), options.read_data(data_keys)
+    path = options.cluster_path(cluster)
+    password = secrets.token_hex()
+    writer = options.read_key(options.key_path(path, key) if may_write else key)
+    data = options.read_data(data_keys)
     settings = Settings(
         port=0,
         password=password,

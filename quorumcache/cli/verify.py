@@ -82,7 +82,8 @@ def _check_against_present(proven: ProvenWrite, cluster: Path) -> bool:
     from quorumcache.files.epoch_ends import ended_by_us
     from quorumcache.files.founding import cluster_file_of, read_cluster_file
 
-    then, present = proven.configuration, read_cluster_file(cluster).configuration
+    then = proven.configuration
+    present = read_cluster_file(cluster).configuration
     ended_us = ended_by_us(cluster_file_of(cluster), range(then.epoch, present.epoch))
     if ended_us is not None and proven.written_us > then.first_floor_us(ended_us):
         raise InvalidProof(

@@ -105,7 +105,8 @@ def load_cluster(
     """
     if isinstance(cluster, SignedConfiguration):
         cluster.verify(verify)
-        signed, file = cluster, None
+        signed = cluster
+        file = None
     elif _ADDRESS.fullmatch(os.fspath(cluster)) and not os.path.exists(cluster):
         raise ConfigurationError(  # A URL may have a password, so the text does not repeat it.
             "the cluster looks like a network address, but a client needs the path of its cluster.toml or directory. "
@@ -113,7 +114,8 @@ def load_cluster(
             "address of a Redis gateway, use a Redis client"
         )
     else:
-        signed, file = read_cluster_file(Path(cluster)), cluster_file_of(Path(cluster))
+        signed = read_cluster_file(Path(cluster))
+        file = cluster_file_of(Path(cluster))
     configuration = signed.configuration
     until_s = configuration.valid_until_us // 1_000_000
     if until_s and time.time() >= until_s:

@@ -71,7 +71,8 @@ def _joined(parts: Iterable[Metrics]) -> list[Metric]:
     families: dict[str, Metric] = {}
     series: defaultdict[str, dict[object, Sample]] = defaultdict(dict)
     for family in (family for part in parts for family in part.collect()):
-        samples, join = series[family.name], _JOINS.get(family.name.removeprefix("quorumcache_"), sum)
+        samples = series[family.name]
+        join = _JOINS.get(family.name.removeprefix("quorumcache_"), sum)
         for new in family.samples:
             old = samples.get(key := (new.name, *new.labels.values()))
             samples[key] = new if old is None else new._replace(value=join((old.value, new.value)))
@@ -88,7 +89,8 @@ def _lookup_metrics(calls: CallCounts) -> Metrics:
 
 def quorum_margin_of(client: Client) -> int:
     """Return how many sessions `client` has beyond a quorum, in its weakest group."""
-    configuration, unreachable = client.configuration, client.unreachable
+    configuration = client.configuration
+    unreachable = client.unreachable
     return quorum_margin(configuration, {node.index for node in configuration.nodes if node.name in unreachable})
 
 
@@ -97,7 +99,9 @@ def client_metrics(client: Client) -> Metrics:
     if (engine := client._engine).statistics.process != this_process():  # The numbers are those of the parent.
         return _lookup_metrics(CallCounts())
     metrics = _lookup_metrics(engine.statistics.calls)
-    number, by_label, statistics = metrics.number, metrics.by_label, engine.statistics
+    number = metrics.number
+    by_label = metrics.by_label
+    statistics = engine.statistics
     by_label("client_operations_total", "Operations that ended.", "outcome", statistics.outcomes)
     metrics.durations("client_operation_duration_seconds", "Time from sending to the outcome.", statistics.timings)
     by_label("client_events_total", "The numbers in `client.counts`.", "event", _own_counts(client))

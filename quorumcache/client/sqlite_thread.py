@@ -67,7 +67,8 @@ class SqliteThread:
         # Under gevent the thread is a greenlet, and a fork copies it with its jobs.
         if self.process != this_process() or future.cancelled():
             return
-        result, failure = None, None
+        result = None
+        failure = None
         try:
             with self.busy:
                 result = work()

@@ -98,7 +98,8 @@ def cross_check(
 
 def check_grants(configuration: Configuration, new_id: Callable[[], int], node: int) -> Steps:
     """Ask `node` to grant a write that nobody signed. A correct node rejects it, and changes nothing."""
-    namespace, writer = configuration.namespaces[0].name.encode(), configuration.nodes[node].key
+    namespace = configuration.namespaces[0].name.encode()
+    writer = configuration.nodes[node].key
     for number in range(_KEYS_TRIED_MAX):
         slot = slot_of(namespace, b"%d" % number)
         if node in (group := configuration.group_of(slot)).members:
@@ -120,7 +121,8 @@ def check_signature(
         return PASSED
     if forgery_in(configuration, verifier, held.entry, slot):
         return FORGED_ENTRY
-    made, root = held.entry.certificate, merkle.root_of(digest_of(held.entry.header))
+    made = held.entry.certificate
+    root = merkle.root_of(digest_of(held.entry.header))
     if made.ballot or (made.configuration, made.root) != (configuration.digest, root):
         return PASSED
     reply = yield m.Prepare(new_id(), made.configuration, made.group, made.writer, made.signature, [held.entry.header])
@@ -139,7 +141,8 @@ def check_listing(configuration: Configuration, verifier: Verifier, new_id: Call
         return FORGED_ENTRY
     header, (namespace, key, _) = first.entry.header, slot_parts(slot)
     # No other key with this prefix is as short, so the listing has to begin with the key itself.
-    group, start = configuration.group_of(slot), m.Position(configuration.shard_of(slot))
+    group = configuration.group_of(slot)
+    start = m.Position(configuration.shard_of(slot))
     listed = yield m.Scan(new_id(), configuration.digest, group.id, namespace, key, start, 1)
     if not isinstance(listed, m.ScanReply) or (listed.keys, listed.digests) == ([key], digest_of(header)):
         return PASSED

@@ -71,7 +71,8 @@ def paths_of(leaves: bytes) -> list[bytes]:
         below = []
         at = 0
         for path in paths:
-            left, right = level[at : at + 32], level[at + 32 : at + 64]
+            left = level[at : at + 32]
+            right = level[at + 32 : at + 64]
             below.append(right + path)
             if right:
                 below.append(left + path)
@@ -90,7 +91,8 @@ def siblings_of(paths: Mapping[int, bytes], count: int) -> bytes:
             if has_sibling and position ^ 1 not in paths:
                 siblings.append(path[:32])
             above[position >> 1] = path[32:] if has_sibling else path
-        paths, count = above, (count + 1) >> 1
+        paths = above
+        count = (count + 1) >> 1
     return b"".join(siblings)
 
 
@@ -98,7 +100,9 @@ def paths_among(leaves: Mapping[int, bytes], count: int, siblings: bytes) -> dic
     """Return the paths of some of `count` leaves. `leaves` is by position, in order. `siblings_of` gives `siblings`."""
     if count == 1:
         return dict.fromkeys(leaves, b"")
-    beside, above, at = {}, {}, 0
+    beside = {}
+    above = {}
+    at = 0
     for position, leaf in leaves.items():
         if (sibling := leaves.get(position ^ 1)) is None:
             sibling = siblings[at : at + 32] if position ^ 1 < count else b""
@@ -136,7 +140,8 @@ def upper_of(leaves: bytes) -> bytes:
 
 def upper_bytes(count: int) -> int:
     """Return the length of `upper_of` for `count` leaves."""
-    width, size = -(-count // (1 << _UPPER_HEIGHT)), 0
+    width = -(-count // (1 << _UPPER_HEIGHT))
+    size = 0
     while width > 1:
         size += 32 * width
         width = (width + 1) // 2
@@ -146,21 +151,25 @@ def upper_bytes(count: int) -> int:
 def path_in(leaves: bytes, upper: bytes | bytearray, position: int) -> bytes:
     """Return the same as `path_of`, with at most 6 hashes. `upper` is the result of `upper_of(leaves)`."""
     block = position >> _UPPER_HEIGHT
-    level, at = leaves[block * _BLOCK : (block + 1) * _BLOCK], position & ((1 << _UPPER_HEIGHT) - 1)
+    level = leaves[block * _BLOCK : (block + 1) * _BLOCK]
+    at = position & ((1 << _UPPER_HEIGHT) - 1)
     path: list[bytes | bytearray] = []
     for height in range(_UPPER_HEIGHT):
         if height:
-            level, at = _next_level(level), at >> 1
+            level = _next_level(level)
+            at = at >> 1
         sibling = (at ^ 1) << 5
         if sibling < len(level):
             path.append(level[sibling : sibling + 32])
-    start, width = 0, -(-len(leaves) // _BLOCK)
+    start = 0
+    width = -(-len(leaves) // _BLOCK)
     while width > 1:
         if block ^ 1 < width:
             sibling = start + ((block ^ 1) << 5)
             path.append(upper[sibling : sibling + 32])
         start += width << 5
-        width, block = (width + 1) // 2, block >> 1
+        width = (width + 1) // 2
+        block = block >> 1
     return b"".join(path)
 
 
@@ -189,18 +198,22 @@ def added_path(tree: bytearray, count: int, position: int) -> bytes:
 
 def _siblings(count: int, position: int) -> Iterator[tuple[int, int]]:
     """Yield the height of each hash in a path, and its first byte in a partial tree."""
-    start, height = count, 0
+    start = count
+    height = 0
     while count > 1:
         if position ^ 1 < count:
             yield height, 32 * ((position ^ 1) << height if height < _UPPER_HEIGHT else start + (position ^ 1))
         start += count if height >= _UPPER_HEIGHT else 0
-        position, count, height = position >> 1, (count + 1) >> 1, height + 1
+        position = position >> 1
+        count = (count + 1) >> 1
+        height = height + 1
 
 
 def _hash_at(tree: bytearray, count: int, height: int, at: int) -> bytes:
     if not 0 < height < _UPPER_HEIGHT:
         return bytes(tree[at : at + 32])
-    left, middle = _hash_at(tree, count, height - 1, at), at + (16 << height)
+    left = _hash_at(tree, count, height - 1, at)
+    middle = at + (16 << height)
     right = _hash_at(tree, count, height - 1, middle) if middle < 32 * count else NO_HASH
     return left if right == NO_HASH else _parent_of(left + right)
 
@@ -209,7 +222,10 @@ def root_from_path(leaf: bytes, position: int, count: int, path: bytes) -> bytes
     """Return the root to which `path` leads from `leaf`, or None if the path does not fit `position` and `count`."""
     if not 0 <= position < count or len(path) & 31:
         return None
-    node, at, index, last = leaf, 0, position, count - 1
+    node = leaf
+    at = 0
+    index = position
+    last = count - 1
     while last:
         if index ^ 1 <= last:
             sibling = path[at : at + 32]

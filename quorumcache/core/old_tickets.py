@@ -30,13 +30,15 @@ def without_ticket(nonce: int) -> int:
 
 def wait_us(turns: Turns, configuration: Configuration, slot: bytes, ballot: bytes, vacant_us: int, now_us: int) -> int:
     """Keep a place for the ticket in `ballot`, and return how long its client should wait, or else 0."""
-    nonce, op_time_us = stamp_parts(ballot)[2], configuration.op_time_us
+    nonce = stamp_parts(ballot)[2]
+    op_time_us = configuration.op_time_us
     round_us = min(_ROUND_UNIT_US * ((nonce & _ROUND_MASK) >> _ROUND_SHIFT), op_time_us // _PART)
     latest_ms = (now_us + configuration.max_skew_us) // 1000
     began_us = 1000 * (latest_ms - (latest_ms - (nonce >> 64 - _TIME_BITS)) % (1 << _TIME_BITS))
     if not round_us or began_us + op_time_us + configuration.max_skew_us < now_us:
         return 0
-    ticket, turn_us = ticket_in(ballot), _TURN_ROUNDS * round_us + op_time_us // _PART
+    ticket = ticket_in(ballot)
+    turn_us = _TURN_ROUNDS * round_us + op_time_us // _PART
     if turns.ask(AskTurn(0, b"", slot, ticket, FOR_CHANGE, began_us, turn_us), vacant_us, now_us)[0] != WAITING:
         return 0
     return min(turns.ahead_count(slot, ticket) * _TURN_ROUNDS // 2 * round_us, op_time_us // _PART) + round_us

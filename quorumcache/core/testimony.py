@@ -107,7 +107,8 @@ def open_testimony(configuration: Configuration, signed: bytes, verify: Verify) 
     """Return the testimony in `signed`. Raises Malformed unless a node or a writer of `configuration` signed it."""
     if len(signed) > TESTIMONY_BYTES_MAX:
         raise Malformed(f"a testimony has at most {TESTIMONY_BYTES_MAX} bytes")
-    signature, body = signed[:64], signed[64:]
+    signature = signed[:64]
+    body = signed[64:]
     try:
         testimony = msgspec.msgpack.decode(body, type=Testimony)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
@@ -162,7 +163,8 @@ class Board:
 
     def add(self, testimony: Testimony, signed: bytes) -> None:
         """Keep a verified testimony, unless the board has a later one of the same process."""
-        latest, place = self._latest, (testimony.witness, testimony.process)
+        latest = self._latest
+        place = (testimony.witness, testimony.process)
         if place in latest and latest[place][0].time_us >= testimony.time_us:
             return
         latest[place] = testimony, signed

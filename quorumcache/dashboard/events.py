@@ -43,7 +43,8 @@ class Events:
         self._last = found
 
     def _of_cluster(self, found: Examination) -> Iterator[tuple[Tone, str]]:
-        last, now = self._last, found.configuration
+        last = self._last
+        now = found.configuration
         if last is None:
             yield "", f"The dashboard started in epoch {now.epoch}"
             return
@@ -58,7 +59,8 @@ class Events:
             yield ("good", "The cluster works again") if found.health.works else ("bad", "Too many nodes have failed")
 
     def _of_nodes(self, found: Examination) -> Iterator[tuple[Tone, str]]:
-        health, before = found.health, self._problems
+        health = found.health
+        before = self._problems
         # An unconfirmed report is no event, because any writer can make one.
         known = [x for x in (*health.problems, *health.notes) if x.kind != "reported"]
         now = {(x.node, x.kind): x for x in known}

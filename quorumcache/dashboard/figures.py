@@ -34,7 +34,8 @@ class ClientFigures:
     @property
     def full_reads_percent(self) -> float | None:
         """Return the share of reads that had to compare certificates, or None if there were no reads."""
-        full, fast = self.counts["reads_settled"], self.counts["reads_fast"]
+        full = self.counts["reads_settled"]
+        fast = self.counts["reads_fast"]
         return 100 * full / (full + fast) if full + fast else None
 
 
@@ -42,15 +43,19 @@ def client_figures(found: Examination) -> ClientFigures:
     """Return the sums of the clients' recent testimonies. Namespaces that the cluster lacks are left out."""
     recent = [x for x in found.health.testimonies if x.counts and x.is_fresh(found.health.now_us)]
     names = {space.name for space in found.configuration.namespaces}
-    counts, namespaces, latencies = Counter[str](), Counter[str](), Counter[int]()
+    counts = Counter[str]()
+    namespaces = Counter[str]()
+    latencies = Counter[int]()
     for testimony in recent:
         counts.update(testimony.counts)
         namespaces.update({name: count for name, count in testimony.namespaces.items() if name in names})
         latencies.update(testimony.latencies_us)
-    left, p99_ms = 0.99 * latencies.total(), None
+    left = 0.99 * latencies.total()
+    p99_ms = None
     for bound_us, count in sorted(latencies.items()):
         if left > 0:
-            left, p99_ms = left - count, bound_us / 1000
+            left = left - count
+            p99_ms = bound_us / 1000
     health = found.health
     has_gateway = any(x.commands for x in recent)
     return ClientFigures(len(recent), counts, namespaces, p99_ms, health.lookups, health.redis_lookups, has_gateway)
@@ -78,11 +83,13 @@ def command_rows(found: Examination) -> list[CommandRow]:
 
 
 def _row_of(name: str, figures: list[CommandFigures]) -> CommandRow:
-    calls_count, timed_count = sum(x.calls_count for x in figures), sum(x.timed_count for x in figures)
+    calls_count = sum(x.calls_count for x in figures)
+    timed_count = sum(x.timed_count for x in figures)
     if not timed_count:
         return CommandRow(name, calls_count, None, None, None)
     mean_ms = sum(x.sum_us for x in figures) / timed_count / 1000
-    p99_us, longest_us = max(x.p99_us for x in figures), max(x.longest_us for x in figures)
+    p99_us = max(x.p99_us for x in figures)
+    longest_us = max(x.longest_us for x in figures)
     return CommandRow(name, calls_count, mean_ms, p99_us / 1000, longest_us / 1000)
 
 
@@ -115,7 +122,8 @@ class SampleHistory:
 
     def add(self, found: Examination, time_s: float) -> None:
         """Append the sample of an examination. `time_s` is a monotonic time."""
-        totals, shares = {}, []
+        totals = {}
+        shares = []
         for report in found.reports:
             if (status := report.status) is not None:
                 totals["evicted", report.node.name] = int(number_of(status, "evicted"))

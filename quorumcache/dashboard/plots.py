@@ -34,8 +34,10 @@ def plots_of(samples: Sequence[Sample]) -> list[Plot]:
 
     def plot(title: str, values: Sequence[float | None], unit: str = "") -> Plot:
         known = [x for x in values if x is not None]
-        low, high = math.floor(min([0, *known])), math.ceil(max([1, *known]))
-        steps, move = [], "M"
+        low = math.floor(min([0, *known]))
+        high = math.ceil(max([1, *known]))
+        steps = []
+        move = "M"
         for place, value in zip(places, values, strict=True):
             if value is not None:
                 steps.append(f"{move}{place:.1f} {100 * (high - value) / (high - low):.1f}h0")  # h0 draws a dot.

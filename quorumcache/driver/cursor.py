@@ -93,7 +93,8 @@ def read_cursor(text: object, configuration: Configuration, namespace: bytes, pr
         )
     if cursor.listing != listing_name(namespace, prefix):
         raise Misuse("the cursor is from another namespace or prefix: use it only with the listing that returned it")
-    shard, after = cursor.position.shard, cursor.position.after
+    shard = cursor.position.shard
+    after = cursor.position.after
     if shard >= configuration.shards or (
         after and (not after.startswith(prefix) or configuration.shard_of(slot_of(namespace, after)) != shard)
     ):

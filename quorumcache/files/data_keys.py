@@ -175,7 +175,8 @@ def _data_keys_from(path: Path, content: bytes) -> DataKeys:
     names: bytes | None = None
     for number, line in enumerate(lines[1:], 2):
         what, _, text = line.partition(":")
-        what, text = what.rstrip(), text.strip().lower()
+        what = what.rstrip()
+        text = text.strip().lower()
         if what not in ("key", "names") or len(text) != 64 or set(text) - set("0123456789abcdef"):
             raise _unusable(path, f"line {number} is neither 'key: ' nor 'names: ' with 64 hex digits")
         if what == "key":

@@ -166,7 +166,8 @@ def name_of(configuration: Configuration, verdict: Verdict) -> str:
 
 def signed_headers(proof: Proof) -> tuple[bytes, bytes]:
     """Return the headers of the two signed statements. In a retraction, one of them may be empty."""
-    first, second = proof.first, proof.second
+    first = proof.first
+    second = proof.second
     return first.header, second.header
 
 

@@ -71,7 +71,8 @@ def text_of(signed: SignedConfiguration) -> str:
 
     Such signatures could be changed without making the proof invalid.
     """
-    configuration, message = signed.configuration, signed.signed_message
+    configuration = signed.configuration
+    message = signed.signed_message
     good = {admin: s for admin, s in signed.signatures if admin in configuration.admins and verify(admin, message, s)}
     return to_toml(SignedConfiguration(configuration, tuple(good.items())))
 
@@ -86,7 +87,8 @@ def require_trusted(
 
     Every configuration passes if `trusted_admins` is None, and so does one whose digest is in `trusted`.
     """
-    admins, configuration = {admin for admin, _ in signed.signatures}, signed.configuration
+    admins = {admin for admin, _ in signed.signatures}
+    configuration = signed.configuration
     if trusted_admins is None or configuration.digest in trusted:
         return
     if len(admins & set(trusted_admins)) < max(admins_needed, configuration.admins_needed):
@@ -123,7 +125,8 @@ def check_proof(
     configuration = signed.configuration
     admins = tuple(admin for admin, _ in signed.signatures)
     require_trusted(signed, trusted_admins, trusted, admins_needed)
-    entry, verifier = proof.entry, Verifier(verify, [configuration])
+    entry = proof.entry
+    verifier = Verifier(verify, [configuration])
     if entry.certificate.configuration != configuration.digest:
         raise InvalidProof("the certificate names another configuration than the one in the proof")
     try:

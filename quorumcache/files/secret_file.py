@@ -167,7 +167,8 @@ def _read_descriptor(path: Path, number: int, bytes_max: int) -> bytes:
         os.read(number, 0)  # Fails if the descriptor is write-only. select() would only wait.
     except (OSError, OverflowError):
         raise KeyFileError(f"{path}: no descriptor of that number is open for reading. {_OPEN_IT}") from None
-    content, end_s = b"", time.monotonic() + _DESCRIPTOR_S_MAX
+    content = b""
+    end_s = time.monotonic() + _DESCRIPTOR_S_MAX
     try:
         while len(content) <= bytes_max:
             if not select.select([number], [], [], max(0.0, end_s - time.monotonic()))[0]:

@@ -39,7 +39,8 @@ class SignedPlan:
     @property
     def missing_count(self) -> int:
         """Return how many more administrators have to sign."""
-        first, digest = self.plan.first, self.plan.digest
+        first = self.plan.first
+        digest = self.plan.digest
         valid = sum(key in first.admins and verify(key, PLAN_TAG + digest, x) for key, x in self.signatures_of(digest))
         return max(0, first.admins_needed - valid)
 
@@ -94,7 +95,8 @@ def choose(signed: SignedPlan, file: Path, before: Configuration, name: str) -> 
 
 def write_plan(file: Path, signed: SignedPlan) -> None:
     """Write the plan to a file that only its owner may read. Raises ConfigurationError."""
-    plan, signatures = signed.plan, [(key, list(own.items())) for key, own in signed.signatures.items()]
+    plan = signed.plan
+    signatures = [(key, list(own.items())) for key, own in signed.signatures.items()]
     limits = (plan.spares, plan.replaceable, plan.down_s, plan.salt)
     content = _PlanFile("quorumcache spares 1", *limits, to_document(plan.first), signatures)
     try:

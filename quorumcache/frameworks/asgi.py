@@ -36,7 +36,9 @@ class ScopeMiddleware:
         given: object = cache
         if not isinstance(given, Client | SyncClient):
             raise Misuse(f"cache is a {type(cache).__name__}: give the middleware a Client or a SyncClient")
-        self._app, self._defers, self._is_async = app, defer_writes, isinstance(cache, Client)
+        self._app = app
+        self._defers = defer_writes
+        self._is_async = isinstance(cache, Client)
         self._client = cache if isinstance(cache, Client) else cache._twin
 
     async def __call__(self, request: Message, receive: Receive, send: Send) -> None:
@@ -44,7 +46,8 @@ class ScopeMiddleware:
             await self._app(request, receive, send)
             return
         connections = (self._client._operations.connection,)
-        page, failures = request.get("path"), list[QuorumCacheError]()
+        page = request.get("path")
+        failures = list[QuorumCacheError]()
         block = AsyncBlock(partial(Scope, connections, self._defers, page, is_in_callers_loop=self._is_async))
 
         async def send_after_writes(message: Message) -> None:

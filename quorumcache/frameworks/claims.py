@@ -64,7 +64,8 @@ def claim_s(space: Operations) -> float:
 
 def may_claim(space: Operations) -> bool:
     """Return whether the client has the rights for claims in an exact namespace."""
-    may, name = space.configuration.rights_table.may, space.namespace.encode()
+    may = space.configuration.rights_table.may
+    name = space.namespace.encode()
     return all(may(space.writer or b"", role, name, _CLAIM_PREFIX) for role in (WRITE, DELETE_ROLE))
 
 
@@ -83,7 +84,8 @@ class Claim:
 
     def __init__(self, space: Operations, slot: bytes, key_slot: bytes, spent: _Spent, *, deletes: bool) -> None:
         self._space = space
-        self.slot, self._key_slot = slot, key_slot
+        self.slot = slot
+        self._key_slot = key_slot
         self._deletes = deletes
         mark = _DELETE_MARK if deletes else _CLAIM_MARK
         self.holder = mark + os.urandom(_CLAIM_STAMP_AT - len(mark))
@@ -129,7 +131,8 @@ class Claim:
 
         `held` is the outcome for the claim from the same `read`. With it, the compare-and-set needs no read of its own.
         """
-        space, header = self._space, header_of(seen)
+        space = self._space
+        header = header_of(seen)
         # An empty slot gets a stamp below the holder's write, but above any value that nodes have forgotten.
         empty_us = self.since_us - space.configuration.max_skew_us - 1
         stamp = header_stamp(header) if header else stamp_of(empty_us, bytes(32), 0)
@@ -248,7 +251,8 @@ class Claims:
             raise too_busy(wait_s) from None
         finally:
             queue.count -= 1
-        spent, began_s = self._spent.get(slot, _Spent(self._deleting.get(slot, ()))), time.monotonic()
+        spent = self._spent.get(slot, _Spent(self._deleting.get(slot, ())))
+        began_s = time.monotonic()
         if deletes and spent.written:
             del self._spent[slot]  # The delete replaces that claim at once.
         is_deleting = slot in self._deleting
@@ -265,7 +269,8 @@ class Claims:
             await self.delete_spent()
 
     def _note_spent(self, claim: Claim, before: _Spent, began_s: float) -> None:
-        now_s, waiting = time.monotonic(), self._spent.get(claim.slot, _Spent())
+        now_s = time.monotonic()
+        waiting = self._spent.get(claim.slot, _Spent())
         due_s = now_s + max(SPENT_CLAIMS_S, min(now_s - began_s, SPENT_CLAIMS_S_MAX))
         # A claim that was taken has replaced all earlier ones.
         holders = (claim.holder,) if claim.header else (*before.holders, claim.holder)

@@ -30,7 +30,8 @@ class Monitoring:
 
     async def listen(self, host: str, port: int) -> Listener:
         """Serve the pages until the caller stops the listener. Raises OSError if the address is not available."""
-        app, listener = web.Application(), Listener(host, port, open_files=self._open_files)
+        app = web.Application()
+        listener = Listener(host, port, open_files=self._open_files)
         self.add_routes(app)
         app.router.add_get("/healthz", self._alive)
         await listener.start(app)

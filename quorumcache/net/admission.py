@@ -57,9 +57,11 @@ class Admission:
 
         The key is empty for a client without one.
         """
-        count, total = self._counts.get(key, 0), self._total
+        count = self._counts.get(key, 0)
+        total = self._total
         if is_extra:
-            count, total = count + len(self._extras.get(key, ())), total + self._extras_count
+            count = count + len(self._extras.get(key, ()))
+            total = total + self._extras_count
         elif key in self.nodes:
             # One session each for pings, anti-entropy and forwarding. Further sessions get no privilege.
             return "" if count < 3 or total < self._sessions_max else self._full()

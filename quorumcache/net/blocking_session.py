@@ -55,13 +55,15 @@ class BlockingSession:
         self.unsent = bytearray()
         self._configuration = configuration
         self._address = address
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = _context().wrap_bio(self._incoming, self._outgoing) if configuration.tls else None
         uri = parse_uri(f"ws://{node.address}/v1/session")
         self._websocket = ClientProtocol(uri, max_size=FRAME_BYTES_MAX, logger=_SILENT)
         #: How many more messages the node may send. It answers each request once.
         self._owed_count = 0
-        self._pings_count, self._pings_since_s = 0, 0.0
+        self._pings_count = 0
+        self._pings_since_s = 0.0
         self.socket = socket.socket(socket.AF_INET if len(address) == 2 else socket.AF_INET6)
         self.socket.setblocking(False)
 
@@ -182,7 +184,8 @@ class BlockingSession:
     def _feed(self, data: bytes) -> None:
         if not data:
             raise Unreadable("the node closed the connection")
-        tls, incoming = self._tls, self._incoming
+        tls = self._tls
+        incoming = self._incoming
         if tls is None:
             self._websocket.receive_data(data)
             return

@@ -163,7 +163,9 @@ class FairScheduler:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        now_ns, rest_ns, heavy_went = self._clock_ns(), 0, False
+        now_ns = self._clock_ns()
+        rest_ns = 0
+        heavy_went = False
         for key in list(self._waiting):
             is_heavy = self._shares.is_heavy(key, now_ns)
             if is_heavy and (heavy_went or (rest_ns := self._rest_ns(key, now_ns))):

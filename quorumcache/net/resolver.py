@@ -35,7 +35,8 @@ class Resolver(AbstractResolver):
 
 
 def _begin(question: _Question) -> Future[list[Any]]:
-    name, fresh = (os.getpid(), question), Future[list[Any]]()
+    name = (os.getpid(), question)
+    fresh = Future[list[Any]]()
     fresh.set_running_or_notify_cancel()  # No caller can cancel it for the others.
     if (running := _running.setdefault(name, fresh)) is not fresh:
         return running

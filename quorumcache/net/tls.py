@@ -94,7 +94,8 @@ def pinned(node: NodeInfo, *, tls: bool, stays_open: bool = False) -> Iterator[N
 
     With `stays_open`, cut it only after an exception.
     """
-    pin, is_kept = NodePin(node) if tls else None, False
+    pin = NodePin(node) if tls else None
+    is_kept = False
     try:
         yield pin
         is_kept = stays_open

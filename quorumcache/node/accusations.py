@@ -38,7 +38,8 @@ class Accusations:
         self._has_news = asyncio.Event()
         self._own = b""
         # Keep the nodes' testimonies apart, so that writers cannot push them out.
-        self._of_nodes, self._of_clients = t.Board(NODES_MAX), t.Board(t.CLIENT_TESTIMONIES_MAX)
+        self._of_nodes = t.Board(NODES_MAX)
+        self._of_clients = t.Board(t.CLIENT_TESTIMONIES_MAX)
         self._accused: list[str] = []
 
     def note_lie(self, peer: NodeInfo, offence: str) -> None:
@@ -79,7 +80,8 @@ class Accusations:
                 async with asyncio.timeout(t.TESTIFY_US / 1e6):
                     await self._has_news.wait()
             self._has_news.clear()
-            configuration, now_us = self._configuration(), self._clock_us()
+            configuration = self._configuration()
+            now_us = self._clock_us()
             self._own = b""
             if accusations := self._lies.accusations(now_us):
                 testimony = t.Testimony(self._key.public, 0, now_us, accusations)

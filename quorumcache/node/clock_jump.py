@@ -34,7 +34,8 @@ class ClockJump:
 
     async def _are_peers_ready(self) -> bool:
         """Return whether q peers confirm the machine's clock, and could give the node its entries again."""
-        configuration, index = self._running.configuration, self._running.node.index
+        configuration = self._running.configuration
+        index = self._running.node.index
         reports = await survey(configuration, timeout_s=2.0)
         unfit = {
             x.node.index

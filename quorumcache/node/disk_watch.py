@@ -40,4 +40,5 @@ def _watch(name: str, storage: SqliteStorage, ended: threading.Event) -> None:
             _log.error(text, name, slow_s, storage.path, extra={"event": "disk_slow"})
         elif slow_before_s and not slow_s:
             _log.warning("the disk of %s no longer counts as slow", name, extra={"event": "disk_returned"})
-        before_s, slow_before_s = stalled_s, slow_s
+        before_s = stalled_s
+        slow_before_s = slow_s

@@ -41,7 +41,8 @@ def _limits_mib(root: Path) -> Iterator[int]:
         controllers, _, path = line.partition(":")[2].partition(":")
         if controllers and "memory" not in controllers.split(","):
             continue
-        name, own = "memory.limit_in_bytes" if controllers else "memory.max", PurePosixPath(path.lstrip("/"))
+        name = "memory.limit_in_bytes" if controllers else "memory.max"
+        own = PurePosixPath(path.lstrip("/"))
         with contextlib.suppress(OSError, ValueError):  # Version 1 tells the limit of ancestors that it hides.
             for row in (root / "sys/fs/cgroup" / controllers / "memory.stat").read_text().splitlines():
                 if row.startswith("hierarchical_memory_limit "):

@@ -133,7 +133,9 @@ class CutSearch:
         behind: set[TransactionIdentity | None] = set()
         ahead: set[TransactionIdentity | None] = set()
         for slot, marks in self._marks.items():
-            before, copy, after = previous.get(slot, _UNREAD), cut.get(slot, _UNREAD), following.get(slot)
+            before = previous.get(slot, _UNREAD)
+            copy = cut.get(slot, _UNREAD)
+            after = following.get(slot)
             for header, identity in _identities(marks).items():
                 if copy.is_past(header):
                     if not before.is_past(header) and not copy.is_like(before):

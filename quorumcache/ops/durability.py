@@ -77,7 +77,8 @@ def survival_of(configuration: Configuration, reports: Sequence[NodeReport]) -> 
         groups = configuration.groups.values()
         return min(sorted(known.get(node, other) for node in group.members)[configuration.f] for group in groups)
 
-    level, best = level_if_others_have(0), len(EVENTS) - 1
+    level = level_if_others_have(0)
+    best = len(EVENTS) - 1
     if level != level_if_others_have(best):
         return None
     weak = [configuration.nodes[node].name for node, own in known.items() if own <= level < best]

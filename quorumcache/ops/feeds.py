@@ -128,7 +128,8 @@ class FeedFollower:
 
     async def _ask(self, since_s: float, wait_s: float) -> None:
         for node in self._late(since_s):
-            feed, now_s = self._feeds[node], self._clock()
+            feed = self._feeds[node]
+            now_s = self._clock()
             if not feed.request_id or now_s >= feed.asked_s + max(RESEND_S, self._timeout_s / 3):
                 feed.request_id, feed.asked_s = next(self._ids), now_s
                 digest = self._configuration.digest
@@ -154,7 +155,9 @@ class FeedFollower:
 
         f+1 correct nodes store a complete write. So if q of the `current` nodes do not name a header, it is none yet.
         """
-        configuration, feeds, found = self._configuration, self._feeds, []
+        configuration = self._configuration
+        feeds = self._feeds
+        found = []
         for raw in set[bytes]().union(*(feeds[node].unconfirmed for node in current)):
             try:
                 header = parse_header(raw)

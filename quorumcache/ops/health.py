@@ -330,7 +330,8 @@ def _verified(
 
 
 def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[Problem]:
-    name, status = report.node.name, report.status
+    name = report.node.name
+    status = report.status
     if status is None:
         yield Problem(name, "down", report.problem)
         return
@@ -376,12 +377,14 @@ def behind_at(report: NodeReport) -> Iterator[Problem]:
 
 def catching_up(status: NodeStatus) -> str:
     """Return how far a node has caught up, or "" if it is not behind. The count of shards falls only near the end."""
-    count, repaired = number_of(status, "shards_behind"), number_of(status, "repaired")
+    count = number_of(status, "shards_behind")
+    repaired = number_of(status, "repaired")
     return f"catches up on {count:g} shards ({repaired:,.0f} entries repaired)" if count else ""
 
 
 def _own_notes(report: NodeReport) -> Iterator[Problem]:
-    name, status = report.node.name, report.status or {}
+    name = report.node.name
+    status = report.status or {}
     yield from stranded_at(report)
     yield from behind_at(report)
     if status.get("evicts_merged") is True:

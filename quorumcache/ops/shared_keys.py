@@ -51,7 +51,8 @@ def _with_share_from(
     trusted_share, trusted_rest = share_of(writer, [(entry.header, entry.salted) for entry in trusted])
     if rest != trusted_rest:
         return None
-    first, corrected = fields[0], list(fields)
+    first = fields[0]
+    corrected = list(fields)
     for ((field, _, totals),) in kind.writes_for(trusted_share - share, [], lambda size: len(corrected).to_bytes(size)):
         slot = field_slot(base_slot_of(header_slot(first.header)), field)
         header = encode_header(slot, first.stamp, PUT, bytes(HASH_BYTES), 0, 0, generation_of(first.header) + totals)

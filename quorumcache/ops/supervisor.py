@@ -111,7 +111,8 @@ class Supervisor:
 
     async def replace(self, name: str) -> None:
         """Replace the node that the last `look` chose. Raises Unavailable or ConfigurationError."""
-        before, signed = self.configuration, self.read_plan()
+        before = self.configuration
+        signed = self.read_plan()
         if name not in signed.plan.successors.get(before, ()):
             raise ConfigurationError(f"{self._file}: the plan does not allow replacing {name} in epoch {before.epoch}")
         after = choose(signed, self._file, before, name)

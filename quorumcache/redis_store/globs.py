@@ -28,8 +28,11 @@ class Glob:
         self._stars = 0
         # `named[byte]` has the places that list this byte. `others` has the places that match every byte that they do
         # not list: `?` and `[^...]`.
-        named, others = [0] * 256, 0
-        is_prefix, at, place = True, 0, 1
+        named = [0] * 256
+        others = 0
+        is_prefix = True
+        at = 0
+        place = 1
         while at < len(pattern):
             byte = pattern[at]
             at += 1
@@ -37,9 +40,11 @@ class Glob:
                 self._stars |= place
                 is_prefix = False
                 continue
-            members, negated = {byte}, False
+            members = {byte}
+            negated = False
             if byte == 0x3F:
-                members, negated = set(), True
+                members = set()
+                negated = True
             elif byte == 0x5B:
                 negated = pattern[at : at + 1] == b"^"
                 members, at = _class(pattern, at + negated)
@@ -59,7 +64,8 @@ class Glob:
 
     def matches(self, text: bytes) -> bool:
         """Return whether the pattern matches the whole text."""
-        stars, fits = self._stars, self._fits
+        stars = self._stars
+        fits = self._fits
         # Track all places where the match may continue, so that no part of the text is tried twice.
         places = 1
         for byte in text:

@@ -42,7 +42,8 @@ class Stalls:
     @property
     def stalled_s(self) -> float:
         """How long the oldest overdue call has taken so far, or 0 if there is none."""
-        now_s, running = time.monotonic(), self._running.copy().values()
+        now_s = time.monotonic()
+        running = self._running.copy().values()
         return max((now_s - began_s for began_s, most_s in running if now_s - began_s > most_s), default=0)
 
     @contextmanager

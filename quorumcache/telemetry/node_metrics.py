@@ -64,7 +64,8 @@ _NODE_TABLES: Final[tuple[tuple[StatusField, RecordField, str, str, str], ...]] 
 def node_metrics(status: NodeStatus, timings: Timings) -> Metrics:
     """Return the metrics of the node with this `status`, whose requests took `timings`."""
     metrics = Metrics()
-    number, by_label = metrics.number, metrics.by_label
+    number = metrics.number
+    by_label = metrics.by_label
     sessions: StatusRecord = status["sessions"]
     labels = {"name": status["name"], "version": status["version"], "configuration": status["configuration"][:16]}
     number("node_info", "Always 1.", 1, **labels)
@@ -81,7 +82,8 @@ def node_metrics(status: NodeStatus, timings: Timings) -> Metrics:
     start: StatusRecord | None = status.get("empty_start")
     if start:
         # The clocks differ, so a recovery may seem to end after a start that really followed it (ops/durability.py).
-        since_s, recovered_s = start["started_us"] / 1e6, start["recovered_us"] / 1e6 or math.inf
+        since_s = start["started_us"] / 1e6
+        recovered_s = start["recovered_us"] / 1e6 or math.inf
         until_s = max(since_s, recovered_s - status["max_skew_s"])
     else:
         since_s = until_s = 0

@@ -359,7 +359,8 @@ class LyingListing(Behaviour):
             return replace(reply, keys=reply.keys[::2], digests=self.random_bytes(32 * len(reply.keys[::2])), stop=None)
         # The invented keys are in the right shard and in the order of a listing, which sorts by length first. So only
         # reads reveal them.
-        shard, made = request.start.shard, []
+        shard = request.start.shard
+        made = []
         for number in range(1 << 16):
             key = request.prefix + number.to_bytes(2, "big")
             slot = slot_of(request.namespace, key)

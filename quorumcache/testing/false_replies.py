@@ -30,7 +30,8 @@ class FalseStore:
 
     def put(self, node: Node, entry: Entry) -> None:
         """Add an entry. The base of a key has to come before its fields."""
-        slot, batch = header_slot(entry.header), Batch.of(entry.certificate)
+        slot = header_slot(entry.header)
+        batch = Batch.of(entry.certificate)
         held = StoredEntry(digest_of(entry.header), entry.header, entry.salted, batch, entry.position, entry.path)
         self.entries[slot] = held
         self.size_bytes += held.size
@@ -44,7 +45,8 @@ class FalseStore:
         asked = [slot for slot in m.slots_read_by(request) if slot and node.slots.place_of(slot) in self.entries]
         if not asked or isinstance(honest, m.Reject):
             return honest
-        double, slots = copy(node), copy(node.slots)
+        double = copy(node)
+        slots = copy(node.slots)
         shown = {slot: self.entries.get(slot) for slot in asked}
         slots.current = cast(Any, ChainMap(shown, cast(Any, slots.current)))
         slots.keys = cast(Any, ChainMap(self._keys, slots.keys))

@@ -36,7 +36,8 @@ def check_merge(merge: Merge, samples: Iterable[Any], *, key: Callable[[Any], An
         return repr(term.value) if isinstance(term, Sibling) else f"merge([{', '.join(map(text, term))}])"
 
     def compare(law: str, one: list[Any], other: list[Any]) -> None:
-        first, second = key(result(one).value), key(result(other).value)
+        first = key(result(one).value)
+        second = key(result(other).value)
         if first != second:
             raise AssertionError(f"the rule depends on {law}:\n{text(one)} is {first!r}\n{text(other)} is {second!r}")
 

@@ -117,7 +117,9 @@ class Redirect:
 
     def _write_files(self) -> dict[str, str]:
         """Write the cluster's files for subprocesses, and return their paths by option."""
-        signed, key, directory = self.sandbox.signed, self.sandbox.key, self.sandbox.directory
+        signed = self.sandbox.signed
+        key = self.sandbox.key
+        directory = self.sandbox.directory
         if signed is None or key is None:
             return {}
         directory.mkdir(mode=0o700)

@@ -26,16 +26,19 @@ def false_proof(draw: random.Random, conspiracy: Conspiracy) -> Proof | None:
     if conspiracy.witnessed and draw.random() < 0.5:
         configuration, node, slot = draw.choice(list(conspiracy.witnessed))
         answers = conspiracy.witnessed[configuration, node, slot]
-        first, second = draw.choice(answers), draw.choice(answers)
+        first = draw.choice(answers)
+        second = draw.choice(answers)
         if draw.random() < 0.5 and len(answers) > 1:
             at = draw.randrange(1, len(answers))
-            first, second = answers[at - 1], answers[at]
+            first = answers[at - 1]
+            second = answers[at]
         altered = replace(second, header=b"", floor_us=0), replace(second, incarnation=b"")
         return Retraction(configuration, node, first, draw.choice((second, second, second, *altered)))
     if not conspiracy.entries:
         return None
     known = conspiracy.entries[draw.choice(list(conspiracy.entries))]
-    one, other = draw.choice(known), draw.choice(known)
+    one = draw.choice(known)
+    other = draw.choice(known)
     if draw.random() < 0.4:
         # A second header with the same stamp, which nobody has signed.
         other = replace(one, header=one.header[:51] + draw.randbytes(32) + one.header[83:])
@@ -52,7 +55,8 @@ def false_proof(draw: random.Random, conspiracy: Conspiracy) -> Proof | None:
 
 def true_proofs(draw: random.Random, writer: ByzantineWriter) -> list[Equivocation | DoubleGrant]:
     """Let `writer` and the adversary's nodes sign two headers with one stamp. Return the proofs that follow."""
-    slot, nonce = draw.choice(writer.slots), draw.getrandbits(64)
+    slot = draw.choice(writer.slots)
+    nonce = draw.getrandbits(64)
     first, second = (writer.propose(slot=slot, time_us=writer.world.now_us, nonce=nonce) for _ in range(2))
     for proposal in (first, second):
         writer.conspiracy.grants_for(proposal)

@@ -296,7 +296,8 @@ def new_proposal(writer: ByzantineWriter, slot: bytes, before: bytes, *, expires
 
     With `expires`, its value is sure to have a time to live.
     """
-    draw, skew_us = writer.draw, writer.configuration.max_skew_us
+    draw = writer.draw
+    skew_us = writer.configuration.max_skew_us
     time_us = writer.world.now_us + draw.randint(-skew_us // 2, skew_us // 2)
     if before:
         time_us = max(time_us, header_time(before) + 1)
@@ -307,7 +308,8 @@ def new_proposal(writer: ByzantineWriter, slot: bytes, before: bytes, *, expires
 
 def ballot_for(writer: ByzantineWriter, proposal: ExactProposal, after_us: int = 0) -> bytes:
     """Return a ballot close to the present, but not below the header's stamp."""
-    draw, skew_us = writer.draw, writer.configuration.max_skew_us
+    draw = writer.draw
+    skew_us = writer.configuration.max_skew_us
     time_us = max(writer.world.now_us + after_us + draw.randint(-skew_us // 2, skew_us // 2), 0)
     stamp = stamp_of(time_us, writer.key.public, draw.getrandbits(64))
     return max(stamp, proposal.header[STAMP_AT])
@@ -336,7 +338,8 @@ def play_round(
     writer: ByzantineWriter, proposal: ExactProposal, ballot: bytes, nodes: list[int], delay_us: int
 ) -> None:
     """After `delay_us`, ask some of `nodes` for votes, some for locks, and perhaps commit at some."""
-    draw, step_us = writer.draw, writer.pause_us()
+    draw = writer.draw
+    step_us = writer.pause_us()
     late_us = draw.choice((0, 0, step_us, writer.configuration.op_time_us, 3 * writer.configuration.op_time_us))
     after(writer, delay_us + 1, lambda: proposal.vote(ballot, writer.some(nodes, 2)))
     after(writer, delay_us + step_us, lambda: proposal.lock(ballot, writer.some(nodes)))
@@ -356,7 +359,8 @@ def _leave_locked(writer: ByzantineWriter) -> None:
 
 def _hoard(writer: ByzantineWriter) -> None:
     """Get a header granted. Commit it at some nodes much later, when nodes may have forgotten the slot's state."""
-    draw, configuration = writer.draw, writer.configuration
+    draw = writer.draw
+    configuration = writer.configuration
     slot = draw.choice(writer.exact_slots)
     proposal = new_proposal(writer, slot, last_of(writer, slot))
     nodes = list(proposal.group.members)

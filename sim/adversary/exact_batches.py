@@ -34,7 +34,8 @@ class BatchProposal:
     def __init__(self, writer: ByzantineWriter, proposals: list[ExactProposal]) -> None:
         self.writer = writer
         self.proposals = proposals
-        self.configuration, self.group = writer.configuration, proposals[0].group
+        self.configuration = writer.configuration
+        self.group = proposals[0].group
         self.members = list(self.group.members)
         self.headers = [each.header for each in proposals]
         self.salted = [each.salted for each in proposals]
@@ -82,7 +83,8 @@ class BatchProposal:
     def _take(self, request: m.VoteAll | m.LockAll, sender: int, reply: m.Reply) -> None:
         if not isinstance(reply, m.BallotsReply) or len(reply.codes) != len(self.proposals):
             return
-        node, is_grant = self.writer.sender_in(self.configuration, sender), isinstance(request, m.LockAll)
+        node = self.writer.sender_in(self.configuration, sender)
+        is_grant = isinstance(request, m.LockAll)
         if node in self.members and not any(reply.codes):
             (self.grants if is_grant else self.votes).setdefault(node, Grant(node, BITMAP, reply.signature))
         for proposal, told in zip(self.proposals, told_in(request, reply), strict=True):
@@ -91,7 +93,8 @@ class BatchProposal:
 
 def _slots_of_one_group(writer: ByzantineWriter) -> list[bytes]:
     """Return a slot that correct clients use, and any number of others in its group, in a random order."""
-    slot, group_of = writer.draw.choice(writer.exact_slots), writer.configuration.group_of
+    slot = writer.draw.choice(writer.exact_slots)
+    group_of = writer.configuration.group_of
     own = [slot_of(slot_parts(slot)[0], b"own %d" % writer.new_id()) for _ in range(_OWN_KEYS_MAX)]
     others = [each for each in (*writer.exact_slots, *own) if each != slot and group_of(each) is group_of(slot)]
     slots = [slot, *writer.some(others, 0)]
@@ -110,14 +113,16 @@ def _rival_batches(writer: ByzantineWriter) -> None:
     Each gets locks and commits at some of the nodes. Some headers also go on alone, in their first ballot or a later
     one.
     """
-    slots, delay_us = _slots_of_one_group(writer), 1
+    slots = _slots_of_one_group(writer)
+    delay_us = 1
     for _ in range(writer.draw.choice((1, 2, 3))):
         after(writer, delay_us, partial(_play_batch, writer, writer.draw.choice((slots, writer.some(slots)))))
         delay_us += writer.pause_us() * writer.draw.choice((0, 1, 2, 3))
 
 
 def _play_batch(writer: ByzantineWriter, slots: list[bytes]) -> None:
-    draw, step_us = writer.draw, writer.pause_us()
+    draw = writer.draw
+    step_us = writer.pause_us()
     batch = BatchProposal(writer, _proposals_for(writer, slots))
     late_us = draw.choice((0, 0, step_us, writer.configuration.op_time_us, 3 * writer.configuration.op_time_us))
     batch.vote(batch.members)
@@ -136,7 +141,8 @@ def _play_batch(writer: ByzantineWriter, slots: list[bytes]) -> None:
 
 def _send_everywhere(batch: BatchProposal, before_lock: Callable[[], None] = lambda: None) -> None:
     """Take the batch through all steps at all nodes. Call `before_lock` when the votes should have arrived."""
-    writer, step_us = batch.writer, batch.writer.pause_us()
+    writer = batch.writer
+    step_us = batch.writer.pause_us()
     batch.vote(batch.members)
     after(writer, step_us, before_lock)
     after(writer, step_us + 1, lambda: batch.lock(batch.members))
@@ -178,7 +184,8 @@ def _unsigned_lock(writer: ByzantineWriter) -> None:
 def _too_few_signatures(writer: ByzantineWriter) -> None:
     """Leave out one of the q votes or grants, or send another one twice in its place."""
     batch = BatchProposal(writer, _proposals_for(writer, _slots_of_one_group(writer)))
-    is_repeated, step_us = writer.draw.random() < 0.5, writer.pause_us()
+    is_repeated = writer.draw.random() < 0.5
+    step_us = writer.pause_us()
 
     def fewer(quorum: Quorum) -> Quorum:
         return (quorum[0], *quorum[:-1]) if is_repeated else quorum[:-1]

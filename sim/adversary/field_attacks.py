@@ -38,7 +38,8 @@ class Part(NamedTuple):
 
 def sign(writer: ByzantineWriter, parts: Sequence[Part], time_us: int, nonce: int) -> Proposal:
     """Return a signed batch of these headers, all with the same stamp."""
-    headers, salted = [], []
+    headers = []
+    salted = []
     for part in parts:
         value = writer.value() if part.kind == PUT and _has_value(part.slot) else b""
         salted.append(writer.draw.randbytes(16) + value)
@@ -138,7 +139,8 @@ def _key_fields(writer: ByzantineWriter) -> None:
 def _race_generations(writer: ByzantineWriter) -> None:
     """Start a generation while others write the key. Commit its base late, and often only at some nodes."""
     kind, base = writer.draw.choice(writer.keys)
-    time_us, nonce = _time(writer), writer.draw.getrandbits(64)
+    time_us = _time(writer)
+    nonce = writer.draw.getrandbits(64)
     generation = stamp_of(time_us, writer.key.public, nonce)
     proposal = sign(writer, [Part(base), _field(writer, kind, base, generation)], time_us, nonce)
     delay_us = writer.draw.choice((0, 0, writer.configuration.op_time_us // 2, 2 * writer.configuration.op_time_us))
@@ -149,7 +151,8 @@ def _equivocate_bases(writer: ByzantineWriter) -> None:
     """Sign two different bases with the same stamp, commit each at some nodes, and write fields in that generation."""
     draw = writer.draw
     kind, base = draw.choice(writer.keys)
-    time_us, nonce = _time(writer), draw.getrandbits(64)
+    time_us = _time(writer)
+    nonce = draw.getrandbits(64)
     generation = stamp_of(time_us, writer.key.public, nonce)
     first = sign(writer, [Part(base)], time_us, nonce)
     other = draw.choice((Part(base, DELETE), Part(base, PUT, b"", time_us + 10_000_000)))
@@ -194,7 +197,8 @@ def _touch_keys(writer: ByzantineWriter) -> None:
     generation = _generation(writer, base)
     if not generation:
         return
-    time_us, nonce = max(_time(writer), int.from_bytes(generation[:8], "big") + 1), draw.getrandbits(64)
+    time_us = max(_time(writer), int.from_bytes(generation[:8], "big") + 1)
+    nonce = draw.getrandbits(64)
     for expires_us in (0, time_us + draw.choice((-1_000_000, 50_000, 10_000_000))):
         proposal = sign(writer, [Part(base, PUT, generation, expires_us)], time_us, nonce)
         _run(writer, proposal, to_all=draw.random() < 0.5)
@@ -232,7 +236,8 @@ def _totals_back(writer: ByzantineWriter) -> None:
         _key_fields(writer)
         return
     slot = field_slot(base, writer.key.public + b"backward")
-    time_us, nonce = _time(writer), draw.getrandbits(64)
+    time_us = _time(writer)
+    nonce = draw.getrandbits(64)
     pause_us = writer.pause_us()
     for step, total in enumerate((draw.randrange(50, 99), draw.randrange(50))):
         metadata = generation + encode_totals(total, 99 - total)
@@ -245,7 +250,8 @@ def _hoard_generations(writer: ByzantineWriter) -> None:
     """Get a base and a field certified, then commit each late, at one node at a time."""
     draw = writer.draw
     kind, base = draw.choice(writer.keys)
-    time_us, nonce = _time(writer), draw.getrandbits(64)
+    time_us = _time(writer)
+    nonce = draw.getrandbits(64)
     generation = stamp_of(time_us, writer.key.public, nonce)
     begins = sign(writer, [Part(base)], time_us, nonce)
     field = sign(writer, [_field(writer, kind, base, generation)], time_us, nonce)
@@ -268,7 +274,8 @@ def _reuse_fields(writer: ByzantineWriter) -> None:
     if not generation or kind == "siblings":
         _race_generations(writer)
         return
-    time_us, nonce = writer.world.now_us + writer.configuration.max_skew_us // 2, draw.getrandbits(64)
+    time_us = writer.world.now_us + writer.configuration.max_skew_us // 2
+    nonce = draw.getrandbits(64)
     part = _field(writer, kind, base, generation)
     first = sign(writer, [part], time_us, nonce)
     _run(writer, first)

@@ -85,7 +85,8 @@ def _false_answer(node: Liar, request: m.Request, honest: m.Reply, *, mixed: boo
 
 
 def _say_digests(node: Liar, request: m.Read, honest: m.ReadReply) -> m.Reply:
-    digests, values = [], list(honest.values)
+    digests = []
+    values = list(honest.values)
     for i, slot in enumerate(request.slots):
         if not _is_keyed(node, slot):
             digests.append(honest.digests[32 * i : 32 * i + 32])
@@ -95,7 +96,8 @@ def _say_digests(node: Liar, request: m.Read, honest: m.ReadReply) -> m.Reply:
         if not is_base_slot(slot):
             pairs = [pair for pair in pairs if header_slot(pair[0]) == slot][:1]
         if base is None:
-            digest, said = ABSENT_DIGEST, [b"", b""]
+            digest = ABSENT_DIGEST
+            said = [b"", b""]
         else:
             there = {header_slot(raw): digest_of(raw) for raw, _ in pairs}
             digest = (

@@ -75,7 +75,8 @@ class Forger:
 
     def _ask_to_seal(self, _first: object, _second: object) -> None:
         """Ask for a successor that makes the node the administrator, or for a real one with forged seals."""
-        node, draw = self._node, self._draw
+        node = self._node
+        draw = self._draw
         if self._is_stopped:
             return
         node.world.at(node.world.now_us + draw.randrange(_SEAL_GAP_US), self._ask_to_seal)
@@ -83,7 +84,8 @@ class Forger:
             return
         now = node.configuration
         own = SignedConfiguration(amend.replace_admin(now, now.admins[0], node.key.public))
-        signature, document = node.key.sign(own.signed_message), signed_of(own).document
+        signature = node.key.sign(own.signed_message)
+        document = signed_of(own).document
         forms = [Signed(document, ((signer, signature),)) for signer in (node.key.public, now.admins[0])]
         if (real := node.conspiracy.successors.get(now.digest)) is not None:
             forms += [Signed(document, real.signatures), signed_of(real)]
@@ -126,7 +128,9 @@ class Forger:
 
     def _exact_slots(self, request: m.ExactReport) -> list[m.ExactHeld]:
         """Return a page with an old or a forged entry, and an old or a forged lock, for each known slot."""
-        node, draw, conspiracy = self._node, self._draw, self._node.conspiracy
+        node = self._node
+        draw = self._draw
+        conspiracy = self._node.conspiracy
         items = []
         for slot in sorted(conspiracy.entries.keys() | conspiracy.asked.keys()):
             is_here = node.configuration.is_exact(slot) and node.configuration.shard_of(slot) == request.shard
@@ -155,7 +159,8 @@ class Forger:
 
     def _changes(self, request: m.Changes) -> list[bytes]:
         """Return headers that nobody wrote, old ones, ones of other keys, or none."""
-        node, draw = self._node, self._draw
+        node = self._node
+        draw = self._draw
         slots = [*node.conspiracy.entries, slot_of(request.namespace, request.prefix + b" of nobody")]
         entries = [made_up(node, draw.choice(slots)) for _ in range(draw.choice((0, 1, 6)))]
         return [entry.header for entry in entries]

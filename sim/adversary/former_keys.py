@@ -26,7 +26,8 @@ class FormerKeys:
 
     def entry(self, slot: bytes, value: bytes, time_us: int, metadata: bytes = b"") -> model.Entry:
         """Return an entry whose signatures are all valid."""
-        writer, salted = self._writer, bytes(model.SALT_BYTES) + value
+        writer = self._writer
+        salted = bytes(model.SALT_BYTES) + value
         stamp = model.stamp_of(time_us, writer.public, len(self.forged))
         header = model.encode_header(slot, stamp, model.PUT, model.value_hash_of(salted), len(value), 0, metadata)
         self.forged.add(header)

@@ -31,7 +31,8 @@ class Garbler:
 
     def garbled(self, message: M) -> M:
         """Return a damaged copy of `message`, or `message` itself if the codec refused each attempt."""
-        encoded, draw = codec.encode(message), self._draw
+        encoded = codec.encode(message)
+        draw = self._draw
         earlier = self._earlier.setdefault(type(message), [])
         earlier.append(encoded)
         del earlier[:-_EARLIER_MAX]

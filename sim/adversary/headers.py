@@ -22,24 +22,31 @@ def prepare_damaged(writer: ByzantineWriter) -> None:
 
     The writer never commits it, because the damage may happen to leave a valid header with a meaningless value.
     """
-    draw, entries = writer.draw, writer.conspiracy.entries
+    draw = writer.draw
+    entries = writer.conspiracy.entries
     if not entries:
         return
     header = parse_header(entries[draw.choice(list(entries))][-1].header)
     namespace, key, field = slot_parts(header.slot)
     field = field.replace(header.writer, writer.key.public)
-    kind, size, expires_at_us, metadata = header.kind, header.size, 0, header.metadata
+    kind = header.kind
+    size = header.size
+    expires_at_us = 0
+    metadata = header.metadata
     match draw.randrange(6):
         case 0:
             field = damaged_bytes(draw, field)[:FIELD_BYTES_MAX]
         case 1 | 2:
             metadata = damaged_bytes(draw, metadata)
         case 3:
-            kind, size = DELETE, 0
+            kind = DELETE
+            size = 0
         case 4:
-            kind, size = PUT, size + 1
+            kind = PUT
+            size = size + 1
         case _:
-            kind, expires_at_us = PUT, writer.world.now_us + 1_000_000
+            kind = PUT
+            expires_at_us = writer.world.now_us + 1_000_000
     stamp = stamp_of(writer.world.now_us, writer.key.public, draw.getrandbits(64))
     raw = encode_header(slot_of(namespace, key, field), stamp, kind, draw.randbytes(32), size, expires_at_us, metadata)
     writer.conspiracy.signed.add(raw)

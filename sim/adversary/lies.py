@@ -103,7 +103,8 @@ def _any_old(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.
         shown = b"".join(ABSENT_DIGEST if entry is None else digest_of(entry.header) for entry in older)
         return m.ConfirmReply(request.id, honest.clock_us, request.feed or 1, request.after, [], False, shown)
     if isinstance(request, m.Read):
-        digests, values = [], []
+        digests = []
+        values = []
         for i, slot in enumerate(request.slots):
             entry = _older(node, slot)
             digests.append(ABSENT_DIGEST if entry is None else digest_of(entry.header))
@@ -195,7 +196,8 @@ def made_up(node: Liar, slot: bytes) -> Entry:
 def _forged(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
     """Show readers and recovering nodes entries without a valid certificate, wrong values or random digests."""
     if isinstance(request, m.Read):
-        digests, values = [], []
+        digests = []
+        values = []
         for i, slot in enumerate(request.slots):
             entry = made_up(node, slot)
             digests.append(digest_of(entry.header) if node.draw.random() < 0.7 else node.draw.randbytes(32))

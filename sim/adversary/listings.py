@@ -30,11 +30,14 @@ def lie_of(
         return replace(reply, stop=None)
     if how == "digests":
         return replace(reply, digests=draw.randbytes(len(reply.digests)))
-    keys, stop = reply.keys, reply.stop
+    keys = reply.keys
+    stop = reply.stop
     if how == "hides":
-        keys, stop = [], None
+        keys = []
+        stop = None
     elif how == "hides some":
-        keys, stop = keys[1:], None
+        keys = keys[1:]
+        stop = None
     elif how == "again":
         keys = keys + keys
     else:

@@ -32,8 +32,10 @@ def with_false_mark(draw: random.Random, entry: Entry) -> Entry:
 
     If `entry` is a real mark, the false one names the same transaction.
     """
-    header, real = entry.header, seen_in(entry.header, entry.salted).mark
-    slot, writer = header_slot(header), header_writer(header)
+    header = entry.header
+    real = seen_in(entry.header, entry.salted).mark
+    slot = header_slot(header)
+    writer = header_writer(header)
     identity = real.identity if real else TransactionIdentity(writer, b"", 0, slot_parts(slot)[1], b"")
     value = Mark(identity, None, _content(draw), is_committed=True).change(0).value
     salted = draw.randbytes(SALT_BYTES) + value
@@ -48,8 +50,10 @@ def write_false_mark(writer: ByzantineWriter, slot: bytes, named: list[bytes]) -
 
     It names slots of `named` as its anchor and its other keys, which the writer does not touch.
     """
-    draw, conspiracy = writer.draw, writer.conspiracy
-    anchor, before = draw.choice((slot, *named)), last_of(writer, slot)
+    draw = writer.draw
+    conspiracy = writer.conspiracy
+    anchor = draw.choice((slot, *named))
+    before = last_of(writer, slot)
     at_anchor = conspiracy.entries.get(anchor, [])[-1:]
     identity = TransactionIdentity(
         writer.key.public,
@@ -65,7 +69,9 @@ def write_false_mark(writer: ByzantineWriter, slot: bytes, named: list[bytes]) -
     time_us = max(writer.world.now_us, header_time(before) + 1 if before else 0)
     value = damaged_bytes(draw, value) if draw.random() < 0.2 else value
     proposal = ExactProposal(writer, slot, successor_of(before), time_us, mark=value)
-    nodes, ballot, pause_us = list(proposal.group.members), ballot_for(writer, proposal), writer.pause_us()
+    nodes = list(proposal.group.members)
+    ballot = ballot_for(writer, proposal)
+    pause_us = writer.pause_us()
     proposal.vote(ballot, nodes)
     after(writer, pause_us, lambda: proposal.lock(ballot, nodes))
     after(writer, 2 * pause_us, lambda: proposal.commit(writer.some(nodes, len(nodes) - 1)))

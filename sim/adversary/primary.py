@@ -89,8 +89,10 @@ class PrimaryLiar:
             self._node.conspiracy.saw_commit(m.Commit(message.id, message.configuration, bundles))
 
     def _put(self, how: str, request: m.Put) -> m.Reply:
-        count, clock_us = len(request.headers), self._node.clock.read_us()
-        draw, skew_us = self._draw, self._node.configuration.max_skew_us
+        count = len(request.headers)
+        clock_us = self._node.clock.read_us()
+        draw = self._draw
+        skew_us = self._node.configuration.max_skew_us
         if how in ("says so", "forgets"):
             slots = self._node.node.slots
             for slot in self._slots:
@@ -109,8 +111,10 @@ class PrimaryLiar:
         return m.Reject(request.id, clock_us, draw.choice(list(m.REJECTIONS)), "so it says")
 
     def _get(self, how: str, request: m.Get) -> m.Reply:
-        node, draw = self._node, self._draw
-        clock_us, asked = node.clock.read_us(), len(request.slots)
+        node = self._node
+        draw = self._draw
+        clock_us = node.clock.read_us()
+        asked = len(request.slots)
         bundles: list[m.Bundle] = []
         for slot in request.slots:
             known = node.conspiracy.entries.get(slot)
@@ -136,7 +140,8 @@ class PrimaryLiar:
         Its value is made up. Its header either is a real one that belongs to another value, or has a signature that is
         not its writer's.
         """
-        node, draw = self._node, self._draw
+        node = self._node
+        draw = self._draw
         known = node.conspiracy.entries.get(slot)
         base = draw.choice(known) if known else None
         salted = draw.randbytes(16) + b"forged %d" % draw.getrandbits(30)
@@ -147,7 +152,8 @@ class PrimaryLiar:
         header = header_for(slot, node.clock.read_us(), writer, draw.getrandbits(64), PUT, salted)
         if base is not None and draw.random() < 0.3:
             return Entry(header, salted, base.certificate, base.position, base.path)
-        group, root = configuration.group_of(slot).id, merkle.root_of(digest_of(header))
+        group = configuration.group_of(slot).id
+        root = merkle.root_of(digest_of(header))
         signature = node.key.sign(intent_string(configuration.digest, group, root))
         if base is not None and draw.random() < 0.5:
             signature = base.certificate.signature
@@ -157,7 +163,8 @@ class PrimaryLiar:
 
     def _act(self, _first: object, _second: object) -> None:
         """Forward an old or made-up entry to a random node. Stop when the run's phase of faults ends."""
-        node, draw = self._node, self._draw
+        node = self._node
+        draw = self._draw
         if node.observer.phase != "faults":  # type: ignore[attr-defined]
             return
         node.world.at(node.world.now_us + ACT_US, self._act)
@@ -173,7 +180,8 @@ class PrimaryLiar:
 
     def _pass_on(self, put: m.Put) -> None:
         """Forward a put as an honest primary does, but only once and only to some nodes."""
-        node, draw = self._node, self._draw
+        node = self._node
+        draw = self._draw
         group = node.configuration.groups.get(put.group)
         for peer in () if group is None else group.members:
             if peer != node.index and draw.random() < 0.6:
@@ -224,7 +232,8 @@ class PrimaryWriter:
         self, slot: bytes, time_us: int | None = None, nonce: int | None = None, kind: int = PUT, author: bytes = b""
     ) -> Proposal:
         """Sign a write. If `author` is given, the header names that writer, but the signature is this writer's."""
-        draw, writer = self.draw, self.writer
+        draw = self.draw
+        writer = self.writer
         self._count += 1
         value = b"" if kind == DELETE else b"evil %d-d%d" % (writer.number, self._count)
         salted = draw.randbytes(16) + value
@@ -239,7 +248,8 @@ class PrimaryWriter:
 
     def put(self, proposal: Proposal, *, some: bool = False, forward: bool | None = None, author: bytes = b"") -> None:
         """Send the write to its whole group, or to a random part of it if `some` is set."""
-        draw, writer = self.draw, self.writer
+        draw = self.draw
+        writer = self.writer
         members = list(proposal.group.members)
         if some:
             members = draw.sample(members, draw.randint(1, len(members)))
@@ -266,7 +276,8 @@ def _plain(writer: PrimaryWriter) -> None:
 
 def _equivocate(writer: PrimaryWriter) -> None:
     """Sign two values with the same stamp, and send each to some nodes."""
-    slot, nonce = writer.draw.choice(writer.slots), writer.draw.getrandbits(64)
+    slot = writer.draw.choice(writer.slots)
+    nonce = writer.draw.getrandbits(64)
     time_us = writer.writer.world.now_us
     for _ in range(2):
         writer.put(writer.propose(slot, time_us, nonce), some=True)

@@ -36,7 +36,10 @@ def turned(proof: bytes, draw: random.Random) -> bytes:
     A proof consists of a signature, the number of leaves (`count`), the leaf's position (`place`) and a Merkle path.
     The copy has a wrong count or place, a path of the wrong length, or only the signature.
     """
-    signature, count, place, path = proof[:SIGNATURE_BYTES], proof[64:66], proof[66:68], proof[_PATH_FROM:]
+    signature = proof[:SIGNATURE_BYTES]
+    count = proof[64:66]
+    place = proof[66:68]
+    path = proof[_PATH_FROM:]
     way = draw.randrange(7)
     if way == 0:
         return signature
@@ -61,7 +64,8 @@ def counted_otherwise(proof: bytes, draw: random.Random) -> bytes:
     """
     if len(proof) <= _PATH_FROM:
         return proof
-    count, place = int.from_bytes(proof[64:66], "big"), int.from_bytes(proof[66:68], "big")
+    count = int.from_bytes(proof[64:66], "big")
+    place = int.from_bytes(proof[66:68], "big")
     forms = [(count, place + (1 << bits)) for bits in range((count - 1).bit_length(), 10)]
     if draw.random() < 0.7:
         counts = range(2, TOGETHER_MAX + 1)
@@ -78,7 +82,8 @@ def counted_otherwise(proof: bytes, draw: random.Random) -> bytes:
 
 def _sibling_sides(count: int, place: int) -> list[int]:
     """Return for each step of the path whether the sibling is on the left (1) or on the right (0)."""
-    turns, last = [], count - 1
+    turns = []
+    last = count - 1
     while last:
         if place ^ 1 <= last:
             turns.append(place & 1)
@@ -138,7 +143,8 @@ def _show(writer: ByzantineWriter, proposal: ExactProposal, ballot: bytes, nodes
     votes = proposal.votes.get(ballot, {})
     if len(votes) < writer.configuration.q:
         return
-    way, slot = writer.draw.randrange(4), header_slot(proposal.header)
+    way = writer.draw.randrange(4)
+    slot = header_slot(proposal.header)
     if way == 0:
         other = new_proposal(writer, slot, last_of(writer, slot))
         other.votes[max(ballot, other.header[STAMP_AT])] = dict(votes)

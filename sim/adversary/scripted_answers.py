@@ -55,7 +55,8 @@ class Role:
 
     def answer(self, node: NodeProcess, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
         """Return the scripted reply to `request`, based on the `honest` one. `source` is not used."""
-        slot, shown = self.slot, self.shown
+        slot = self.slot
+        shown = self.shown
         if isinstance(request, m.Prepare) and isinstance(honest, m.PrepareReply):
             return granted_in_full(node.key, request, honest.clock_us)
         if isinstance(honest, m.CommitReply):

@@ -94,7 +94,8 @@ def header_for(slot: bytes, time_us: int, writer: bytes, nonce: int, kind: int, 
 
 def granted_in_full(key: Key, request: m.Prepare, clock_us: int) -> m.PrepareReply:
     """Return a reply in which `key` grants all headers of `request`."""
-    root, bitmap = merkle.root_of(b"".join(map(digest_of, request.headers))), full_bitmap(len(request.headers))
+    root = merkle.root_of(b"".join(map(digest_of, request.headers)))
+    bitmap = full_bitmap(len(request.headers))
     signature = key.sign(grant_string(request.configuration, request.group, root, bitmap))
     return m.PrepareReply(request.id, clock_us, bitmap, signature, [])
 

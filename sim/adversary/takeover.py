@@ -53,7 +53,8 @@ class _Impostor:
     """Claims a public key, and signs with another key."""
 
     def __init__(self, public: bytes, key: Key) -> None:
-        self.public, self._key = public, key
+        self.public = public
+        self._key = key
 
     def sign(self, message: bytes) -> bytes:
         return self._key.sign(message)
@@ -64,7 +65,10 @@ class Takeover(Behaviour):
 
     def __init__(self, trick: str, then: Configuration, nodes: Sequence[Key], outsider: Key) -> None:
         super().__init__(outsider.sign)
-        self._trick, self._then, self._nodes, self._outsider = trick, then, nodes, outsider
+        self._trick = trick
+        self._then = then
+        self._nodes = nodes
+        self._outsider = outsider
         self._locked: set[bytes] = set()
 
     def answer(self, node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply | None:
@@ -105,8 +109,11 @@ class Takeover(Behaviour):
         return reply
 
     def _forge(self, node: Node, entry: Entry) -> Entry:
-        slot, metadata, trick = header_slot(entry.header), metadata_of(entry.header), self._trick
-        kind, value = node.slots.type_of(slot), FORGED
+        slot = header_slot(entry.header)
+        metadata = metadata_of(entry.header)
+        trick = self._trick
+        kind = node.slots.type_of(slot)
+        value = FORGED
         writer = self._nodes[0] if trick in ("node", "checkpoint") else self._outsider
         if trick in ("unsigned", "two-faced"):
             writer = _Impostor(entry.certificate.writer, writer)
@@ -116,17 +123,20 @@ class Takeover(Behaviour):
                 return entry
             value = entry.value[: -len(FORGED)] + FORGED
         elif kind is not None:
-            base, generation = base_slot_of(slot), generation_of(entry.header)
+            base = base_slot_of(slot)
+            generation = generation_of(entry.header)
             if is_base_slot(slot):
                 return entry
             if trick == "checkpoint":
                 slot = checkpoint_slot(base)
             elif kind.name == "set":
-                slot, value = field_slot(base, name_field(FORGED)), b""
+                slot = field_slot(base, name_field(FORGED))
+                value = b""
             elif kind.has_own_fields:
                 slot = field_slot(base, writer.public + field_of(slot)[32:])
                 if kind.name == "counter":
-                    value, metadata = b"", generation + encode_totals(FORGED_SUM, 0)
+                    value = b""
+                    metadata = generation + encode_totals(FORGED_SUM, 0)
         forged = FormerKeys(self._then, self._nodes, writer).entry(slot, value, entry.time_us, metadata)
         if self._then.is_primary(slot):
             forged.certificate = replace(forged.certificate, grants=())

@@ -97,7 +97,8 @@ class ByzantineWriter:
             skew_us = self.configuration.max_skew_us
             time_us = self.world.now_us + draw.randint(-skew_us // 2, skew_us // 2)
         nonce = draw.getrandbits(64) if nonce is None else nonce
-        headers, salted = [], []
+        headers = []
+        salted = []
         group = self.configuration.group_of(slot)
         more = [s for s in self.slots if s != slot and self.configuration.group_of(s) is group][:others]
         for each in [slot, *more]:

@@ -58,12 +58,14 @@ class NoForgedBallots(Checker):
         epochs: Sequence[Configuration] = (),
     ) -> None:
         """Check that q nodes really signed all of `signed` in the same epoch: one of `epochs`, or by default any."""
-        what, signers = "granted" if is_grant else "voted for", [one.node for one in signed]
+        what = "granted" if is_grant else "voted for"
+        signers = [one.node for one in signed]
         if len(set(signers)) < min(epoch.q for epoch in epochs or self.view.chain):
             self.fail(f"node {node.number} took it for a quorum that nodes {signers} {what} a header")
         if self._liars is None:
             self._liars = {other.key.public for other in self.view.nodes if other.is_byzantine}
-        liars, given = self._liars, self._given
+        liars = self._liars
+        given = self._given
 
         def is_given(epoch: Configuration, one: Grant) -> bool:
             key = epoch.nodes[one.node].key if one.node < len(epoch.nodes) else b""

@@ -93,7 +93,8 @@ class Causality(Checker):
         own = seen = 0
         for header in headers:
             if header in self._seen:
-                own, seen = own | 1 << self._positions[header], seen | self._seen[header]
+                own = own | 1 << self._positions[header]
+                seen = seen | self._seen[header]
         return own, seen
 
     def _name(self, headers: int) -> str:

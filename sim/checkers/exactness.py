@@ -92,7 +92,8 @@ class Exactness(Checker):
             return
         slot = header_slot(request.header)
         state = self._slots.setdefault(slot, _Slot())
-        digest, epoch = digest_of(request.header), request.configuration
+        digest = digest_of(request.header)
+        epoch = request.configuration
         if request.salted:
             self._values.setdefault(digest, request.salted[16:])
         if isinstance(request, m.Vote):
@@ -212,7 +213,8 @@ class Exactness(Checker):
 
     def _check_miss(self, op: Op, state: _Slot) -> None:
         """Check that q nodes have not vouched for the miss of a live entry that an earlier operation reported."""
-        view, at = self.view, bisect.bisect_left(state.ended_us, op.start_us)
+        view = self.view
+        at = bisect.bisect_left(state.ended_us, op.start_us)
         if not at or state.highest[at - 1] != state.line[-1].stamp:
             return
         header = state.line[-1].header

@@ -53,7 +53,8 @@ def stands_for_field(process: NodeProcess, raw: bytes) -> bool:
     slot = header_slot(raw)
     if (process.down and process.wiped) or not process.serves(slot):
         return True
-    base, generation = base_slot_of(slot), generation_of(raw)
+    base = base_slot_of(slot)
+    generation = generation_of(raw)
     slots = process.node.slots
     key = slots.keys.get(base)
     if key is None:

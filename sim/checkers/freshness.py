@@ -30,7 +30,8 @@ class Freshness(Checker):
         """Check the operation's stamp, and record it as complete."""
         if op.outcome != OK:
             return
-        stamp, bound = op.stamp, op.bound
+        stamp = op.stamp
+        bound = op.bound
         if not op.overtaken and (stamp < bound or (stamp == bound and bound and op.kind != "read")):
             found = self._who(op, bound)
             kind = "returned an entry older than" if op.kind == "read" else "took a stamp no higher than"

@@ -58,7 +58,8 @@ def is_explained(history: Sequence[Event]) -> bool:
     for event in history:
         if not event.is_write and (event.value not in write_start or event.end < write_start[event.value]):
             return False
-    forward, backward = [], []
+    forward = []
+    backward = []
     for value, end in earliest_end.items():
         start = latest_start[value]
         if end < start:
@@ -219,7 +220,8 @@ class Linearizability(Checker):
     def _violation_text(self, slot: bytes, ops: list[Op], history: list[Event], simple: bool) -> str:
         """Return a message about the shortest prefix of the history that no order explains."""
         ends = sorted({event.end for event in history if event.end < NEVER})
-        low, high = 0, len(ends) - 1
+        low = 0
+        high = len(ends) - 1
         while low < high:
             middle = (low + high) // 2
             part = [

@@ -85,7 +85,8 @@ class NodeConvergence(Checker):
 
     def _is_lone_orphan(self, entry: StoredEntry, stored: Iterable[StoredEntry | None]) -> bool:
         """Return whether at most f present nodes have signed `entry`, and at most f correct ones hold it."""
-        present, certificate = self.view.configuration, entry.batch.certificate
+        present = self.view.configuration
+        certificate = entry.batch.certificate
         then = next(each for each in self.view.chain if each.digest == certificate.configuration)
         signers = [then.nodes[grant.node].key for grant in certificate.grants]
         holders_count = sum(each is not None and each.digest == entry.digest for each in stored)

@@ -76,7 +76,8 @@ class Lasting(Checker):
 
     def _is_ended(self, write: Op) -> bool:
         """Return whether `write` has expired, or may have been replaced by a deletion or an entry that has expired."""
-        view, slot = self.view, write.slot
+        view = self.view
+        slot = write.slot
         ends = [*self._old_ends.get(slot, ()), *filter(None, (self._end_of(op) for op in view.ops if op.slot == slot))]
         for raw in view.evil_headers:
             if header_slot(raw) == slot and (raw[KIND_AT] == DELETE or header_expires_at(raw)):
@@ -126,7 +127,8 @@ class LastingKeys(Checker):
 
     def _is_ended(self, first: Op) -> bool:
         """Return whether a writer may have ended the generation of `first`, by a deletion or in another way."""
-        view, base = self.view, first.base
+        view = self.view
+        base = first.base
         for op in view.ops:
             is_earlier = op.kind == "delete" and op.outcome == OK and (op.end_us or 0) < first.start_us
             if op.base == base and _may_end(op) and not is_earlier and _is_due(view, op.expires_at_us):

@@ -94,7 +94,8 @@ class Serializability(Checker):
 
     def finished(self) -> None:
         """Check the history. An access that is open when entries may get lost counts as one with an unknown outcome."""
-        view, end_us = self.view, self._end_us
+        view = self.view
+        end_us = self._end_us
         if end_us < TIME_US_MAX:
             self.leave_out("the time after one of their entries could be lost")
         history = until_loss(view.accesses, end_us)

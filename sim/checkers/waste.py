@@ -21,7 +21,8 @@ def is_waste(view: View, raw: bytes) -> bool:
 
     `Counters` checks the sums.
     """
-    kind, is_revoked = slot_parts(header_slot(raw))[0], header_writer(raw) in view.revoked
+    kind = slot_parts(header_slot(raw))[0]
+    is_revoked = header_writer(raw) in view.revoked
     if is_revoked and kind == b"counter":
         return True
     latest_us = max(map(header_time, checkpoints_of(view, raw)), default=0)

@@ -68,7 +68,8 @@ class Administrators:
 
     def revoke(self, choice: int) -> None:
         """Order an epoch that only revokes a writer, a Byzantine one if there is any."""
-        cluster, last = self._cluster, self._epochs.chain[-1]
+        cluster = self._cluster
+        last = self._epochs.chain[-1]
         keys = [each.key.public for each in cluster.writers or cluster.clients]
         name = next(info.name for info in last.writers if info.key == keys[choice % len(keys)])
         self.propose(self._revocation(last, name), list(range(len(last.nodes))))
@@ -113,7 +114,8 @@ class Administrators:
         elif draw.random() < 0.3:
             changes.insert(0, "add")  # Only then do nodes leave shards and stay in the cluster.
         wanted = draw.choice((1, 1, 2))
-        successor, words = last, []
+        successor = last
+        words = []
         for change in changes:
             try:
                 after = self._change(draw, change, successor)
@@ -159,7 +161,8 @@ class Administrators:
         if not fresh:
             return None
         number = draw.choice(fresh)
-        name, key = f"n{number}", self._keys[number]
+        name = f"n{number}"
+        key = self._keys[number]
         if change == "add":
             after = amend.add_node(last, name, key) if len(names) < cluster.config.nodes + 2 else None
         else:
@@ -187,7 +190,9 @@ class Administrators:
 
     def _publish(self, signed: SignedConfiguration) -> None:
         """Tell the adversary about the signed configuration, and start the nodes that are to join."""
-        cluster, last, successor = self._cluster, self._epochs.chain[-1], signed.configuration
+        cluster = self._cluster
+        last = self._epochs.chain[-1]
+        successor = signed.configuration
         for writer in successor.writers:
             if writer.status != "active":
                 cluster.barred.add(writer.key)

@@ -35,7 +35,8 @@ class Epochs:
 
         A member of that epoch is behind until it has activated the epoch. A removed node is behind until it has left.
         """
-        last, membership = self.chain[-1], node.membership
+        last = self.chain[-1]
+        membership = node.membership
         if last.node_by_key(node.key.public) is not None:
             return membership is None or membership.configuration.digest != last.digest
         return membership is not None and not membership.has_left

@@ -46,7 +46,8 @@ class Faults:
             return
         cluster = self._cluster
         _, kind, target, duration_us, choice = cluster.plan.faults[number]
-        world, network = cluster.world, cluster.network
+        world = cluster.world
+        network = cluster.network
         if cluster.epochs is not None and kind in ("crash", "wipe", "slow", "clock_step"):
             target = choice % len(cluster.nodes)  # Nodes that joined later can fail too.
         draw = random.Random(choice)

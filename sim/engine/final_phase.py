@@ -90,7 +90,8 @@ def with_fewer_nodes(cluster: Cluster) -> None:
 
 def _reform_liars(cluster: Cluster) -> None:
     """Restart the Byzantine nodes as honest ones, and wait until no key needs repair."""
-    plan, world = cluster.plan, cluster.world
+    plan = cluster.plan
+    world = cluster.world
     liars = [node for node in cluster.nodes if node.is_byzantine]
     if not liars:
         return
@@ -152,7 +153,8 @@ def _exact_key(cluster: Cluster, number: int, able: list[ClientProcess], words: 
 def _key(cluster: Cluster, number: int, able: list[ClientProcess]) -> None:
     """Write to a key, give it a new time to live, delete it, and write to it again. Read it after each step."""
     kind, base = cluster.keys[number]
-    clients, count = cluster.clients, len(cluster.clients)
+    clients = cluster.clients
+    count = len(cluster.clients)
     cluster.wait_for_all([clients[number % count].start_keyed("read", kind, base, phase="final")])
     first = _FIRST_WRITES.get(kind, "put 1")
     second = {"counter": "add -1", "siblings": "resolve"}.get(kind, "remove 1")

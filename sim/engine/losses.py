@@ -86,7 +86,8 @@ class Losses:
         evil = [raw for raw in view.evil_headers if header_slot(raw) == slot]
         ops = [op for op in view.ops if op.slot == slot and op.kind != "read"]
         if view.nodes[0].node.slots.type_of(slot) is not None:
-            evil, ops = list(filter(header_is_delete, evil)), [op for op in ops if op.kind == "delete"]
+            evil = list(filter(header_is_delete, evil))
+            ops = [op for op in ops if op.kind == "delete"]
         return {*map(header_writer, evil), *(op.writer for op in ops)}
 
     def _was_passed_early(self, slot: bytes, time_us: int) -> bool:

@@ -88,7 +88,8 @@ class _Replica:
             return m.Reject(request.id, now_us, m.NOT_ALLOWED)
         items = [item for bundle in request.bundles for item in bundle.items]
         for item in items:
-            entry, slot = Entry(item.header, item.salted, _BLANK, 0, b""), header_slot(item.header)
+            entry = Entry(item.header, item.salted, _BLANK, 0, b"")
+            slot = header_slot(item.header)
             if slot not in self._entries or entry.stamp > self._entries[slot].stamp:
                 self._entries[slot] = entry
                 if isinstance(self._node, Liar) and isinstance(stale := self._node.behaviour(Stale.name), Stale):
@@ -120,7 +121,8 @@ class _MajorityClient(ClientProcess):
         self, kind: str, slot: bytes, *, phase: str, lane: int = 0, ttl_us: int = 0, full: bool = False, size: int = 0
     ) -> Op:
         """Start an operation, and ask all nodes for their entries."""
-        number, now_us = self.record.op_count, self.world.now_us
+        number = self.record.op_count
+        now_us = self.world.now_us
         value = (b"%d by %d" % (number, self.number)).ljust(size) if kind == "write" else b""
         op = Op(number, self.number, lane, kind, slot, value, phase)
         if kind != "read":
@@ -148,7 +150,8 @@ class _MajorityClient(ClientProcess):
         if 2 * len(asked.answers) <= len(self._nodes):
             return
         del self._rounds[message.id]
-        op, shown = asked.op, list(asked.answers.values())
+        op = asked.op
+        shown = list(asked.answers.values())
         newest = max(filter(None, shown), key=lambda entry: entry.stamp, default=None)
         if asked.entry is not None or (op.kind == "read" and all(entry == newest for entry in shown)):
             self._succeed(op, newest)
@@ -223,6 +226,7 @@ def _is_well_formed(answers: Sequence[m.FullAnswer]) -> bool:
 def _following(op: Op, newest: Entry | None) -> Entry:
     """Return the entry of a write or delete, with a stamp above that of `newest`."""
     stamp = stamp_of(1 + (header_time(newest.header) if newest else 0), op.writer, op.id)
-    kind, salted = PUT if op.kind == "write" else DELETE, bytes(SALT_BYTES) + op.value
+    kind = PUT if op.kind == "write" else DELETE
+    salted = bytes(SALT_BYTES) + op.value
     header = encode_header(op.slot, stamp, kind, value_hash_of(salted), len(op.value), op.expires_at_us)
     return Entry(header, salted, _BLANK, 0, b"")

@@ -83,7 +83,8 @@ def as_judged(plan: Plan, config: SimConfig, calls: Sequence[Call]) -> Plan:
     if config.story and config.story.links:
         more.append("partition")
     if isinstance(config.topology, Topology) or config.round_trip_ms:
-        links, nodes = config.links(), [f"n{number}" for number in range(config.nodes)]
+        links = config.links()
+        nodes = [f"n{number}" for number in range(config.nodes)]
         names = [*nodes, *(f"client {number}" for number in range(config.clients))]
         pairs = (pair for node in nodes for name in names for pair in ((node, name), (name, node)))
         routes = [route for pair in pairs if (route := links.route(*pair))]

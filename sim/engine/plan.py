@@ -203,11 +203,13 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         span_us += 4 * (op_time_us + 2_000 * config.max_skew_ms)
     if "rolling" in features:
         span_us += config.nodes * (3 * op_time_us + 200_000)  # Each node waits 2 op_time before it asks for its data.
-    orders, spares = 0, 0
+    orders = 0
+    spares = 0
     if "epochs" in features:
         # Use separate random numbers, so that the seed's other choices do not depend on these.
         changing = random.Random(f"{seed} epochs")
-        orders, spares = 0 if script else changing.choice((1, 1, 2, 3)), SPARES
+        orders = 0 if script else changing.choice((1, 1, 2, 3))
+        spares = SPARES
         orders = SPARES if "turnover" in features else orders
         span_us += _ORDER_US * orders
         evil = tuple(number for number in range(config.nodes, config.nodes + spares) if changing.random() < 0.3)
@@ -250,11 +252,13 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         exact += 1  # The script's own key, which no step of the plan uses.
     elif needs.key_type:
         types = (*types, needs.key_type)
-    primary_keys, primary_ack = 0, 1
+    primary_keys = 0
+    primary_ack = 1
     if "primary" in features:
         # Use separate random numbers, as above.
         primary = random.Random(f"{seed} primary")
-        primary_keys, primary_ack = primary.choice((1, 3, 6)), primary.randint(1, config.f + 1)
+        primary_keys = primary.choice((1, 3, 6))
+        primary_ack = primary.randint(1, config.f + 1)
         steps = _in_mode_primary(primary, steps, primary_keys, features)
     return Plan(
         features=features,
@@ -316,7 +320,8 @@ def _steps(
     steps: list[Step] = []
     started = 0
     while started < count:
-        client, lane = draw.randrange(config.clients), draw.randrange(pace.lanes)
+        client = draw.randrange(config.clients)
+        lane = draw.randrange(pace.lanes)
         size = draw.choice((1, 1, 2, 4)) if burst else 1
         ops: list[OpPlan] = []
         for _ in range(min(size, count - started)):
@@ -432,7 +437,8 @@ def _faults(
         rolled = random.Random(f"{draw.random()} rolling")
         faults.append((rolled.randrange(span_us // 2), "rolling", 0, 0, rolled.getrandbits(30)))
     if "lag" in features and config.faults:
-        at_us, length_us = draw.randrange(span_us // 3), draw.choice((span_us // 2, span_us))
+        at_us = draw.randrange(span_us // 3)
+        length_us = draw.choice((span_us // 2, span_us))
         length_us = 3 * span_us if "turnover" in features else length_us  # The missed entries become orphans.
         faults.append((at_us, "lag", draw.randrange(config.nodes), length_us, draw.getrandbits(30)))
     if "revoke" in features:

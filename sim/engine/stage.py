@@ -28,7 +28,9 @@ class Stage:
     """
 
     def __init__(self, config: SimConfig, world: World, links: Links, byzantine: Iterable[str]) -> None:
-        self._config, self._world, self._links = config, world, links
+        self._config = config
+        self._world = world
+        self._links = links
         self._start_us = world.now_us
         self._is_over = False
         #: Random numbers that follow from the seed.
@@ -154,13 +156,15 @@ class ClusterStage(Stage):
     """Carries out the timeline and the user's faults in the protocol's simulator."""
 
     def __init__(self, cluster: Cluster) -> None:
-        config, self._cluster = cluster.config, cluster
+        config = cluster.config
+        self._cluster = cluster
         byzantine = (f"n{node.number}" for node in cluster.nodes[: config.nodes] if node.is_byzantine)
         super().__init__(config, cluster.world, config.links(cluster.plan.topology), byzantine)
 
     def schedule(self) -> None:
         """Schedule the timeline and the user's faults."""
-        cluster, story = self._cluster, self._cluster.config.story
+        cluster = self._cluster
+        story = self._cluster.config.story
         for client in cluster.clients:
             client.keeps_requests = story is not None or bool(self._config.own_faults)
         if story is not None:
@@ -187,7 +191,8 @@ class ClusterStage(Stage):
                 self.lie(node, event.lie)
 
     def _change(self, span: Span | LinkSpan) -> None:
-        cluster, begins = self._cluster, span.end_us is None
+        cluster = self._cluster
+        begins = span.end_us is None
         _, _, kind, target, detail = span.row(0)
         text = f"begins {kind} of {target} {detail}".rstrip() if begins else f"ends {kind} of {target}"
         cluster.record.faults.append((cluster.now_us, "stage", -1, text))
@@ -196,7 +201,8 @@ class ClusterStage(Stage):
             if not begins and kind != "slow":
                 self._reconnect(cluster.nodes)
             return
-        process, network = cluster.nodes[span.node], cluster.network
+        process = cluster.nodes[span.node]
+        network = cluster.network
         match kind, begins:
             case "kill", True:
                 process.crash()
@@ -267,7 +273,8 @@ class Caller:
 
     def _start(self, kind: str, call: Call) -> Op:
         assert call.client is not None
-        slot, ttl_us = slot_of(b"sim", call.key.encode()), round(call.ttl_s * 1e6) if kind == "write" else 0
+        slot = slot_of(b"sim", call.key.encode())
+        ttl_us = round(call.ttl_s * 1e6) if kind == "write" else 0
         op = self._cluster.clients[call.client].start(kind, slot, phase="faults", ttl_us=ttl_us)
         self.open.add(op.id)
         return op

@@ -55,7 +55,8 @@ class TransactionLoad:
 
     def _start(self, _first: object, _second: object) -> None:
         draw = self._draw
-        client, chance = draw.choice(self._cluster.clients), draw.random()
+        client = draw.choice(self._cluster.clients)
+        chance = draw.random()
         slots = draw.sample(self._slots, draw.randint(1, len(self._slots)))
         if chance < 0.3:
             self._get(client, slots[0])
@@ -75,7 +76,8 @@ class TransactionLoad:
         return change_for(value, self._cluster.expiries_us.get(value or b"", 0))
 
     def _get(self, client: ClientProcess, slot: bytes) -> None:
-        cluster, start_us = self._cluster, self._cluster.now_us
+        cluster = self._cluster
+        start_us = self._cluster.now_us
 
         def end(outcome: Outcome) -> None:
             is_absent = isinstance(outcome, Missed) and outcome.vouchers >= client.configuration.q
@@ -99,7 +101,8 @@ class TransactionLoad:
     def _transact(self, client: ClientProcess, read: list[bytes], written: list[bytes]) -> None:
         def commit(outcome: Outcome) -> None:
             if isinstance(outcome, Versions):
-                found, writes = outcome.by_slot, {slot: self._new_value() for slot in written}
+                found = outcome.by_slot
+                writes = {slot: self._new_value() for slot in written}
                 access = Access({slot: each.value for slot, each in found.items()}, writes, self._cluster.now_us)
                 client.core.transactions.commit(
                     {slot: each.version for slot, each in found.items()},

@@ -150,7 +150,8 @@ def _output(command: Sequence[str], folder: str) -> str:
 
 def search(check: Check, *, trace: bool) -> tuple[str, int, str]:
     """Return the verdict, the number of states, and with `trace` the steps that break a property."""
-    source, switches = f"{check.model}.pml", [f"-D{switch}" for switch in check.switches.split()]
+    source = f"{check.model}.pml"
+    switches = [f"-D{switch}" for switch in check.switches.split()]
     if check.expected not in (PASSES, "writable"):
         switches.append("-DSAFETY_ONLY")  # A blocked slot must not end the search before it finds the worse fault.
     with tempfile.TemporaryDirectory() as folder:
@@ -205,7 +206,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     chosen = [check for check in CHECKS if not names or names & {check.model, *check.switches.split()}]
     install_tools()
     print(f"{'model':9} {'switches':32} {'states':>10} {'seconds':>8}  result", flush=True)
-    wrong, begin = 0, time.monotonic()
+    wrong = 0
+    begin = time.monotonic()
     for check in chosen:
         start = time.monotonic()
         found, states, steps = search(check, trace=options.trace)

@@ -80,7 +80,8 @@ def _grants_of_a_batch_not_counted(patches: Patches) -> None:
 def _any_lock_is_committed(patches: Patches) -> None:
     @patches.around(exact_batch, "_named")
     def mutant(named: Any, node: Node, instances: Instances, request: m.CommitAll, place: int) -> Any:
-        found, locked = named(node, instances, request, place), instances.get(request.slots[place]).locked
+        found = named(node, instances, request, place)
+        locked = instances.get(request.slots[place]).locked
         if found is not None or locked is None or len(request.slots) == 1:
             return found
         return exact_batch._Named(parse_header(locked.header), b"", locked)

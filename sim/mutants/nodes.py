@@ -40,7 +40,8 @@ def _grant_current_again(patches: Patches) -> None:
 def _drop_without_floor(patches: Patches, when: Callable[[StoredEntry, bool], bool]) -> None:
     @patches.around(Slots, "drop")
     def mutant(drop: Any, self: Slots, slot: bytes, *, evicted: bool = False) -> None:
-        shard, silent = self.shard(slot), when(self.current[slot], evicted)
+        shard = self.shard(slot)
+        silent = when(self.current[slot], evicted)
         before = shard.floor_us, shard.plain_floor_us, shard.namespace_floors
         drop(self, slot, evicted=evicted)
         if silent:
@@ -196,7 +197,8 @@ def commit_rules(
         certificate = stored.batch.certificate
         if certificate.ballot or not certificate.grants or slots.type_of(header.slot) is not None:
             return store(node, header, stored, now_us)
-        slot, stamp = header.slot, header.stamp
+        slot = header.slot
+        stamp = header.stamp
         node.missed.pop(slot, None)
         before = slots.current.get(slot)
         if before is not None and before.digest == stored.digest:

@@ -46,13 +46,16 @@ def _count_not_bound(patches: Patches) -> None:
     def root_from_path(leaf: bytes, position: int, count: int, path: bytes) -> bytes | None:
         if merkle.root_from_path(leaf, position, count, path) is None:
             return None
-        node, last, siblings = leaf, count - 1, [path[at : at + 32] for at in range(0, len(path), 32)]
+        node = leaf
+        last = count - 1
+        siblings = [path[at : at + 32] for at in range(0, len(path), 32)]
         while last:
             if position ^ 1 <= last:
                 sibling = siblings.pop(0)
                 pair = sibling + node if position & 1 else node + sibling
                 node = blake2b(b"\x01" + pair, digest_size=32).digest()
-            position, last = position >> 1, last >> 1
+            position = position >> 1
+            last = last >> 1
         return node
 
     def root_of(leaves: bytes) -> bytes:

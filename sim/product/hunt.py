@@ -21,7 +21,8 @@ def suitable_seeds(name: str, first: int) -> Iterator[int]:
 def hunt(name: str, first: int, count: int) -> tuple[int, Result] | None:
     """Run up to `count` suitable seeds, until one fails only with the mutant. Return how many ran, and its result."""
     aim = PRODUCT_MUTANTS[name].aim
-    workload, settings = aim["workload"], {key: value for key, value in aim.items() if key == "action"}
+    workload = aim["workload"]
+    settings = {key: value for key, value in aim.items() if key == "action"}
     for runs, seed in enumerate(itertools.islice(suitable_seeds(name, first), count), 1):
         result = run_seed(seed, workload, mutant=name, **settings)
         # A mutant that no longer fits the code crashes or hangs, which proves nothing about the checkers.

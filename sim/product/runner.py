@@ -38,7 +38,8 @@ def run_seed(
     `settings` replace those of the seed's `Plan`. The run ends soon after the first violation.
     """
     result = Result(seed, workload or workload_of(seed), mutant, settings=settings)
-    world, patches = World(seed), Patches()
+    world = World(seed)
+    patches = Patches()
     plan = replace(plan_of(seed), **PARTS_OF_WHOLE.get(workload, {}) | settings)
     stage = Stage(world, plan, Report(world, result, show), patches)
     with ExitStack() as stack:
@@ -66,7 +67,8 @@ def run_seed(
 
 
 def _play(stage: Stage, workload: str) -> None:
-    world, report = stage.world, stage.report
+    world = stage.world
+    report = stage.report
     report.event(f"{workload}: {stage.plan}")
     main = stage.spawn(_work_and_check(stage, WORKLOADS[workload]))
     while not (

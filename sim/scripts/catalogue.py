@@ -33,7 +33,8 @@ def script(
     """
 
     def declare(play: Script) -> Script:
-        name, story = play.__name__, (play.__doc__ or "").partition("\n")[0]
+        name = play.__name__
+        story = (play.__doc__ or "").partition("\n")[0]
         assert name not in SCRIPTS, f"two scripts are named {name}"
         scenario = {**_ALONE, "drama": name, "features": ("repair",) if repair else (), **settings}
         SCRIPTS[name] = play

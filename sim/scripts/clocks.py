@@ -53,7 +53,9 @@ def overtaken_twice(director: Director) -> Iterator[int]:
     The writer has to bring that entry to q nodes before it reports success. Otherwise a later read could still return
     the value that this write replaced.
     """
-    writer, keepers, others = director.writer, director.keepers, [director.forgetful, *director.behind]
+    writer = director.writer
+    keepers = director.keepers
+    others = [director.forgetful, *director.behind]
     yield from director.write_first_entry()
     director.cut(director.liars, [writer])
     director.cut(keepers, [*others, *director.liars])

@@ -70,7 +70,8 @@ def stamp_of_before(director: Director) -> Iterator[int]:
     here, there, leaving, joining = roles_of(director)
     attacker = director.attacker
     yield from director.write_first_entry()
-    now_us, nonce = director.cluster.now_us, director.draw.getrandbits(64)
+    now_us = director.cluster.now_us
+    nonce = director.draw.getrandbits(64)
     first = attacker.propose(slot=director.slot, time_us=now_us, nonce=nonce)
     attacker.prepare(first, [here.index, leaving.index])
     yield director.between(3_000, 10_000)
@@ -194,7 +195,9 @@ def restart_while_sealed(director: Director) -> Iterator[int]:
 def revoked_write_back(director: Director) -> Iterator[int]:
     """A Byzantine node shows a revoked writer's entry. The reader writes it back to nodes that got a newer one."""
     here, there, behind, _ = roles_of(director)
-    correct, reader, writer = [here, there, behind], director.reader, director.writer
+    correct = [here, there, behind]
+    reader = director.reader
+    writer = director.writer
     for liar in director.liars:
         liar.lies = ()  # The reader needs their answers in the next epoch.
     yield from director.write_first_entry()

@@ -151,7 +151,8 @@ def read_then_forgotten(director: Director) -> Iterator[int]:
     does not reach the node with the lock. When that node has forgotten the slot too, the Byzantine writer starts over.
     """
     director.lie_only("votes_for_all")
-    op_time_us, kept_us = director.op_time_us, 3 * director.op_time_us + 4 * director.skew_us
+    op_time_us = director.op_time_us
+    kept_us = 3 * director.op_time_us + 4 * director.skew_us
     first = director.start_exact(director.writer, "set", ttl_us=op_time_us)
     yield from director.ended(first)
     if first.outcome != OK:

@@ -65,7 +65,8 @@ def ballot_of_before(director: Director) -> Iterator[int]:
     """
     here, there, leaving, joining = _begin(director)
     attacker = director.attacker
-    before, now_us = attacker.configuration, director.cluster.now_us
+    before = attacker.configuration
+    now_us = director.cluster.now_us
     first = ExactProposal.after_nothing(attacker, director.exact_slot, now_us)
     second = ExactProposal.after_nothing(attacker, director.exact_slot, now_us - 1_000)
     late, early = (stamp_of(now_us + share * director.skew_us // 4, attacker.key.public, 7) for share in (2, 1))
@@ -149,7 +150,8 @@ def _revoke_amid_write(director: Director, *, is_committed: bool) -> Iterator[in
         proposal.commit([here.index])
         yield director.between(4_000, 10_000)
     yield from _revoke(director, here)
-    reader, phase = director.reader, "final" if director.is_alone else "faults"
+    reader = director.reader
+    phase = "final" if director.is_alone else "faults"
     director.cut(director.liars, [reader])
     yield from director.ended(director.start_exact(reader, "read"))
     yield from director.ended(reader.start_exact("set", director.exact_slot, phase=phase, lane=LANE, ttl_us=0))
@@ -178,9 +180,11 @@ def revoked_with_promise(director: Director) -> Iterator[int]:
     The nodes that missed the lock have the promise. With a floor above it, they would refuse the locked header.
     """
     here, there, *_ = _begin(director)
-    attacker, now_us = director.attacker, director.cluster.now_us
+    attacker = director.attacker
+    now_us = director.cluster.now_us
     proposal = ExactProposal.after_nothing(attacker, director.exact_slot, now_us)
-    ballot, voters = stamp_of(now_us + 1, attacker.key.public, 7), [node.index for node in (there, *director.keepers)]
+    ballot = stamp_of(now_us + 1, attacker.key.public, 7)
+    voters = [node.index for node in (there, *director.keepers)]
     proposal.vote(ballot, voters)
     yield director.between(4_000, 10_000)
     proposal.lock(ballot, voters)
@@ -194,7 +198,9 @@ def revoked_with_promise(director: Director) -> Iterator[int]:
 @script("exact", epochs=True, repair=False, op_time_ms=2000, shards=1)
 def revoked_amid_transaction(director: Director) -> Iterator[int]:
     """A commit reads a writer's value. It waits for its second key until another client has seen the revocation."""
-    client, slot, second = director.writer, director.exact_slot, slot_of(EXACT.encode(), b"copy")
+    client = director.writer
+    slot = director.exact_slot
+    second = slot_of(EXACT.encode(), b"copy")
     here, there, *_ = _begin(director)
     proposal = yield from locked(director, b"")
     proposal.commit(list(proposal.group.members))

@@ -69,7 +69,8 @@ def field_across_epochs(director: Director) -> Iterator[int]:
 
     The writer has to commit the same entry again. It may not propose the field twice, so the write would fail.
     """
-    writer, nodes = director.writer, director.cluster.nodes
+    writer = director.writer
+    nodes = director.cluster.nodes
     yield from director.ended(director.start_keyed(writer, "put 1"))
     director.hold(m.CommitReply, nodes, [writer])
     op = director.start_keyed(writer, "put 2")
@@ -93,14 +94,16 @@ def totals_to_come(director: Director) -> Iterator[int]:
     3. It asks for promises for a low total in the future generation. A node that dropped the first promise gives one.
     4. It begins that generation, and commits the high total and then the low one.
     """
-    attacker, draw = director.attacker, director.draw
+    attacker = director.attacker
+    draw = director.draw
     _, base = director.key
     op = director.start_keyed(director.writer, "add 2", ttl_us=director.between(100_000, 200_000))
     yield from director.ended(op)
     if op.outcome != OK:
         return
     slot = field_slot(base, attacker.key.public + bytes(8))
-    time_us, nonce = director.cluster.now_us + director.between(0, director.skew_us // 2), draw.getrandbits(64)
+    time_us = director.cluster.now_us + director.between(0, director.skew_us // 2)
+    nonce = draw.getrandbits(64)
     coming = stamp_of(time_us, attacker.key.public, nonce)
     nodes = list(director.cluster.configuration.group_of(base).members)
 
@@ -207,7 +210,9 @@ def revoked_tombstone(director: Director) -> Iterator[int]:
     All correct nodes have the key, so the read has to find it in a run without other faults. The script checks that
     itself, because the checkers excuse any miss of a key that a Byzantine writer has written.
     """
-    cluster, reader, role = director.cluster, director.reader, director.role
+    cluster = director.cluster
+    reader = director.reader
+    role = director.role
     _, base = director.key
     for liar in director.liars:
         liar.lies = ()

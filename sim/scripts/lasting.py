@@ -69,7 +69,9 @@ def created_twice(director: Director) -> Iterator[int]:
 
     In most seeds, the correct nodes reboot in between.
     """
-    nodes, clients, ops = director.cluster.nodes, (director.writer, director.reader), []
+    nodes = director.cluster.nodes
+    clients = (director.writer, director.reader)
+    ops = []
     director.hold(m.Commit, clients, nodes)
     for number, client in enumerate(clients):
         ops.append(director.start_keyed(client, f"put {number}"))
@@ -86,7 +88,9 @@ def created_twice(director: Director) -> Iterator[int]:
 @script("map", keeps_state=True, repair=False, shards=1, max_skew_ms=20)
 def created_and_timed_out(director: Director) -> Iterator[int]:
     """The later of two creators runs out of time, and writes under the earlier generation. Then its base arrives."""
-    nodes, writer, rival = director.cluster.nodes, director.writer, director.reader
+    nodes = director.cluster.nodes
+    writer = director.writer
+    rival = director.reader
     director.hold(m.Commit, (writer, rival), nodes)
     director.hold(m.Reply, nodes, [rival])
     failing = director.start_keyed(rival, "put 1")
@@ -107,7 +111,9 @@ def created_and_timed_out(director: Director) -> Iterator[int]:
 def rival_died(director: Director) -> Iterator[int]:
     """The later of two creators reaches some nodes first, and is not heard of again. The liars are honest here."""
     director.set_role(None)
-    nodes, writer, rival = director.cluster.nodes, director.writer, director.reader
+    nodes = director.cluster.nodes
+    writer = director.writer
+    rival = director.reader
     director.hold(m.Prepare, (writer, rival), nodes)
     surviving = director.start_keyed(writer, "put 0")
     yield 2 * director.skew_us + 20_000

@@ -19,7 +19,9 @@ def late_for_recovery(director: Director) -> Iterator[int]:
     The node must not confirm the write until the shard is active, because the missing reports may still bring back an
     older entry.
     """
-    liars, behind, forgetful = director.liars, director.behind, director.forgetful
+    liars = director.liars
+    behind = director.behind
+    forgetful = director.forgetful
     yield from director.write_first_entry()
     # Use a Byzantine writer, because it can collect grants before the crash and commit much later. A correct client
     # cannot do that: when the node asks for reports, the client's write has ended, or its stamp is below the floor.
@@ -67,9 +69,11 @@ def taken_and_lost(director: Director) -> Iterator[int]:
 
     It restarts with its stored data. If the entry is not there, the next reader gets an older one.
     """
-    slot, node = director.slot, director.forgetful
+    slot = director.slot
+    node = director.forgetful
     yield from director.write_first_entry()
-    before, older = node.node.slots.current.get(slot), director.role.shown
+    before = node.node.slots.current.get(slot)
+    older = director.role.shown
     director.cut(director.behind, [*director.keepers, node])
     director.hold(m.Commit, [director.writer], [node, *director.behind])
     # Nodes copy an entry only when its write is over.
@@ -93,7 +97,8 @@ def promise_lost(director: Director) -> Iterator[int]:
 
     The promise was not stored. Without the horizon, both headers would get a certificate.
     """
-    attacker, node = director.attacker, director.forgetful
+    attacker = director.attacker
+    node = director.forgetful
     yield from director.write_first_entry()
     time_us = director.cluster.now_us
     for others in (director.keepers, director.behind):

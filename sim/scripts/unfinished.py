@@ -37,7 +37,9 @@ def _name_of(director: Director, client: ClientProcess) -> str:
 
 def _outlive_a_creation(director: Director, holders: Sequence[NodeProcess]) -> Iterator[int]:
     """Two creators get certificates. The later base reaches only `holders`, which are away while the key is written."""
-    nodes, writer, rival = director.cluster.nodes, director.writer, director.reader
+    nodes = director.cluster.nodes
+    writer = director.writer
+    rival = director.reader
     others = [node for node in nodes if node not in holders]
     director.set_role(None)
     director.hold(m.Commit, (writer, rival), nodes)
@@ -110,7 +112,8 @@ def late_base_with_liars(director: Director) -> Iterator[int]:
 @script("map", keeps_state=True, shards=1, max_skew_ms=20)
 def base_below_a_floor(director: Director) -> Iterator[int]:
     """Some floors pass a failed creation. Then its base reaches the other nodes, and a writer uses it."""
-    nodes, writer = director.cluster.nodes, director.writer
+    nodes = director.cluster.nodes
+    writer = director.writer
     others = [node for node in nodes if node not in director.behind]
     if not _has_no_other_faults(director):
         return
@@ -137,7 +140,9 @@ def base_below_a_floor(director: Director) -> Iterator[int]:
 @script("map", keeps_state=True, shards=1, max_skew_ms=20)
 def deletion_at_one_node(director: Director) -> Iterator[int]:
     """A deletion reaches one node, late. That node can compare with its peers, but they cannot fetch from it."""
-    node, nodes, writer = director.forgetful, director.cluster.nodes, director.writer
+    node = director.forgetful
+    nodes = director.cluster.nodes
+    writer = director.writer
     director.set_role(None)
     yield from director.ended(director.start_keyed(writer, "put 1"))
     director.hold(m.Commit, [writer], nodes)
@@ -155,7 +160,10 @@ def deletion_at_one_node(director: Director) -> Iterator[int]:
 @script("map", epochs=True, keeps_state=True, shards=1, max_skew_ms=20)
 def deletion_by_former_writer(director: Director) -> Iterator[int]:
     """A deletion reaches one node, and its writer is retired. The other nodes have to take it from that one."""
-    cluster, holder, writer, former = director.cluster, director.forgetful, director.writer, director.reader
+    cluster = director.cluster
+    holder = director.forgetful
+    writer = director.writer
+    former = director.reader
     peers = [node for node in cluster.nodes if node is not holder]
     if not _has_no_other_faults(director):  # Checkers of other runs do not expect a script to retire a client.
         return
@@ -177,7 +185,10 @@ def deletion_by_former_writer(director: Director) -> Iterator[int]:
 @script("map", keeps_state=True, shards=1, max_skew_ms=20, weight=3)
 def deletion_at_absent_nodes(director: Director) -> Iterator[int]:
     """Correct nodes return with a failed deletion. The key was written since, so they have to take it again."""
-    nodes, writer, dying, holders = director.cluster.nodes, director.writer, director.reader, director.keepers
+    nodes = director.cluster.nodes
+    writer = director.writer
+    dying = director.reader
+    holders = director.keepers
     if not _has_no_other_faults(director):
         return
     _let_no_node_lie(director)
@@ -197,7 +208,9 @@ def deletion_at_absent_nodes(director: Director) -> Iterator[int]:
 
 def _revoke_while_behind(director: Director, *, is_exact: bool) -> Iterator[int]:
     """Nodes miss a key, get a later one, and drop that with its writer. They reboot, and then the liars fall silent."""
-    cluster, writer, revoked = director.cluster, director.writer, director.reader
+    cluster = director.cluster
+    writer = director.writer
+    revoked = director.reader
 
     def write() -> Op:
         return director.start_exact(writer, "set") if is_exact else director.start_keyed(writer, "put 1")

@@ -163,12 +163,14 @@ class Model:
         keep = node.lock_ballot > b and self.time_of(node.locked) > at
         locked, lock_ballot = (node.locked, node.lock_ballot) if keep else (NO_ENTRY, 0)
         if promised == at and not keep:
-            promised, voted = 0, NO_ENTRY
+            promised = 0
+            voted = NO_ENTRY
         return Node(h, promised, voted, locked, lock_ballot, b, node.floor, node.start), True
 
     def recovered(self, state: State, who: int, clock: int) -> Iterator[Node]:
         """Yield the states in which a restarted node can end its recovery. The Byzantine node may report anything."""
-        rules, node = self.rules, state.nodes[who]
+        rules = self.rules
+        node = state.nodes[who]
         wait = rules.gap + rules.life + 2 * rules.skew
         if clock < node.start + wait and "recovers without waiting" not in self.broken:
             return
@@ -192,7 +194,8 @@ class Model:
                     locks = [(0, NO_ENTRY)]
                 lock_ballot, locked = max(locks)
                 if lock_ballot <= ballot:
-                    lock_ballot, locked = 0, NO_ENTRY
+                    lock_ballot = 0
+                    locked = NO_ENTRY
                 floors = [other.floor for other in others if other.current == NO_ENTRY]
                 if (
                     locked != NO_ENTRY
@@ -319,7 +322,8 @@ def explore(rules: Rules, states_max: int = 2_000_000) -> Outcome:
     model = Model(rules)
     first = _canonical(model, State((Node(),) * NODES))
     parents = {hash(first): 0}
-    layer, transitions = [first], 0
+    layer = [first]
+    transitions = 0
     while layer:
         following: list[State] = []
         for state in layer:
@@ -343,10 +347,12 @@ def explore(rules: Rules, states_max: int = 2_000_000) -> Outcome:
 
 def walk(rules: Rules, walks: int, seed: int = 0, steps_max: int = 80) -> Outcome:
     """Take random paths through the states, each of at most `steps_max` steps. They get deeper than `explore`."""
-    model, draw = Model(rules), random.Random(seed)
+    model = Model(rules)
+    draw = random.Random(seed)
     transitions = 0
     for _ in range(walks):
-        state, way = State((Node(),) * NODES), []
+        state = State((Node(),) * NODES)
+        way = []
         for _ in range(steps_max):
             ways = list(model.successors(state))
             if not ways:
@@ -367,7 +373,8 @@ def _canonical(model: Model, state: State) -> State:
     if len(set(model.rules.offsets)) > 1:
         return state
     width = model.width
-    low, short = (1 << width) - 1, (1 << model.count) - 1
+    low = (1 << width) - 1
+    short = (1 << model.count) - 1
     rows = [
         (
             node,
@@ -392,7 +399,8 @@ def _way(model: Model, parents: dict[int, int], name: int) -> tuple[str, ...]:
     names = [name]
     while parents[names[-1]]:
         names.append(parents[names[-1]])
-    state, steps = _canonical(model, State((Node(),) * NODES)), []
+    state = _canonical(model, State((Node(),) * NODES))
+    steps = []
     for wanted in reversed(names[:-1]):
         for label, after in model.successors(state):
             after = _canonical(model, after)

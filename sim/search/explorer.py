@@ -295,7 +295,8 @@ class Explorer:
                     if i or client.left > self.bounds.again:
                         break
         if busy:
-            head, rest = state.queue[0], state.queue[1:]
+            head = state.queue[0]
+            rest = state.queue[1:]
             yield from self._deliveries(replace(state, queue=rest), head, "")
             if odd is not None:
                 later = replace(odd, queue=rest, held=(*state.held, head))

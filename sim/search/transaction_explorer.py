@@ -81,7 +81,9 @@ class _Point:
     """A state of one program: the steps so far, each with its outcomes and its time, and the next step or the end."""
 
     def __init__(self, name: _Name, began_us: int, past: tuple[tuple[_Outcomes, int], ...]) -> None:
-        self.name, self.began_us, self.past = name, began_us, past
+        self.name = name
+        self.began_us = began_us
+        self.past = past
         #: The next step's slots, each with its swap or None for a read. Empty if the program has ended.
         self.step: dict[bytes, Swap | None] = {}
         #: At the end: "done", "unknown" or "no effect", and the value that a plain read found. A commit is "done"
@@ -169,7 +171,8 @@ class TransactionExplorer:
                     yield f"{text}: {fault}", self._take(faulty, outcome, point, slot)
 
     def _apply(self, state: _State, slot: bytes, swap: Swap | None) -> tuple[_State, Outcome]:
-        at, q = self._slots.index(slot), self._configuration.q
+        at = self._slots.index(slot)
+        q = self._configuration.q
         header, salted, count = state.cells[at]
         if swap is None:
             return state, outcome_of(header, salted, state.now_us, q, self._configuration) if header else Missed(q)
@@ -191,7 +194,8 @@ class TransactionExplorer:
         (client, at), was_told = point.name, point.result[0]
         got = tuple(sorted((*state.clients[client][2], (slot, outcome))))
         if len(got) == len(point.step):
-            point, got = self._point(point.name, point.began_us, (*point.past, (got, state.now_us))), ()
+            point = self._point(point.name, point.began_us, (*point.past, (got, state.now_us)))
+            got = ()
         clients = list(state.clients)
         clients[client] = (at, point, got) if point.step else (at + 1, None, ())
         events = state.events if was_told or not point.result[0] else (*state.events, (point.name, point.result))

@@ -33,7 +33,10 @@ class CacheTrace:
             raise BadSetting(
                 f"a trace needs a limit from 1 to {WORKLOAD_CALLS_MAX:,} and a rate above 0, not {limit} and {rate}"
             )
-        self.path, self.limit, self.rate, self.columns = Path(path), limit, rate, columns
+        self.path = Path(path)
+        self.limit = limit
+        self.rate = rate
+        self.columns = columns
         try:
             requests = read_trace(self.path, limit, columns)
         except Misuse as problem:

@@ -131,7 +131,8 @@ def _with_processes(accesses: list[Access]) -> Iterator[tuple[int, Access]]:
         if free and free[0][0] < access.start_us:
             process = heapq.heappop(free)[1]
         else:
-            process, count = count, count + 1
+            process = count
+            count = count + 1
         if access.end_us is not None:
             heapq.heappush(free, (access.end_us, process))
         yield process, access

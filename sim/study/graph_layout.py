@@ -37,7 +37,8 @@ def moved_apart(positions: Mapping[str, Any], sizes: Mapping[str, Any]) -> dict[
         for one, other in combinations(range(len(points)), 2):
             gap = points[one] - points[other]
             if (overlap := halves[one] + halves[other] - abs(gap)).min() > 0:
-                axis, has_moved = overlap.argmin(), True
+                axis = overlap.argmin()
+                has_moved = True
                 step = np.copysign(overlap[axis] / 2 + 0.002, gap[axis])
                 points[one, axis] += step
                 points[other, axis] -= step

@@ -41,7 +41,9 @@ def plot_graph(found: Run, ax: Axes | None, at_s: float | None, positions: Mappi
     """Do `Study.plot_graph`."""
     if at_s is None:
         at_s = max((span.start_us for span in found.spans), key=lambda us: len(_spans_at(found, us)), default=0) / 1e6
-    spans, whole, links = _spans_at(found, round(at_s * 1e6)), found.config.links(), found.config.links()
+    spans = _spans_at(found, round(at_s * 1e6))
+    whole = found.config.links()
+    links = found.config.links()
     for span in spans:
         if isinstance(span, LinkSpan):
             links.begin(span.fault)

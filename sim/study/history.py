@@ -37,7 +37,8 @@ def save(found: Run, recipe: Recipe, path: str | PathLike[str], form: str = "lin
         rows.sort(key=lambda row: row["start"])
         first = head(found, recipe, str(path))
         lines = [json.dumps(row, ensure_ascii=False, separators=(",", ":")) + "\n" for row in (first, *rows)]
-        text, count = "".join(lines), len(rows)
+        text = "".join(lines)
+        count = len(rows)
     else:
         write = foreign_histories.for_porcupine if form == "porcupine" else foreign_histories.for_elle
         text, count = write(found, recipe)

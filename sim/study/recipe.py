@@ -112,7 +112,8 @@ def _describe(part: Any) -> dict[str, Any]:
     if isinstance(part, CacheTrace):
         arguments = {"limit": part.limit, "rate": part.rate, "columns": part.columns}
         return {"name": name_of(part), "trace": part.path.as_posix(), "with": arguments, "code": source_digest(part)}
-    base, described = part, {"name": name_of(part), "code": source_digest(part)}
+    base = part
+    described = {"name": name_of(part), "code": source_digest(part)}
     if isinstance(part, partial) and not part.args and all(map(_survives_json, part.keywords.values())):
         base = part.func
         described |= {"name": name_of(base), "with": dict(part.keywords)}  # type: ignore[dict-item]
@@ -158,7 +159,8 @@ def config_of(recipe: Recipe, code: Iterable[Any] = (), *, anyway: bool = False)
             f"the code differs: this result was made by the simulator {made[:40]}, and this one is {simulator}. "
             "Install the version that made it, or give --anyway to see whether the result is still the same"
         )
-    settings, given = dict(recipe.settings), list(code)
+    settings = dict(recipe.settings)
+    given = list(code)
     for name in _OWN_SETTINGS:
         value = settings.get(name)
         if isinstance(value, list):

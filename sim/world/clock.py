@@ -59,7 +59,8 @@ class World:
 
     def run_until(self, end_us: int) -> None:
         """Run all actions that are due up to and including `end_us`. Return early if one of them sets `stopped`."""
-        heap, pop = self._heap, heapq.heappop
+        heap = self._heap
+        pop = heapq.heappop
         count = 0
         mark_us = -1
         while heap and not self.stopped and heap[0][0] <= end_us:

@@ -74,7 +74,8 @@ class ExactHistory:
             if slots.instances.prefixes:
                 locked = [each.locked.header for _, each in slots.instances.items() if each.locked is not None]
                 for header in (*locked, *(stored.header for stored in slots.current.values() if stored.ballot)):
-                    slot, writer = header_slot(header), header_writer(header)
+                    slot = header_slot(header)
+                    writer = header_writer(header)
                     if successor.is_revoked(writer):
                         self.revoked.setdefault(slot, set()).add(writer)
                     if writer in successor.revoked_with_tombstones:
@@ -84,7 +85,8 @@ class ExactHistory:
 
     def note_forfeited(self, lost: NodeProcess, correct_peers: list[NodeProcess]) -> None:
         """Add the slots whose latest entry `lost` is about to ignore, while a correct peer refuses that entry."""
-        instances, stores = lost.node.slots.instances, [peer.node.slots for peer in correct_peers]
+        instances = lost.node.slots.instances
+        stores = [peer.node.slots for peer in correct_peers]
         for slot, (obsolete_us, _) in instances.ruled_out.items():
             floor_us = max((store.floor_of(slot) for store in stores if slot not in store.current), default=0)
             entries = [store.current[slot] for store in stores if slot in store.current]

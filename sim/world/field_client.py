@@ -71,7 +71,8 @@ class KeyedClient:
             value = b"%d by %d" % (number, client) if kind == "map" and word == "put" else b""
             return ("write" if word == "put" else "delete"), slot, value, 0
         if word == "add":
-            tally, configuration = self._tallies.get(base), self._core.configuration
+            tally = self._tallies.get(base)
+            configuration = self._core.configuration
             margin_us = configuration.op_time_us + 4 * configuration.max_skew_us
             if tally is None or (lease_end_us(tally.field) or 0) < now_us + margin_us:
                 name = self._writer + self._draw.randbytes(8) if tally is None else tally.field[:COUNTER_FIELD_BYTES]

@@ -67,7 +67,8 @@ class Network:
         for (source, target), (_, _, _, duplication, reordering, late_us, _) in list(self._links.items()):
             edge = self.graph.edges[source, target]
             route = links.route(names[source], names[target]) or Route(loss=1.0)
-            latency_us, loss = route.latency_us + edge.get("far_us", 0), max(route.loss, self.graph.graph["loss"])
+            latency_us = route.latency_us + edge.get("far_us", 0)
+            loss = max(route.loss, self.graph.graph["loss"])
             self._links[source, target] = (
                 latency_us,
                 route.jitter_us,

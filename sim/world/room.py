@@ -55,8 +55,11 @@ class Room:
     @contextmanager
     def watched(self) -> Iterator[None]:
         """Watch the core until the block ends. No message shows these events."""
-        give_up, has_caught_up, free_memory = Slots.give_up, Instances.has_caught_up, Slots.make_room
-        carry, make_fit = vars(membership)["carry"], epoch_state._make_fit
+        give_up = Slots.give_up
+        has_caught_up = Instances.has_caught_up
+        free_memory = Slots.make_room
+        carry = vars(membership)["carry"]
+        make_fit = epoch_state._make_fit
 
         def choosing(slots: Slots, slot: bytes, cost: int, now_us: int) -> bool:
             wrong = [] if any(each is slots for each in self._of_liars()) else self.wrongly_evicted

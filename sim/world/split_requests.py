@@ -88,8 +88,10 @@ def told_together(
 def entry_in(node: Node, request: m.CommitAll) -> Entry | None:
     """Return the entry that `request` commits, or None if `node` does not know it. The request must have one slot."""
     (slot,) = request.slots
-    locked, stored = node.slots.instances.get(slot).locked, node.slots.current.get(slot)
-    grants, head = request.grants, (request.configuration, request.group)
+    locked = node.slots.instances.get(slot).locked
+    stored = node.slots.current.get(slot)
+    grants = request.grants
+    head = (request.configuration, request.group)
     if locked is not None:
         header = parse_header(locked.header)
         root = merkle.root_of(header.digest)

@@ -22,7 +22,8 @@ class StoredKeys:
         """Add the changes in the journal."""
         for slot in slots.journal.entries if slots.journal is not None else ():
             if slot in slots.current and slot == slots.place_of(slot):
-                times, time_us = self.times.setdefault(slot, {}), time_at(slots, slot)
+                times = self.times.setdefault(slot, {})
+                time_us = time_at(slots, slot)
                 times[time_us] = times.get(time_us) or needs_reaping(slots.current[slot].header)
                 if len(times) > _TIMES_MAX:
                     del times[next(iter(times))]

@@ -121,7 +121,8 @@ def withdraw(
     elif draft is not None and draft.endswith(".json"):
         plan = read_plan(Path(draft)).plan
         show_spares(plan, Path(draft))
-        digest, plans = plan.digest, [*plans, Path(draft)]
+        digest = plan.digest
+        plans = [*plans, Path(draft)]
     else:
         named = file.with_name("next.toml") if draft is None else Path(draft)
         copies = {named: read_draft(named), **copies}

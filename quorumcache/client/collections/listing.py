@@ -28,7 +28,8 @@ async def scan(
     keys: list[Key] = []
     if not (isinstance(cursor, str) and cursor.startswith(_IN_ROOTS)):
         page = await listing.scan(operations, prefix, limit, cursor, to_delete=to_delete)
-        keys, cursor = await _living(operations, page.keys, in_roots=False), page.cursor or _IN_ROOTS
+        keys = await _living(operations, page.keys, in_roots=False)
+        cursor = page.cursor or _IN_ROOTS
         if page.cursor or len(keys) == limit:
             return listing.Page(keys, cursor)
     page = await listing.scan(
@@ -58,7 +59,8 @@ async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable
     """Delete the keys that begin with `prefix` and that `is_wanted` accepts. Return their number."""
     if root_namespace(operations, start := prefix_bytes(prefix)) is None:
         return await listing.delete_listed(operations, prefix, is_wanted)
-    cursor, deleted = None, 0
+    cursor = None
+    deleted = 0
     while True:
         page = await scan(operations, start, listing.LIMIT, cursor, to_delete=True)
         deletions = [handle_of(operations, key).delete() for key in page.keys if is_wanted(prefix_bytes(key))]

@@ -37,8 +37,10 @@ def staging_us() -> int:
 
 async def sweep(space: Operations) -> int:
     """Free the pages of all ended values of a namespace, and return their number."""
-    listing, listed = Pages(space, CLIENT_PAGE_PREFIX, await stored_keys(space)), dict[bytes, list[bytes]]()
-    namespace, freed_count = space.namespace.encode(), 0
+    listing = Pages(space, CLIENT_PAGE_PREFIX, await stored_keys(space))
+    listed = dict[bytes, list[bytes]]()
+    namespace = space.namespace.encode()
+    freed_count = 0
     while (keys := await listing.next()) is not None:
         for key in filter(id_of_page, map(key_bytes, keys)):
             listed.setdefault(id_of_page(key), []).append(slot_of(namespace, key))

@@ -44,8 +44,11 @@ class LoaderRun:
         loader: Loader | BlockingLoader,
         work: Callable[[LoaderRun], Awaitable[bytes | None]],
     ) -> None:
-        self._operations, self._key, self._loader = operations, key, loader
-        self._loads, self._limit = operations.engine.loads, operations.connection.loader_limit
+        self._operations = operations
+        self._key = key
+        self._loader = loader
+        self._loads = operations.engine.loads
+        self._limit = operations.connection.loader_limit
         self._is_background = self._has_loaded = False
         self._timeout_s: float | None = None
         #: Set while the loader is a blocking function. Tries to stop it, and returns whether that has worked.
@@ -83,7 +86,8 @@ class LoaderRun:
 
     async def load(self) -> Any:
         """Run the loader, and return its result. Raises Misuse for a generator."""
-        loop, trace = asyncio.get_running_loop(), self._operations.settings.trace
+        loop = asyncio.get_running_loop()
+        trace = self._operations.settings.trace
         timer = None if self._timeout_s is None else loop.call_later(self._timeout_s, self._end_overdue)
         self._parts.append(ended := loop.create_future())
         try:
@@ -118,7 +122,8 @@ class LoaderRun:
 
     async def _in_thread(self, function: Callable[[], Any]) -> Any:
         may_hang = self._is_background or self._loads.late(self._key)
-        job, executor = Future[Any](), _DaemonThreads() if may_hang else None
+        job = Future[Any]()
+        executor = _DaemonThreads() if may_hang else None
         thread = asyncio.get_running_loop().run_in_executor(executor, copy_context().run, _work, job, function)
         self._parts.append(thread)
         self._stop_blocking = job.cancel
@@ -154,7 +159,8 @@ class LoaderRun:
 @asynccontextmanager
 async def loader_in_this_loop(loader: Callable[[], Awaitable[Any]]) -> AsyncIterator[Loader]:
     """Yield a loader for a client in another event loop. It runs `loader` in this loop, and only within the block."""
-    loop, has_left = asyncio.get_running_loop(), False
+    loop = asyncio.get_running_loop()
+    has_left = False
     tasks: list[asyncio.Future[Any]] = []
 
     async def load() -> Any:

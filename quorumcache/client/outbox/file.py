@@ -50,7 +50,8 @@ class OutboxFile:
     def __init__(self, directory: str) -> None:
         _release_copies()
         self.directory = directory
-        self._path, self._progress_path = os.path.join(directory, OUTBOX_FILE), os.path.join(directory, "progress")
+        self._path = os.path.join(directory, OUTBOX_FILE)
+        self._progress_path = os.path.join(directory, "progress")
         self._database: sqlite3.Connection | None = None
         self._presences: list[FileIO] = []
         self._inode = 0
@@ -182,7 +183,8 @@ class OutboxFile:
     def _open(self, progress: FileIO) -> None:
         self._disconnect()
         create_private(self._path)
-        inode, noted = os.stat(self._path).st_ino, progress.read(_PROGRESS.size)
+        inode = os.stat(self._path).st_ino
+        noted = progress.read(_PROGRESS.size)
         progress.seek(0)
         self._database = database = connect(self._path, timeout=FILE_WAIT_S_MAX, check_same_thread=False)
         is_new = not database.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
@@ -225,7 +227,8 @@ class OutboxFile:
             self._syncs = None
             database.execute(f"PRAGMA synchronous={'FULL' if syncs else 'NORMAL'}")
             self._syncs = syncs
-        changes_count, tables = database.total_changes, Tables(database)
+        changes_count = database.total_changes
+        tables = Tables(database)
         with database:
             database.execute("BEGIN IMMEDIATE")
             result = work(tables)
@@ -244,7 +247,8 @@ class OutboxFile:
             _log.warning("an outbox has dead letters (%s): %s", cause, message, extra={"outbox": self.directory})
 
     def _error_of(self, error: sqlite3.Error | OSError) -> QuorumCacheError:
-        text, name = f"the outbox {self.directory} cannot be used: {error}", getattr(error, "sqlite_errorname", "")
+        text = f"the outbox {self.directory} cannot be used: {error}"
+        name = getattr(error, "sqlite_errorname", "")
         if name == "SQLITE_FULL":
             return QueueFull(f"{text}. Make room on its disk")
         if name == "SQLITE_IOERR_FSYNC":

@@ -52,5 +52,6 @@ def lease_end_for(since_s: float, now_us: int) -> int:
     For at least one period, the result does not depend on `now_us`. So clones choose the same field.
     """
     period_us = PERIOD_S * 1_000_000
-    accepted, present = int(since_s * 1e6) // period_us, now_us // period_us
+    accepted = int(since_s * 1e6) // period_us
+    present = now_us // period_us
     return ((accepted if abs(present - accepted) <= 1 else present) + 3) * period_us

@@ -75,7 +75,8 @@ class AgentDriver:
     """See `Driver`."""
 
     def __init__(self, connection: Connection, engine: WorkerEngine, callers: list[None]) -> None:
-        self._connection, self._callers = connection, callers
+        self._connection = connection
+        self._callers = callers
         self.engine = engine
         self.copies = new_copies()  # The engine's copies belong to its event loop.
         self.is_in_use = self.is_retired = False

@@ -73,7 +73,8 @@ class Dispatcher:
 
         If the call cannot have the blocking driver, `without_driver` gives the result, or else the event loop.
         """
-        keeper, main = self.keeper, self._connection.engine
+        keeper = self.keeper
+        main = self._connection.engine
         callers = keeper.callers
         try:
             callers.append(None)
@@ -106,7 +107,8 @@ class Dispatcher:
 
         That needs no driver, so it also works beside the calls of other threads.
         """
-        scope, engine = scope_of(self._client._operations), self._connection.engine
+        scope = scope_of(self._client._operations)
+        engine = self._connection.engine
         if scope is None or (is_write and not scope.defers) or engine.closed:
             return []
         if (in_memory := self._in_memory) is None or in_memory[0] is not engine:

@@ -66,7 +66,8 @@ class _Switches:
 def own_running_loop() -> Iterator[None]:
     """Hide the loop that runs in the block from other greenlets, and their loop from the block."""
     greenlet = sys.modules["greenlet"]
-    current, switches = greenlet.getcurrent(), greenlet.gettrace()
+    current = greenlet.getcurrent()
+    switches = greenlet.gettrace()
     if not isinstance(switches, _Switches):
         switches = _Switches(switches)
         greenlet.settrace(switches)

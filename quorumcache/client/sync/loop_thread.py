@@ -134,7 +134,8 @@ class LoopThread:
         if self._nodes_loop is not None and asyncio._get_running_loop() is self._nodes_loop:
             coroutine.close()
             raise Misuse("a blocking call would stop the nodes of quorumcache_cluster: use quorumcache_sync_cluster")
-        own, call = self._own, _Call(coroutine)
+        own = self._own
+        call = _Call(coroutine)
         try:
             with own.gate:
                 loop = self._loop_for(own, coroutine)

@@ -43,7 +43,8 @@ class CopyClaim(msgspec.Struct, eq=False):
 
 def confirmations_of(context: ClientContext, read: ReadAtOnce, claims: list[CopyClaim], now_us: int) -> list[Operation]:
     """Start as few confirmations as `claims` need, and return them."""
-    group_of, has_groups = context.configuration.group_of, len(context.configuration.groups) > 1
+    group_of = context.configuration.group_of
+    has_groups = len(context.configuration.groups) > 1
     batches: dict[tuple[Copies, bytes], list[list[CopyClaim]]] = {}
     counts: dict[tuple[Copies, bytes], int] = {}
     for claim in claims:
@@ -94,9 +95,11 @@ class Confirmation(Operation):
         #: Copy -> how many answers did not confirm it. Node -> a copy for which it sent another digest.
         self._denials: dict[Copy, int] = {}
         self._dissent: dict[int, Copy] = {}
-        self._first_us, self._quorum_us = 0, NEVER_US
+        self._first_us = 0
+        self._quorum_us = NEVER_US
         self._id = context.new_id(self)
-        nodes, q = context.ranking.first(self._group), configuration.q
+        nodes = context.ranking.first(self._group)
+        q = configuration.q
         self._reserve = nodes[:0]
         if len(nodes) < len(self._group.members):
             nodes = (*[node for node in self._group.members if node not in nodes], *nodes)
@@ -152,7 +155,9 @@ class Confirmation(Operation):
         self, node: int, request: m.Confirm | m.Read, asked: list[Copy], reply: m.ConfirmReply | m.ReadReply
     ) -> list[Copy]:
         """Return the copies that a node's answer does not confirm (copy rule 7), and move the node's cursor."""
-        equal, denied, digests = asked, list[Copy](), reply.digests
+        equal = asked
+        denied = list[Copy]()
+        digests = reply.digests
         if digests != b"".join(map(_digest, asked)):
             equal = []
             for i, copy in enumerate(asked):
@@ -172,7 +177,8 @@ class Confirmation(Operation):
 
     def _decide(self, now_us: int) -> None:
         """End the claims for whose copies no further answer is needed. There are q answers."""
-        configuration, spare = self._context.configuration, self._answered - self._context.configuration.q
+        configuration = self._context.configuration
+        spare = self._answered - self._context.configuration.q
         if self._quorum_us == NEVER_US:
             self._quorum_us = now_us
             if not self._denials and not self._failed_count:
@@ -215,7 +221,8 @@ class Confirmation(Operation):
 
     def _end(self, claims: list[CopyClaim], unconfirmed: set[Copy], now_us: int) -> None:
         """Give each claim its outcome, or start its read (copy rule 9)."""
-        done, count = self._context.done, 0
+        done = self._context.done
+        count = 0
         reads: dict[bytes, list[Any]] = {}
         for claim in claims:
             failed = [copy for copy in claim.wanted if copy in unconfirmed] if unconfirmed else []

@@ -132,7 +132,8 @@ class Copies:
             return False
         if self._free_count:
             return True
-        seen, checksum = self._seen, crc32(outcome.header[VALUE_HASH_AT] or slot)
+        seen = self._seen
+        checksum = crc32(outcome.header[VALUE_HASH_AT] or slot)
         if checksum in seen:
             return True
         if len(seen) >= self._count_max:

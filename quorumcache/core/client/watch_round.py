@@ -84,7 +84,8 @@ class ChangesRound(Operation):
         context.send((node,), request)
 
     def _plan_wait(self, tally: Tally[None]) -> None:
-        straggler_wait, grace_us = self._context.straggler_wait, self._context.configuration.grace_us
+        straggler_wait = self._context.straggler_wait
+        grace_us = self._context.configuration.grace_us
         if straggler_wait.may_join_watch(tally.silent()) or any(self._replies[node].lost for node in tally.answers):
             straggler_wait.plan_needed(tally, grace_us)  # If a correct node misses the start, one liar can cause a gap.
         else:

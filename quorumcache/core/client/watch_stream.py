@@ -132,7 +132,8 @@ class WatchStream(Operation):
 
         Otherwise ask the silent nodes again, because their requests may have been lost.
         """
-        context, op_time_us = self._context, self._context.configuration.op_time_us
+        context = self._context
+        op_time_us = self._context.configuration.op_time_us
         silent = {node for node, (_, asked_us) in self._asked.items() if now_us > asked_us + m.HELD_US + op_time_us}
         was_cut_off, self._is_cut_off = self._is_cut_off, False
         for group in self._watching.groups:

@@ -27,7 +27,8 @@ def out_of_mail(mail: str) -> str | None:
     if len(texts) != 1:
         return None
     text = re.sub("|".join(_wrapped(f"# {comment}") for comment in COMMENTS.values()), "", texts[0])
-    lines, end = [], 0
+    lines = []
+    end = 0
     while found := _STATEMENT.match(text, end):
         statement, name, value = found.groups()
         if name == "prefix" and "\n" in value:

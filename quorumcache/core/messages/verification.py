@@ -50,7 +50,8 @@ def entries_in(bundle: m.Bundle, verifier: Verifier) -> Iterator[tuple[Header, m
 
 def check_leaves(bundle: m.Bundle) -> None:
     """Raise Malformed if the bundle has leaves that are not those of its certificate's batch."""
-    certificate, leaves = bundle.certificate, bundle.leaves
+    certificate = bundle.certificate
+    leaves = bundle.leaves
     if leaves and (len(leaves) != 32 * certificate.count or merkle.root_of(leaves) != certificate.root):
         raise Malformed("the leaves do not lead to the certificate's root")
 

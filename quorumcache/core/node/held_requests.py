@@ -69,7 +69,8 @@ class HeldRequests(Generic[A]):
         """Remove and return the requests to answer now, with their askers. `node` is None if no epoch is served."""
         watches = self._watches.due(None if node is None else node.slots.feed, now_us) if self._watches else []
         due: list[tuple[A, m.Request]] = [(held.asker, held.request) for held in watches]
-        waiters, turns = self._waiters, self._turns
+        waiters = self._waiters
+        turns = self._turns
         if turns is None:
             return due
         names, turns.news = turns.news, []
@@ -82,7 +83,8 @@ class HeldRequests(Generic[A]):
         return due + [(held.asker, msgspec.structs.replace(held.request, wish=LOOK)) for held in ended]
 
     def _hold_waiter(self, asker: A, request: m.AskTurn, node: NodeState, now_us: int) -> bool:
-        name, turns = (request.slot, request.ticket), _turns_of(node)
+        name = (request.slot, request.ticket)
+        turns = _turns_of(node)
         if not self._waiters:
             self._turns = turns
         earlier = self._waiters.get(name)

@@ -51,8 +51,12 @@ class Batch(msgspec.Struct, eq=False, gc=False):
     @staticmethod
     def of(certificate: Certificate, leaves: bytes = b"", counts: bytes = b"", row: int = 0) -> Batch:
         """Return a batch without entries for `certificate`."""
-        count, grants, ballot = certificate.count, certificate.grants, certificate.ballot
-        configuration, group, writer = certificate.configuration, certificate.group, certificate.writer
+        count = certificate.count
+        grants = certificate.grants
+        ballot = certificate.ballot
+        configuration = certificate.configuration
+        group = certificate.group
+        writer = certificate.writer
         # The certificate may not be verified yet, and the cache must not keep a liar's megabytes.
         is_shared = not ballot and len(configuration) + len(group) + len(writer) <= _ORIGIN_BYTES
         origin = (_shared_origin if is_shared else Origin)(configuration, group, writer, ballot, len(grants))

@@ -150,7 +150,8 @@ def retracts(first: Witnessed, second: Witnessed) -> str:
             return "the entry is gone, and the floor does not cover it"
         return ""
     after = parse_header(second.header)
-    rank, rank_before = rank_of(after.raw), rank_of(before.raw)
+    rank = rank_of(after.raw)
+    rank_before = rank_of(before.raw)
     if rank < rank_before:
         return "an older entry is there again"
     if rank == rank_before and after.digest != before.digest:
@@ -216,7 +217,8 @@ def proves(proof: Proof, verifier: Verifier) -> Verdict:
 
 def proofs_of(first: Entry, second: Entry, nodes: Sequence[NodeInfo]) -> list[Equivocation | DoubleGrant]:
     """Return everything that two verified entries prove if their headers contradict each other."""
-    one, other = first.certificate, second.certificate
+    one = first.certificate
+    other = second.certificate
     if one.configuration != other.configuration or not contradict(
         parse_header(first.header), parse_header(second.header)
     ):
@@ -262,7 +264,8 @@ def _in_batch(part: SignedHeader | GrantedHeader) -> tuple[Header, bytes]:
 
 def _check_granted(configuration: bytes, node: bytes, granted: GrantedHeader, verifier: Verifier) -> Header:
     header, root = _in_batch(granted)
-    bitmap, position = granted.bitmap, granted.position
+    bitmap = granted.bitmap
+    position = granted.position
     if not is_bitmap(bitmap, granted.count) or not bitmap[position >> 3] >> (position & 7) & 1:
         raise Malformed("a grant does not promise the header")
     if not verifier.is_signed(node, grant_string(configuration, granted.group, root, bitmap), granted.signature):
@@ -278,7 +281,8 @@ def _require_contradiction(first: Header, second: Header) -> None:
 
 
 def _check_retraction(proof: Retraction, configuration: Configuration, verifier: Verifier) -> Verdict:
-    first, second = proof.first, proof.second
+    first = proof.first
+    second = proof.second
     for witnessed in (first, second):
         check_witnessed(proof.configuration, proof.node, witnessed, verifier)
     if first.slot != second.slot or not may_witness(configuration, first.slot):

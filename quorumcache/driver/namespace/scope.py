@@ -44,7 +44,8 @@ class Scope:
         *,
         is_in_callers_loop: bool = False,
     ) -> None:
-        self.connections, self.page = connections, page
+        self.connections = connections
+        self.page = page
         # Under gevent, a deferred write would not be sent until its caller yields.
         self.defers = defers and not are_threads_green()
         self._callers_loop = asyncio.get_running_loop() if is_in_callers_loop else None
@@ -137,7 +138,8 @@ class Scope:
 
 def open_scopes() -> list[Scope]:
     """Return the scopes of the running code, the innermost first."""
-    scope, found = SCOPE.get(), []
+    scope = SCOPE.get()
+    found = []
     while scope is not None:
         if scope.is_open:
             found.append(scope)
@@ -232,7 +234,8 @@ async def barrier_in_any_loop() -> None:
 @contextmanager
 def outside_scopes() -> Iterator[None]:
     """Let the calls and tasks of a block be ordinary ones. Reads after it ask the nodes again."""
-    scopes, token = open_scopes(), SCOPE.set(None)
+    scopes = open_scopes()
+    token = SCOPE.set(None)
     try:
         yield
     finally:

@@ -69,7 +69,9 @@ class Series:
     """The reads of one client that may share a confirmation. `first` are the slots of the first call."""
 
     def __init__(self, origin: CallOrigin, first: set[bytes], beginnings: list[Hashable]) -> None:
-        self.origin, self.first, self.beginnings = origin, first, beginnings
+        self.origin = origin
+        self.first = first
+        self.beginnings = beginnings
         self.is_confirmed = self.has_more = False
         #: The recent slots that it has read or confirmed.
         self.ahead: set[bytes] = set()
@@ -123,7 +125,8 @@ class ScopeMemory:
         self._recalls_count += 1
         if self._recalls_count > RECALLS_MAX:
             return {}
-        engine, known = operations.main.engine, {}
+        engine = operations.main.engine
+        known = {}
         for slot in slots:
             if (last := self._last_of(slot)) is None or not self.is_current(last[0], engine, after_us):
                 continue
@@ -132,7 +135,8 @@ class ScopeMemory:
         return known
 
     def _last_of(self, slot: bytes) -> tuple[CallOrigin, Outcome] | None:
-        last, deferred = self._reads.get(slot), self._deferred.get(slot)
+        last = self._reads.get(slot)
+        deferred = self._deferred.get(slot)
         if deferred is not None and (last is None or last[0].tick < deferred.ended_tick):
             last = None if (own := deferred.outcomes.get(slot)) is None else (deferred.origin, own)
         return last if last is not None and last[0].tick > self._written.get(slot, 0) else None

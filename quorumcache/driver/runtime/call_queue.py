@@ -166,7 +166,8 @@ class CallQueue:
         self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._look, context=Context())
 
     def _look(self) -> None:
-        waiters, now_s = self.waiters, asyncio.get_running_loop().time()
+        waiters = self.waiters
+        now_s = asyncio.get_running_loop().time()
         while waiters and waiters[0][1].done():
             waiters.popleft()
         self._progress.append((now_s, self._served_count))
@@ -185,7 +186,8 @@ class CallQueue:
             self._look_later()
 
     def _refuse_older(self, now_s: float) -> None:
-        waiters, kept = self.waiters, []
+        waiters = self.waiters
+        kept = []
         while waiters and waiters[0][0] < now_s - WAIT_S_MAX:
             since_s, waiter = first = waiters.popleft()
             if waiter.done():

@@ -11,7 +11,8 @@ from typing import Any
 
 async def outlast(parts: Sequence[asyncio.Future[Any]], on_cancel: Callable[[], object] = lambda: None) -> None:
     """Wait until `parts` have ended. A cancellation calls `on_cancel`, and is raised only afterwards."""
-    cancelled, anyio = None, sys.modules.get("anyio")
+    cancelled = None
+    anyio = sys.modules.get("anyio")
     while running := [part for part in parts if not part.done()]:
         try:
             # anyio cancels again in each loop iteration. That would break the parts' cleanup, and waste CPU time.

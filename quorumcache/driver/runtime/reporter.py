@@ -112,7 +112,8 @@ class Reporter:
         core.lies.clear()
 
     def _testify(self, core: Coordinator, links: Iterable[Link], now_us: int, timeout_s: float) -> None:
-        configuration, time_us = core.configuration, core.clock.time_us(now_us)
+        configuration = core.configuration
+        time_us = core.clock.time_us(now_us)
         accusations = self._lies.accusations(time_us)
         counts, namespaces, hits, misses, latencies_us, calls, durations = self._last_minute(core)
         counts += Counter(client_hits=hits.total(), client_misses=misses.total())
@@ -132,7 +133,8 @@ class Reporter:
         self._has_unreported = False
 
     def _last_minute(self, core: Coordinator) -> _Figures:
-        statistics, before = self._statistics, self._totals[0]
+        statistics = self._statistics
+        before = self._totals[0]
         counts = Counter(statistics.outcomes)
         counts["operations"] = counts.total()
         counts["overloaded"] = statistics.refused_count
@@ -143,8 +145,10 @@ class Reporter:
         for histogram in statistics.timings.histograms.copy().values():  # Another thread may add to the original.
             latencies_us.update(dict(zip(bounds_us, histogram.counts, strict=True)))
         namespaces = Counter(statistics.namespaces.copy())
-        hits, misses = Counter(statistics.calls.hits.copy()), Counter(statistics.calls.misses.copy())
-        calls, durations = Counter[str](), dict[str, Histogram]()
+        hits = Counter(statistics.calls.hits.copy())
+        misses = Counter(statistics.calls.misses.copy())
+        calls = Counter[str]()
+        durations = dict[str, Histogram]()
         if statistics.served is not None:
             served = statistics.served()
             del counts["found"], counts["missed"]  # Most of a gateway's reads are its own, and no program's.

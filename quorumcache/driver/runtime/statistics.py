@@ -62,7 +62,9 @@ class CallCounts:
         self.unsent: defaultdict[str, int] = defaultdict(int)
         self.tables = self.hits, self.misses, self.unsent
         self._reported = [Counter[str]() for _ in self.tables]
-        self._report_us, self._keys_left, self._process = 0, 0, this_process()
+        self._report_us = 0
+        self._keys_left = 0
+        self._process = this_process()
         self._senders: list[WeakMethod[Callable[[], None]]] = []
 
     @property
@@ -159,7 +161,8 @@ class Statistics:
 
         `queued_at(index)` returns a slot, and the tokens of the calls that share one operation on it.
         """
-        now_us, sampler = self._now_us(), self._samplers[operation]
+        now_us = self._now_us()
+        sampler = self._samplers[operation]
         if now_us < sampler.next_us:
             sampler.skipped_count += count
             return now_us
@@ -176,7 +179,9 @@ class Statistics:
 
     def ended(self, done: Sequence[tuple[object, o.Outcome]]) -> None:
         """Count operations that ended: pairs of token and outcome."""
-        timed, found, found_count = self._timed, o.Found, 0
+        timed = self._timed
+        found = o.Found
+        found_count = 0
         for token, outcome in done:
             if type(token) is Probe:
                 continue

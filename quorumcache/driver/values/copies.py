@@ -44,7 +44,8 @@ class Originals:
 
         A field that could be from both counts for neither.
         """
-        fields, replaced = parts_of(copy) or {}, self._fields_at.get((slot, place), {})
+        fields = parts_of(copy) or {}
+        replaced = self._fields_at.get((slot, place), {})
         arrived = fields.keys() - _taken(fields, replaced)
         kept = {name for name in fields if name not in arrived or fields[name] == replaced.get(name, _ABSENT)}
         holders = sorted((self._holders[name, _identity(fields[name])] for name in fields if name in arrived), key=len)

@@ -40,7 +40,8 @@ class Keyring:
         if not isinstance(given, str | os.PathLike):
             raise Misuse(f"data keys of type {type(given).__name__}: give a file, DataKeys or a function")
         name = os.fspath(given)
-        keys, problem = self._read.get(name), ""
+        keys = self._read.get(name)
+        problem = ""
         if keys is None:
             try:
                 keys = self._read[name] = read_data_keys(Path(name))

@@ -18,7 +18,8 @@ def records_in(value: Any, stored: Any, known: Any, place: Place = ()) -> Iterat
         yield from records_in(value.root, stored, known, (*place, "root"))
         return
     if type(stored) is list and type(known) is list:
-        stored, known = dict(enumerate(stored)), dict(enumerate(known))
+        stored = dict(enumerate(stored))
+        known = dict(enumerate(known))
     elif type(stored) is dict and type(known) is dict:
         unknown = {name: content for name, content in stored.items() if name not in known}
         yield place, sorted_json_of(unknown) if unknown else b""

@@ -88,7 +88,8 @@ class TypedSerializer:
             return data
         written = self._encode(value)  # In this form, equal numbers have the same text.
         for are_all_probed in (False, True):
-            new, found = tree_of(written), Found()
+            new = tree_of(written)
+            found = Found()
             if are_all_probed:  # The first pass has removed former names, without which the type may read nothing.
                 forms = [each._replace(stored=tree_of(each.source)) for each in forms]
             try:
@@ -146,7 +147,8 @@ class TypedSerializer:
 
     def _read_marked(self, data: bytes) -> Any:
         """Leave the marked fields unset, unless that gives another value, as after a change of a default."""
-        whole, short = self._read(data), _read_or_none(self, without_marked(data))
+        whole = self._read(data)
+        short = _read_or_none(self, without_marked(data))
         return short if self._is_same(whole, short) else whole
 
     def _with_marks(self, value: Any, back: Any, whole: bytes) -> bytes:

@@ -59,7 +59,8 @@ def would_erase() -> InvalidValue:
 
 def extras_in(stored: Any, known: Any, *, only_incomplete: bool) -> list[Extra]:
     """Return the names that only `stored` has, at any depth. An incomplete object also lacks a name of `known`."""
-    extras, left = [], [(stored, known)]
+    extras = []
+    left = [(stored, known)]
     while left:
         part, other = left.pop()
         if type(part) is dict and type(other) is dict:

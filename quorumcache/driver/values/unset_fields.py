@@ -27,19 +27,23 @@ def copy_unset(value: Any, copy: Any) -> bool:
 
     Return whether there is such an exception.
     """
-    has_exception, left = False, [(value, copy)]
+    has_exception = False
+    left = [(value, copy)]
     while left:
         value, copy = left.pop()
         kind: Any = type(value)
         if (defaults := _steady_defaults(kind)) is not None and is_model(copy):
-            parts, copied, given = vars(value), vars(copy), value.__pydantic_fields_set__
+            parts = vars(value)
+            copied = vars(copy)
+            given = value.__pydantic_fields_set__
             for name in parts.keys() - given:
                 if name in defaults and (parts[name] is defaults[name] or _is_default(parts[name], defaults[name])):
                     copy.__pydantic_fields_set__.discard(name)
                 else:
                     has_exception = True
         else:
-            parts, copied = parts_of(value) or {}, parts_of(copy) or {}
+            parts = parts_of(value) or {}
+            copied = parts_of(copy) or {}
         for name, part in parts.items():
             if type(part) not in SCALARS and (type(part) not in _EMPTY or part) and name in copied:
                 left.append((part, copied[name]))

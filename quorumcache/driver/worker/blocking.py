@@ -27,7 +27,8 @@ class BlockingSocket:
 
     def __init__(self, view: AgentView) -> None:
         self._view = view
-        self._frames, self.clock = w.Frames(), AgentClock()
+        self._frames = w.Frames()
+        self.clock = AgentClock()
         self._news: list[w.Epoch | w.State] = []
         self._poll = for_threads(select, "poll")()
         try:
@@ -63,7 +64,8 @@ class BlockingSocket:
 
     def wait(self, until_us: float) -> bool:
         """Wait for the socket. Return False at `until_us`."""
-        left_us, silent_us_max = max(0, until_us - now_us()), self._view.configuration.op_time_us
+        left_us = max(0, until_us - now_us())
+        silent_us_max = self._view.configuration.op_time_us
         # The second look is for a process that was stopped during the first.
         if self._poll.poll(min(left_us, silent_us_max) / 1000) or self._poll.poll(0):
             return True

@@ -25,7 +25,8 @@ class _LentKeys(DataKeys):
     has_names = True  # The agent has checked that.
 
     def __init__(self, view: AgentView, namespace: str) -> None:
-        self._view, self._namespace = view, namespace
+        self._view = view
+        self._namespace = namespace
         self._check()
 
     @property

@@ -18,7 +18,8 @@ _SINGLE_MAX: Final = 3.4028234663852886e38
 def _pack(*values: Any) -> list[Any]:
     if not values:
         raise ScriptError("MessagePack pack needs input.")
-    packer, budget = msgpack.Packer(unicode_errors="surrogateescape"), TransferBudget()
+    packer = msgpack.Packer(unicode_errors="surrogateescape")
+    budget = TransferBudget()
 
     def packed(value: Any, depth: int) -> Any:
         if type(value) is bytes:
@@ -31,9 +32,11 @@ def _pack(*values: Any) -> list[Any]:
         if pairs is None:
             return packer.pack(None)
         if all(type(key) is int and 0 < key <= len(pairs) for key, _ in pairs):
-            head, items = packer.pack_array_header(len(pairs)), [item for _, item in sorted(pairs)]
+            head = packer.pack_array_header(len(pairs))
+            items = [item for _, item in sorted(pairs)]
         else:
-            head, items = packer.pack_map_header(len(pairs)), [each for pair in pairs for each in pair]
+            head = packer.pack_map_header(len(pairs))
+            items = [each for pair in pairs for each in pair]
         return head + b"".join([packed(item, depth + 1) for item in items])
 
     return [b"".join([packed(value, 0) for value in values])]
@@ -48,7 +51,9 @@ def _fits_single(number: float) -> bool:
 
 def _unpack_limit(text: Any = None, limit: Any = None, offset: Any = 0, *_: Any) -> list[Any]:
     """Return the next offset, or -1 at the end of `text`, and then up to `limit` values from `offset` on."""
-    data, count, start = string_of(text), number_of(limit), number_of(offset)
+    data = string_of(text)
+    count = number_of(limit)
+    start = number_of(offset)
     if not (0 <= start <= len(data) and count >= 0):
         raise ScriptError(f"Invalid request to unpack with offset of {start:g} and limit of {count:g}.")
     data = data[int(start) :]

@@ -30,7 +30,8 @@ def leave_file_system() -> bool:
     """
     if sys.platform != "linux":
         return False
-    libc, word = ctypes.CDLL(None, use_errno=True), ctypes.c_long
+    libc = ctypes.CDLL(None, use_errno=True)
+    word = ctypes.c_long
     rights = ctypes.c_uint64(_ALL_FILE_RIGHTS_OF_VERSION_1)
     rules = libc.syscall(word(_CREATE_RULESET), ctypes.byref(rights), word(ctypes.sizeof(rights)), word(0))
     if rules < 0:

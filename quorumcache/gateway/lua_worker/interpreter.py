@@ -107,7 +107,8 @@ class Interpreter:
     def _run(self, script: _Script, order: Run) -> Done | Failed:
         lua = self._lua
         version = order.redis_version.encode(), int.from_bytes(map(int, order.redis_version.split(".")))
-        keys, argv = lua.table_from(order.keys), lua.table_from(order.argv)
+        keys = lua.table_from(order.keys)
+        argv = lua.table_from(order.argv)
         library = () if order.function is None else (_REGISTRATION_CODE, order.function or None)
         lua.set_max_memory(LUA_MEMORY_BYTES_MAX)
         try:
@@ -182,7 +183,8 @@ class Interpreter:
 
 def _arguments_in(table: Any, count: int) -> list[Any]:
     """Return the first `count` items of a table. Raises ScriptError if they are too large."""
-    arguments, size = [None] * count, 0
+    arguments = [None] * count
+    size = 0
     for place, value in table.items():
         arguments[place - 1] = value
         size += len(value) if type(value) is bytes else 0  # Python copies each argument, even if all are one string.

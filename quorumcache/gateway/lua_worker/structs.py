@@ -33,9 +33,12 @@ class _Field(NamedTuple):
 
 
 def _fields(layout: Any) -> Iterator[_Field]:
-    text, order, alignment = string_of(layout).decode("latin-1"), sys.byteorder, 1
+    text = string_of(layout).decode("latin-1")
+    order = sys.byteorder
+    alignment = 1
     for option in _OPTION.findall(text):
-        letter, digits = option[0], option[1:]
+        letter = option[0]
+        digits = option[1:]
         if letter in "<>":
             order = "little" if letter == "<" else "big"
         elif letter == "!":
@@ -54,7 +57,8 @@ def _fields(layout: Any) -> Iterator[_Field]:
 
 
 def _pack(layout: Any = None, *values: Any) -> list[Any]:
-    out, rest = bytearray(), iter(values)
+    out = bytearray()
+    rest = iter(values)
     for field in _fields(layout):
         out += bytes(-len(out) % field.alignment)
         out += b"\0" if field.letter == "x" else _packed(field, next(rest, None))

@@ -34,7 +34,8 @@ class _Function(NamedTuple):
 
 def lines_with_unused_results(bytecode: bytes) -> bytes:
     """Return a byte for each line, from line 1 on. It is 1 if the line has calls, and uses the results of none."""
-    unused, used = set(), set()
+    unused = set()
+    used = set()
     for function in _functions_in(bytecode):
         for instruction, line in zip(function.code, function.lines, strict=True):
             if _is_statement(instruction):
@@ -55,7 +56,8 @@ def with_marked_statements(bytecode: bytes) -> bytes:
     for function in _functions_in(bytecode):
         holds: dict[int, bytes | None] = {}  # Register -> the name that was last loaded into it.
         for at, instruction in enumerate(function.code):
-            operation, register = instruction & 63, instruction >> 6 & 255
+            operation = instruction & 63
+            register = instruction >> 6 & 255
             name = holds.pop(register, None)
             if operation == _GETGLOBAL and function.strings.get(instruction >> 14) in (b"redis", b"server"):
                 holds[register] = b"redis"
@@ -90,7 +92,8 @@ def _read_function(stream: BytesIO) -> Iterator[_Function]:
 
     string()  # The chunk's name.
     numbers("ii4B")
-    code, strings = numbers(f"{count()}I"), {}
+    code = numbers(f"{count()}I")
+    strings = {}
     for number in range(count()):
         if (size := _CONSTANT_BYTES.get(stream.read(1)[0])) is None:
             strings[number] = string()
@@ -98,7 +101,8 @@ def _read_function(stream: BytesIO) -> Iterator[_Function]:
             stream.read(size)
     for _ in range(count()):
         yield from _read_function(stream)
-    lines_count, lines_at = count(), stream.tell()
+    lines_count = count()
+    lines_at = stream.tell()
     yield _Function(code, strings, numbers(f"{lines_count}i"), lines_at)
     for _ in range(count()):  # The names of local variables.
         string()

@@ -10,8 +10,11 @@ from quorumcache.telemetry.prometheus import Metrics
 def redis_metrics(gateway: SharedState) -> Metrics:
     """Return the metrics of `gateway` and of its client."""
     metrics = client_metrics(gateway.client)
-    number, by_label, counts = metrics.number, metrics.by_label, gateway.counts
-    calls, tally = counts.calls, counts.tally
+    number = metrics.number
+    by_label = metrics.by_label
+    counts = gateway.counts
+    calls = counts.calls
+    tally = counts.tally
     number("redis_commands_total", "Commands that have run.", sum(calls.values()))
     by_label("redis_command_calls_total", "Commands that have run, by name.", "command", calls)
     by_label("redis_command_failures_total", "Commands that ran and gave an error.", "command", tally.failures)

@@ -22,7 +22,8 @@ class ChangeCollector:
 
     def __init__(self, source: Server) -> None:
         self._link = Server(source.address, source.name)
-        self._link.facts, self._link.has_info = source.facts, source.has_info
+        self._link.facts = source.facts
+        self._link.has_info = source.has_info
         self._reader: asyncio.Task[None] | None = None
         self._pong = asyncio.Event()
         self._keys: set[bytes] = set()
@@ -60,7 +61,8 @@ class ChangeCollector:
                 await self.start()
             except Disturbed as error:
                 await retry_budget.wait(error)
-        keys, is_complete = self._keys, self._is_complete
+        keys = self._keys
+        is_complete = self._is_complete
         self._keys, self._keys_bytes, self._is_complete = set(), 0, True
         return keys if is_complete else None
 

@@ -27,7 +27,8 @@ SHORTFALLS: Final = (LEFT_BEHIND, LACKING, DIFFERENT)
 
 async def compare_all(pair: Pair) -> None:
     """Count each key and library of both sides in the report."""
-    report, done = pair.report, 0
+    report = pair.report
+    done = 0
     counts = await pair.selection.key_counts(pair.source)
     for database in counts:
         async for keys in pair.source.scan(database):
@@ -62,7 +63,9 @@ async def compare(pair: Pair, database: int, keys: Sequence[bytes]) -> int:
 
 async def survey(source: Server, selection: DatabaseSelection, report: TransferReport) -> tuple[Counter[str], int]:
     """Report the keys that cannot move. Return the number of the others by type, and their bytes."""
-    kinds, size_bytes, counts = Counter[str](), 0, await selection.key_counts(source)
+    kinds = Counter[str]()
+    size_bytes = 0
+    counts = await selection.key_counts(source)
     for database in counts:
         async for keys in source.scan(database):
             async for values in read_groups(source, database, keys):
@@ -82,12 +85,16 @@ async def _differences(
     pair: Pair, database: int, keys: list[bytes], horizon_ms: int
 ) -> tuple[int, dict[bytes, tuple[str, str]]]:
     """Return the number of equal keys, and the topic and reason for each other key."""
-    number, equal, found = pair.selection.target_of(database), 0, {}
+    number = pair.selection.target_of(database)
+    equal = 0
+    found = {}
     async for values in read_groups(pair.source, database, keys):
         for value, copy in zip(values, await read_values(pair.target, number, values), strict=True):
-            wanted, present = await summarize(value, horizon_ms), await summarize(copy, horizon_ms)
+            wanted = await summarize(value, horizon_ms)
+            present = await summarize(copy, horizon_ms)
             now_ms = pair.now_ms
-            ours, theirs = present.fingerprint.at(now_ms), wanted.fingerprint.at(now_ms)
+            ours = present.fingerprint.at(now_ms)
+            theirs = wanted.fingerprint.at(now_ms)
             if ours == theirs and not wanted.problem and not present.problem:
                 equal += theirs != MISSING
             elif reason := wanted.problem or excess_of_name(value.key, number) or wanted.excess:

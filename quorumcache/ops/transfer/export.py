@@ -29,11 +29,13 @@ class Exporter:
         self.has_expiring_fields = False
 
     async def run(self, databases: Iterable[int], *, has_functions: bool) -> None:
-        cluster, report = self._cluster, self._report
+        cluster = self._cluster
+        report = self._report
         for code in (await libraries_of(cluster)).values() if has_functions else ():
             await self._put([("FUNCTION", "LOAD", "REPLACE", code)])
         for database in databases:
-            unfinished, is_selected = await unfinished_keys(cluster, database), False
+            unfinished = await unfinished_keys(cluster, database)
+            is_selected = False
             for key in unfinished:
                 report.key(LEFT_OUT, database, key, "an interrupted import has written only a part of it")
             async for keys in cluster.scan(database):
@@ -48,7 +50,10 @@ class Exporter:
 
     async def _export(self, value: ServerValue) -> None:
         """Write one key. If that takes several reads, write it again until it did not change between them."""
-        key, database, problem, began_ms = value.key, value.database, "", self._cluster.now_ms
+        key = value.key
+        database = value.database
+        problem = ""
+        began_ms = self._cluster.now_ms
         for attempt in range(_LARGE_KEY_ATTEMPTS):
             if value.problem or value.kind == "none":
                 problem = value.problem

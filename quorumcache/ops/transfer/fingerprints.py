@@ -87,7 +87,9 @@ async def summarize(value: ServerValue, horizon_ms: int = 0) -> Summary:
     """Read all pages of a value. Leave out the fields that expire until `horizon_ms`."""
     if value.problem or value.kind == "none":
         return Summary(Fingerprint(value.kind), problem=value.problem)
-    digest, size_bytes, excess = Digest(value, horizon_ms), 0, ""
+    digest = Digest(value, horizon_ms)
+    size_bytes = 0
+    excess = ""
     try:
         async for page in value.pages():
             digest.add(page)
@@ -109,7 +111,8 @@ def excess_of_name(key: bytes, database: int) -> str:
 
 
 def _excess_in(kind: str, page: Sequence[Item]) -> str:
-    item_max, name_max = ITEM_BYTES_MAX - _ITEM_MARGIN_BYTES, ITEM_KEY_BYTES_MAX - _ITEM_MARGIN_BYTES
+    item_max = ITEM_BYTES_MAX - _ITEM_MARGIN_BYTES
+    name_max = ITEM_KEY_BYTES_MAX - _ITEM_MARGIN_BYTES
     for item in page if kind != "string" else ():
         # A stream's item is a command. Its entry begins after the key and the id.
         if (size_bytes := bytes_in(item[3:] if kind == "stream" else item)) > item_max:

@@ -65,7 +65,9 @@ class ServerFollower:
 
     async def catch_up(self, *, is_thorough: bool) -> None:
         """Copy the keys that have changed. Large keys and consumer groups wait for a thorough round."""
-        pair, copier, began_s = self._pair, self.copier, time.monotonic()
+        pair = self._pair
+        copier = self.copier
+        began_s = time.monotonic()
         keys = await self._take()
         copier.describe = lambda: self._state(began_s)
         if keys is None:
@@ -159,7 +161,8 @@ class ServerFollower:
         return False
 
     def _state(self, began_s: float) -> str:
-        now_s, copier = time.monotonic(), self.copier
+        now_s = time.monotonic()
+        copier = self.copier
         waiting = sum(map(len, self._changes)) + len(self._large_changed)
         return (
             f"Following: {copier.written_count + copier.deleted_count:,} keys copied, the last "

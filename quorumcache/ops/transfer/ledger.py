@@ -44,7 +44,8 @@ class Ledger:
     def keys(self, database: int, *, only_streams: bool = False) -> Iterator[list[bytes]]:
         """Yield the keys of a database in batches. The caller may change the ledger between two batches."""
         source = "keys INDEXED BY streams WHERE kind = 'stream' AND" if only_streams else "keys WHERE"
-        query, last = f"SELECT key FROM {source} database = ? AND key > ? ORDER BY key LIMIT {_ROWS_PER_READ}", b""
+        query = f"SELECT key FROM {source} database = ? AND key > ? ORDER BY key LIMIT {_ROWS_PER_READ}"
+        last = b""
         while batch := [key for (key,) in self._file.execute(query, (database, last))]:
             yield batch
             last = batch[-1]

@@ -22,7 +22,8 @@ class _Cursor:
     """Steps over the parts of a file. Its methods raise LookupError for bytes that are no such part."""
 
     def __init__(self, data: mmap.mmap, at: int) -> None:
-        self._data, self.at = data, at
+        self._data = data
+        self.at = at
 
     def takes(self, mark: int) -> bool:
         """Step over the next byte if it is `mark`, and return whether it is."""
@@ -32,7 +33,8 @@ class _Cursor:
 
     def skip_string(self) -> None:
         if self.takes(0xC3):  # Compressed: its length, and the original length.
-            size, _ = self._number(), self._number()
+            size = self._number()
+            _ = self._number()
         else:
             size = next((1 << power for power in range(3) if self.takes(0xC0 + power)), 0) or self._number()
         self.at += size
@@ -49,7 +51,8 @@ class _Cursor:
                     self.at += {3: 4, 4: 8}[kind]
 
     def _number(self) -> int:
-        first, start = self._data[self.at], self.at + 1
+        first = self._data[self.at]
+        start = self.at + 1
         size = first >> 6 if first < 0x80 else {0x80: 4, 0x81: 8}[first]
         self.at = start + size
         return (first & 0x3F if first < 0x80 else 0) << 8 * size | int.from_bytes(self._data[start : self.at])

@@ -83,7 +83,8 @@ async def check_source(source: Server) -> None:
         for part in source.parts:
             await check_source(part)
         return
-    facts, name = await source.info(), source.name
+    facts = await source.info()
+    name = source.name
     if facts.get("role") == "slave" and facts.get("master_link_status") != "up":
         raise QuorumCacheError(f"{name} is a replica that has lost its primary, so its keys may be old")
     if int(facts.get("redis_version", "7").partition(".")[0]) < 7:

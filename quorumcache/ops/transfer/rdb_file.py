@@ -165,7 +165,8 @@ def _start(program: str, file: Path, directory: Path) -> subprocess.Popen[bytes]
 async def _wait_until_loaded(
     process: subprocess.Popen[bytes], file: Path, directory: Path, show: Callable[[str], None]
 ) -> Address:
-    address, loop = Address(str(directory / "socket")), asyncio.get_running_loop()
+    address = Address(str(directory / "socket"))
+    loop = asyncio.get_running_loop()
     end_s = loop.time() + _load_s(file)
     with Server(address, str(file)) as server:
         while process.poll() is None:

@@ -218,7 +218,8 @@ class Server(contextlib.AbstractContextManager["Server"]):
 
     async def scan(self, database: int) -> AsyncIterator[list[bytes]]:
         """Yield the keys of a database in batches. A key may come twice if the database changes."""
-        cursor, batch = b"", dict[bytes, None]()
+        cursor = b""
+        batch = dict[bytes, None]()
         while cursor != b"0":
             count = min(_KEYS_PER_SCAN, self.asked_bytes >> 8)
             cursor, keys = await self.one(database, "SCAN", cursor or b"0", "COUNT", count)

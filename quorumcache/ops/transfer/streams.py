@@ -18,7 +18,9 @@ async def stream_pages(server: Server, database: int, key: bytes, count: int) ->
     )
     stream = dict(pairs_in(stream_words))
     groups = {each[b"name"]: each for each in (dict(pairs_in(words)) for words in groups_words)}
-    names, last_id, added = sorted(groups), stream[b"last-generated-id"], stream[b"entries-added"]
+    names = sorted(groups)
+    last_id = stream[b"last-generated-id"]
+    added = stream[b"entries-added"]
     deleted_max = stream[b"max-deleted-entry-id"]
     yield [
         ("XGROUP", "CREATE", key, _HELPER_GROUP, 0, "MKSTREAM"),
@@ -31,7 +33,8 @@ async def stream_pages(server: Server, database: int, key: bytes, count: int) ->
         consumers.update((name, dict(pairs_in(row))[b"name"]) for row in rows)
     yield [("XGROUP", "CREATECONSUMER", key, *pair) for pair in sorted(consumers)]
 
-    start, has_entries = b"-", False
+    start = b"-"
+    has_entries = False
     while True:
         reads: list[Command] = [("XPENDING", key, name, start, last_id, count) for name in names]
         *pending, entries = checked(
@@ -39,7 +42,9 @@ async def stream_pages(server: Server, database: int, key: bytes, count: int) ->
         )
         # Each list is complete up to the end of the shortest one that was cut off.
         end = min((rows[-1][0] for rows in (*pending, entries) if len(rows) == count), key=id_order, default=last_id)
-        fields, claims, now_ms = dict(entries), _by_id(names, pending), server.now_ms
+        fields = dict(entries)
+        claims = _by_id(names, pending)
+        now_ms = server.now_ms
         page: list[Command] = []
         for id_ in sorted(fields.keys() | claims.keys(), key=id_order):
             if id_order(id_) > id_order(end):

@@ -98,11 +98,13 @@ class ServerValue:
 
 async def read_groups(server: Server, database: int, keys: Sequence[bytes]) -> AsyncIterator[list[ServerValue]]:
     """Yield the values of `keys` in their order, as many at a time as the server has room for."""
-    group, size_bytes = list[ServerValue](), 0
+    group = list[ServerValue]()
+    size_bytes = 0
     for value in await _describe(server, database, keys):
         if group and size_bytes + min(value.size_bytes, READ_BYTES) > server.asked_bytes:
             yield await _load(group)
-            group, size_bytes = [], 0
+            group = []
+            size_bytes = 0
         group.append(value)
         size_bytes += min(value.size_bytes, READ_BYTES)
     if group:
@@ -159,7 +161,8 @@ async def _load(values: list[ServerValue], attempts: int = _READ_ATTEMPTS) -> li
     """Read the first page and the expiry time of each value. Describe a key again if it has another type."""
     if not values:
         return values
-    server, database = values[0].server, values[0].database
+    server = values[0].server
+    database = values[0].database
     wanted = [
         (number, value) for number, value in enumerate(values) if value.kind in _COPIED_KINDS and not value.problem
     ]
@@ -256,11 +259,13 @@ def write_commands(kind: str, key: bytes, items: Sequence[Item]) -> Iterator[Com
 
 def pages_of(items: Iterable[Item]) -> Iterator[list[Item]]:
     """Yield `items` in pages of bounded length and size."""
-    page, size_bytes = list[Item](), 0
+    page = list[Item]()
+    size_bytes = 0
     for item in items:
         if page and (size_bytes + bytes_in(item) > READ_BYTES or len(page) == PAGE_ITEMS):
             yield page
-            page, size_bytes = [], 0
+            page = []
+            size_bytes = 0
         page.append(item)
         size_bytes += bytes_in(item)
     if page:

@@ -32,7 +32,8 @@ class Attempt:
 
     def run(self, jobs: list[CommandJob]) -> None:
         """Run the jobs in order. Waiting jobs come first, so that a later command cannot take their items."""
-        view, awaited = self.view, self._waiters.by_slot
+        view = self.view
+        awaited = self._waiters.by_slot
         if awaited:
             for job in jobs:
                 view.names.update({slot: name for slot, name in job.names.items() if slot in awaited})

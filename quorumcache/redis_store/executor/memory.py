@@ -139,7 +139,8 @@ class ReplyMemory:
     def took(self, outcomes: Sequence[Outcome]) -> None:
         """Count the outcomes of operations that ran together, and choose how many values to read at once next time."""
         self.stop_reading()
-        count, size = len(outcomes), 0
+        count = len(outcomes)
+        size = 0
         for outcome in outcomes:
             if type(outcome) is Found:
                 size += len(outcome.salted)

@@ -64,7 +64,10 @@ class Victims:
         unread: list[tuple[int, bytes, bytes]] = []  # The last known use, slot and stored key. The coldest is last.
         found: list[Victim] = []
         self._shard %= self._space.configuration.shards
-        ends_left, seen, read_count, read_bytes = 2 if self._shard else 1, set[bytes](), 0, 0
+        ends_left = 2 if self._shard else 1
+        seen = set[bytes]()
+        read_count = 0
+        read_bytes = 0
         while not (found and read_bytes > _SAMPLE_BYTES_MAX):
             lacking = max(_SAMPLE_MIN, SAMPLE_PART * count) - len(unread) - len(found)
             if lacking > 0 and ends_left:
@@ -91,7 +94,8 @@ class Victims:
         return found[: min(count, 1 + (len(unread) + len(found)) // SAMPLE_PART)]
 
     def _with_uses(self, stored: list[bytes]) -> list[tuple[int, bytes, bytes]]:
-        now_us, slots = self._space.cluster_us(), [*map(self._parts[0].hidden_slot, stored)]
+        now_us = self._space.cluster_us()
+        slots = [*map(self._parts[0].hidden_slot, stored)]
         return [
             (0 if idle_s is None else now_us - int(idle_s * 1e6), slot, key)
             for idle_s, slot, key in zip(map(self._idle_s, slots), slots, stored, strict=True)

@@ -41,7 +41,8 @@ class String:
         """Add zeros until the string has at least `length` bytes. Raises ErrorReply if that is too long."""
         if length <= len(self):
             return
-        keys, key = self._keys, self._key
+        keys = self._keys
+        key = self._key
         keys.database.part_of(key).check_string_size(length)
         if self._long is None and length > long_string.SHORT_BYTES_MAX:
             self._value = keys.create(key, STRING)

@@ -42,7 +42,8 @@ def unpack(data: bytes) -> bytearray:
         return bytearray(base64.b64encode(content[::-1]).translate(_FROM_LETTERS)[::-1])
     if not data.startswith(_SPARSE) or len(data) < _HEADER_BYTES:
         raise ErrorReply("WRONGTYPE Key is not a valid HyperLogLog string value.")
-    registers, codes = bytearray(), iter(content)
+    registers = bytearray()
+    codes = iter(content)
     for code in codes:
         if code & 0x80:
             registers += bytes([(code >> 2 & 31) + 1]) * ((code & 3) + 1)
@@ -62,7 +63,8 @@ def pack(registers: bytearray) -> bytes:
         return _DENSE + _NO_ESTIMATE + base64.b64decode(registers[::-1].translate(_TO_LETTERS))[::-1]
     codes = bytearray()
     for run in _EQUAL_REGISTERS.finditer(registers):
-        value, more = registers[run.start()], run.end() - run.start() - 1
+        value = registers[run.start()]
+        more = run.end() - run.start() - 1
         if value:
             codes.append(0x80 | (value - 1) << 2 | more)
         else:
@@ -79,7 +81,8 @@ def add(registers: bytearray, item: bytes) -> None:
 
 def _murmur(data: bytes) -> int:
     """Return Austin Appleby's MurmurHash64A, with Redis's seed."""
-    factor, mask = 0xC6A4A7935BD1E995, (1 << 64) - 1
+    factor = 0xC6A4A7935BD1E995
+    mask = (1 << 64) - 1
     state = 0xADC83B19 ^ (len(data) * factor & mask)
     whole = len(data) // 8
     for word in struct.unpack_from(f"<{whole}Q", data):
@@ -94,7 +97,8 @@ def _murmur(data: bytes) -> int:
 def estimate(registers: bytearray) -> int:
     """Return the improved raw estimate of Ertl, "New cardinality estimation algorithms for HyperLogLog sketches"."""
     shares = [registers.count(value) / REGISTERS for value in range(_RANK_BITS + 2)]
-    empty, not_full = shares[0], 1 - shares[-1]
+    empty = shares[0]
+    not_full = 1 - shares[-1]
     if empty == 1:
         return 0
     # The paper's two series. Their later terms are too small to change a float.

@@ -98,7 +98,8 @@ def split(node: TreeNode, page_bytes: int) -> tuple[list[TreeNode], list[bytes]]
             accumulate(len(key) + len(value) + _ITEM_BYTES for key, value in zip(keys, node.values, strict=True))
         )
         at = max(bisect_right(ends, ends[-1] // 2), 1)
-        left, right = TreeNode(0, keys[:at], node.values[:at]), TreeNode(0, keys[at:], node.values[at:])
+        left = TreeNode(0, keys[:at], node.values[:at])
+        right = TreeNode(0, keys[at:], node.values[at:])
         common = takewhile(lambda pair: pair[0] == pair[1], zip(keys[at - 1], keys[at], strict=False))
         separator = keys[at][: len(list(common)) + 1]
     (left_parts, left_keys), (right_parts, right_keys) = split(left, page_bytes), split(right, page_bytes)

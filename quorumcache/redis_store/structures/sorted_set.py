@@ -59,7 +59,8 @@ class SortedSet:
     def update(self, scores: dict[bytes, float]) -> None:
         """Add members, or change their scores."""
         self.by_member.prefetch(scores)
-        old, new = [], []
+        old = []
+        new = []
         for member, score in sorted(scores.items()):
             packed = _pack(score)
             new.append(packed + member)

@@ -74,7 +74,8 @@ def _with_length(name: bytes) -> bytes:
 
 
 def _between(section: Section, low: bytes, high: bytes, count: int, *, reverse: bool = False) -> list[Item]:
-    start, stop = section.rank(low), section.rank(high + b"\0")
+    start = section.rank(low)
+    stop = section.rank(high + b"\0")
     found = section.items(max(start, stop - count), stop) if reverse else section.items(start, min(stop, start + count))
     if any(len(id_) != len(ID_MIN) for id_, _ in found):
         raise ErrorReply(DAMAGED)
@@ -131,7 +132,9 @@ class Stream:
 
     def added_until(self, id_: bytes) -> int | None:
         """Return how many entries were ever added up to `id_`, or None in the cases in which Redis cannot tell."""
-        totals, length, first = self.totals, len(self.entries), self.end_id(last=False)
+        totals = self.totals
+        length = len(self.entries)
+        first = self.end_id(last=False)
         if not totals.added or (not length and id_ <= totals.last_id):
             return totals.added
         if ID_MIN < id_ < totals.deleted_id:
@@ -156,7 +159,9 @@ class ConsumerGroup:
 
     def advance(self, ids: list[bytes]) -> None:
         """Move past the entries with `ids`, which follow the group's position."""
-        stream, last_id, read = self.stream, self.position.last_id, self.position.read
+        stream = self.stream
+        last_id = self.position.last_id
+        read = self.position.read
         first = stream.end_id(last=False)
         for id_ in ids:
             if read is not None and last_id >= first and not stream.has_gap_from(last_id):
@@ -169,7 +174,9 @@ class ConsumerGroup:
 
     def lag(self) -> int | None:
         """Return how many entries the group has not read, or None in the cases in which Redis cannot tell."""
-        stream, last_id, read = self.stream, self.position.last_id, self.position.read
+        stream = self.stream
+        last_id = self.position.last_id
+        read = self.position.read
         if not stream.entries or max(last_id, stream.totals.deleted_id) < stream.end_id(last=False):
             return len(stream.entries)
         if read is None or stream.has_gap_from(last_id):

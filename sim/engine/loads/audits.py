@@ -49,7 +49,8 @@ class AuditLoad(Load):
         self.repeat(_AUDITS, self._audit)
 
     def _audit(self) -> Program[None]:
-        cluster, draw = self.cluster, self.draw
+        cluster = self.cluster
+        draw = self.draw
         client = draw.choice(cluster.clients)
         slot = draw.choice(
             (*cluster.slots, *cluster.slots, *cluster.exact_slots[:1], *(base for _, base in cluster.keys))
@@ -63,8 +64,10 @@ class AuditLoad(Load):
 
     def _witness(self, client: ClientProcess, node: int, slot: bytes) -> Program[None]:
         """Ask for signed answers whose challenges prove their order. The adversary learns them, as anybody could."""
-        configuration, verifier = client.configuration, client.core.verifier
-        digest, key = configuration.digest, configuration.nodes[node].key
+        configuration = client.configuration
+        verifier = client.core.verifier
+        digest = configuration.digest
+        key = configuration.nodes[node].key
         for _ in range(3):
             known = self.cluster.conspiracy.witnessed.get((digest, key, slot), [])
             last = known[-1] if known else None
@@ -94,7 +97,9 @@ class AuditLoad(Load):
     def _cross_check(self, client: ClientProcess, node: int, slot: bytes) -> Program[None]:
         if client.core.verifies:  # Only an `Inquiry` gets a node's own words from such a client.
             client = self.cluster.clients[0]
-        core, configuration, began_us = client.core, client.configuration, self.cluster.now_us
+        core = client.core
+        configuration = client.configuration
+        began_us = self.cluster.now_us
         arguments = configuration, core.verifier, core.unrouted_id
         known = self.draw.choice((None, *self.cluster.conspiracy.entries.get(slot, [])[-2:]))
         steps = self.draw.choice(
@@ -150,14 +155,16 @@ class AuditLoad(Load):
 
     def finish(self) -> None:
         """Judge false proofs, and the testimonies of all clients and of the adversary."""
-        cluster, draw = self.cluster, self.draw
+        cluster = self.cluster
+        draw = self.draw
         for _ in range(_FALSE_PROOFS):
             if (proof := false_proof(draw, cluster.conspiracy)) is not None:
                 self._judge(cluster.conspiracy.verifier, proof)
         for proof in true_proofs(draw, cluster.writers[0]) if cluster.writers else ():
             if not self._judge(cluster.conspiracy.verifier, proof):
                 cluster.fail("audit", f"a true {type(proof).__name__} convicts nobody")
-        configuration, slander = cluster.configuration, LieLog()
+        configuration = cluster.configuration
+        slander = LieLog()
         for info in configuration.nodes:
             slander.note(info.key, FORGED_ENTRY, cluster.now_us)
         evil = [*cluster.conspiracy.node_keys.values(), *(writer.key for writer in cluster.writers)]

@@ -29,8 +29,10 @@ class BallastLoad(Load):
             node.limits = replace(node.limits, bytes_max=node.limits.bytes_max * 2 // 3)
 
     def _write_and_read(self) -> Program[None]:
-        cluster, draw = self.cluster, self.draw
-        slot, value = slot_of(BALLAST.encode(), b"%x" % draw.getrandbits(64)), draw.randbytes(self._value_bytes)
+        cluster = self.cluster
+        draw = self.draw
+        slot = slot_of(BALLAST.encode(), b"%x" % draw.getrandbits(64))
+        value = draw.randbytes(self._value_bytes)
         expires_at_us = draw.choice((0, 0, cluster.now_us + cluster.op_time_us // 5))
         yield write(draw.choice(cluster.clients), slot, PUT, value, expires_at_us)
         yield self.sleep(draw.randrange(cluster.op_time_us))

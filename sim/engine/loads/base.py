@@ -105,7 +105,10 @@ class _Question(Operation):
         now_us = client.stopwatch.read_us()
         super().__init__(now_us, now_us + client.configuration.op_time_us // 2)
         self.deadline_us = self.end_us
-        self._client, self._core, self._node, self._take = client, client.core, node, take
+        self._client = client
+        self._core = client.core
+        self._node = node
+        self._take = take
         self._id = client.core.new_id(self)
 
     def send(self, make: Callable[[int], m.Request]) -> None:

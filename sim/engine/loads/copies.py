@@ -39,14 +39,16 @@ class CopyLoad(Load):
                 self._had.setdefault((slot, node.node.slots.digest_at(slot)), {})[node.number] = self.cluster.now_us
 
     def _keep_confirming(self, client: ClientProcess) -> Program[None]:
-        draw, pause_us = self.draw, self.cluster.plan.span_us // _CONFIRMATIONS
+        draw = self.draw
+        pause_us = self.cluster.plan.span_us // _CONFIRMATIONS
         for _ in range(_CONFIRMATIONS):
             yield self.sleep(draw.choice((0, draw.randrange(pause_us + 1), draw.randrange(4 * pause_us + 1))))
             if self.cluster.phase != "faults":
                 return
             copies = client.copies  # A crash replaces them.
             assert copies is not None
-            slot, group_of = draw.choice(self._slots), client.configuration.group_of
+            slot = draw.choice(self._slots)
+            group_of = client.configuration.group_of
             found = copies.find([each for each in self._slots if group_of(each) is group_of(slot)])
             kept = [copy for copy in found if copy is not None]
             if kept and draw.random() < 0.5:
@@ -57,7 +59,8 @@ class CopyLoad(Load):
                 client.keep(slot, (yield read(client, slot)))
 
     def _confirm(self, client: ClientProcess, copies: Copies, wanted: list[Copy]) -> Program[None]:
-        cluster, began_us = self.cluster, self.cluster.now_us
+        cluster = self.cluster
+        began_us = self.cluster.now_us
         cluster_us = client.core.clock.time_us(client.stopwatch.read_us())
         outcome = yield call(client, lambda core, token: core.confirm(copies, wanted, token))
         if not isinstance(outcome, Confirmed):

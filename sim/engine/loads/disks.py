@@ -23,7 +23,8 @@ class DiskLoad(Load):
             self.repeat(_DISK_FAULTS, self._refuse)
 
     def _refuse(self) -> Program[None]:
-        cluster, node = self.cluster, self.draw.choice(self._correct)
+        cluster = self.cluster
+        node = self.draw.choice(self._correct)
         length_us = self.draw.randrange(cluster.op_time_us)
         row = (cluster.now_us, "disk", node.number, f"for {length_us / 1000:.1f} ms")
         cluster.record.lasting_fault(row, cluster.now_us + length_us)

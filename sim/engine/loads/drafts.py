@@ -52,7 +52,8 @@ class DraftLoad(Load):
         return SignedConfiguration(configuration, ((admin.public, signature),))
 
     def _order_invalid(self) -> Program[None]:
-        draw, client = self.draw, self.draw.choice(self.cluster.clients)
+        draw = self.draw
+        client = self.draw.choice(self.cluster.clients)
         now = client.configuration
         others = now.namespaces[1:]
         faults: list[dict[str, Any]] = [
@@ -66,7 +67,8 @@ class DraftLoad(Load):
         ]
         if any(info.status == "revoked" for info in now.writers):
             faults.append({"writers": tuple(replace(info, status="active") for info in now.writers)})
-        fault, node = draw.choice(faults), draw.choice(now.nodes)
+        fault = draw.choice(faults)
+        node = draw.choice(now.nodes)
         try:
             successor = signed_of(self._signed(replace(amend.successor_of(now), **fault)))
         except ConfigurationError:
@@ -112,15 +114,18 @@ class DraftLoad(Load):
             draw.choice([*(each.name for each in infos)] * 4 + ["unknown"])
             for infos in (last.writers[-4:], last.namespaces, last.nodes)
         )
-        new, key = f"new{draw.randrange(6)}", draw.choice((*[draw.randbytes(32)] * 9, last.nodes[0].key))
+        new = f"new{draw.randrange(6)}"
+        key = draw.choice((*[draw.randbytes(32)] * 9, last.nodes[0].key))
         address = draw.choice(("", "no port", f"localhost:{draw.randint(1, 9)}", f"host.invalid:{draw.randint(1, 9)}"))
         names = draw.choice(((writer,), (writer,), ("*",), tuple(info.name for info in last.writers[-2:])))
         right = RightInfo(
             names, space, tuple(draw.sample(RIGHT_ROLES, draw.randint(1, 2))), draw.choice(("", "a", "ab"))
         )
         held = draw.choice((right, *last.rights[-3:]))
-        admin, zone = draw.choice((*last.admins, key)), draw.choice(("", "a", "b", "c"))
-        kind, mode = draw.choice(("register", "exact", "map")), draw.choice(("quorum", "quorum", "primary"))
+        admin = draw.choice((*last.admins, key))
+        zone = draw.choice(("", "a", "b", "c"))
+        kind = draw.choice(("register", "exact", "map"))
+        mode = draw.choice(("quorum", "quorum", "primary"))
         changes: list[Callable[[], Configuration]] = [
             partial(amend.set_cluster, last, **draw.choice(({"f": draw.randrange(3)}, {"shards": draw.randint(1, 8)}))),
             partial(amend.set_cluster, last, grace_us=last.grace_us // 2),
@@ -172,10 +177,12 @@ class DraftLoad(Load):
 
     def _sign_rivals(self, last: Configuration) -> None:
         """Let three administrators sign and withdraw rival drafts in any order. At most one may be complete."""
-        suite, draw = self.cluster.suite, self.draw
+        suite = self.cluster.suite
+        draw = self.draw
         keys = [suite.key(f"{ADMIN} {number}") for number in range(3)]
         after = replace(last, admins=tuple(key.public for key in keys), admins_needed=2)
-        notes, withdrawals = [Notes() for _ in keys], list[Withdrawal]()
+        notes = [Notes() for _ in keys]
+        withdrawals = list[Withdrawal]()
         signers: dict[bytes, set[int]] = {draw.randbytes(32): set() for _ in range(3)}
 
         def is_withdrawn(draft: bytes) -> bool:

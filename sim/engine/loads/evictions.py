@@ -35,7 +35,8 @@ class EvictionLoad(Load):
             self.repeat(_ROUNDS, self._ask_for_room)
 
     def _ask_for_room(self) -> Program[None]:
-        cluster, client = self.cluster, self.draw.choice(self.cluster.clients)
+        cluster = self.cluster
+        client = self.draw.choice(self.cluster.clients)
 
         def start(core: Coordinator, token: Take) -> None:
             set_speakers(core, SILENCE_PROTOCOL, set(range(len(core.configuration.nodes))))
@@ -48,7 +49,9 @@ class EvictionLoad(Load):
 
     def _round(self) -> Program[None]:
         """Write some keys, and delete most of them in a batch that may write the others again."""
-        cluster, draw, client = self.cluster, self.draw, self.draw.choice(self.cluster.clients)
+        cluster = self.cluster
+        draw = self.draw
+        client = self.draw.choice(self.cluster.clients)
         self._rounds_count += 1
         slots = [slot_of(EXACT.encode(), b"cold %d %d" % (self._rounds_count, i)) for i in range(draw.randint(4, 20))]
         written = yield _together(client, {slot: Replacement(PUT, _COLD) for slot in slots})
@@ -74,7 +77,8 @@ class EvictionLoad(Load):
         yield _together(draw.choice(cluster.clients), {slot: Replacement(PUT, b"again")})
 
     def _check_kept(self, process: NodeProcess, node: Node, slot: bytes, before: StoredEntry) -> None:
-        instances, stored = node.slots.instances, node.slots.current.get(slot)
+        instances = node.slots.instances
+        stored = node.slots.current.get(slot)
         if process.node is not node or process.down or not instances.prefixes:
             return
         if stored is None and process.clock.read_us() < before.time_us + instances.gap_us + instances.life_us:

@@ -27,7 +27,8 @@ class ForgeryLoad(Load):
 
     def begin(self) -> None:
         """See `Load.begin`."""
-        cluster, plan = self.cluster, self.cluster.plan
+        cluster = self.cluster
+        plan = self.cluster.plan
         for node in cluster.nodes:
             if isinstance(node, ByzantineNode):
                 node.forger = Forger(node)
@@ -49,8 +50,10 @@ class ForgeryLoad(Load):
         yield from ()
 
     def _meet_false_mark(self) -> Program[None]:
-        cluster, draw = self.cluster, self.draw
-        slot, client = draw.choice(_CONTESTED), draw.choice(cluster.clients)
+        cluster = self.cluster
+        draw = self.draw
+        slot = draw.choice(_CONTESTED)
+        client = draw.choice(cluster.clients)
         write_false_mark(draw.choice(cluster.writers), slot, [*_CONTESTED, *account_slots(2)])
         yield self.sleep(draw.randrange(3 * cluster.plan.grace_us + 1))
         if draw.random() < 0.5:
@@ -73,7 +76,8 @@ class ForgeryLoad(Load):
             self.complete(self._insist())
 
     def _insist(self) -> Program[None]:
-        cluster, slots = self.cluster, [*_CONTESTED, *account_slots(2)]
+        cluster = self.cluster
+        slots = [*_CONTESTED, *account_slots(2)]
         for _ in last_tries(cluster, slots):
             if (yield from self._write_all(cluster.clients[-1])):
                 return

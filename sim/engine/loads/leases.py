@@ -21,14 +21,17 @@ class LeaseLoad(Load):
         self.repeat(_LEASES, self._lease)
 
     def _lease(self) -> Program[None]:
-        cluster, draw, skew_us = self.cluster, self.draw, self.cluster.max_skew_us
+        cluster = self.cluster
+        draw = self.draw
+        skew_us = self.cluster.max_skew_us
         loader, rival, reader = (draw.choice(cluster.clients) for _ in range(3))
         seen = yield read(loader, LEASED_SLOT)
         if not isinstance(seen, Found | Missed):
             return
         began_us = loader.core.clock.time_us(loader.stopwatch.read_us())
         earliest_us = max(began_us - skew_us, header_time(seen.header) + 1 if seen.header else 0)
-        stamp_range, newer = StampRange(earliest_us, earliest_us, is_moving=draw.random() < 0.3), None
+        stamp_range = StampRange(earliest_us, earliest_us, is_moving=draw.random() < 0.3)
+        newer = None
         yield self.sleep(draw.choice((0, skew_us, 4 * skew_us)))
         if draw.random() < 0.7:
             # This write falls between the loader's last read and its fill, so only the stamps decide.

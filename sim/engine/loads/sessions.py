@@ -64,8 +64,10 @@ class SessionLoad(Load):
 
     def _stay_silent(self, client: ClientProcess) -> bool:
         """Return whether more than f correct nodes have lost their votes, and stay silent for a whole operation."""
-        cluster, configuration = self.cluster, client.configuration
-        shard, until_us = configuration.shard_of(_PROBED), cluster.now_us + cluster.op_time_us + cluster.max_skew_us
+        cluster = self.cluster
+        configuration = client.configuration
+        shard = configuration.shard_of(_PROBED)
+        until_us = cluster.now_us + cluster.op_time_us + cluster.max_skew_us
         members = [cluster.node_at(index, configuration) for index in configuration.group_of(_PROBED).members]
         silent = [
             node

@@ -35,9 +35,11 @@ class TenantLoad(Load):
         return writer == tenant or (is_shared and role != "delete") or (writer == guest and role == "read")
 
     def _try(self) -> Program[None]:
-        cluster, draw = self.cluster, self.draw
+        cluster = self.cluster
+        draw = self.draw
         client = draw.choice((self._tenant, self._tenant, self._tenant, self._guest, draw.choice(cluster.clients)))
-        space, key = draw.choice(self._spaces), draw.choice(_PRIVATE_KEYS)
+        space = draw.choice(self._spaces)
+        key = draw.choice(_PRIVATE_KEYS)
         slot = slot_of(space.name.encode(), key)
         if cluster.writers and draw.random() < 0.1:
             attacker = draw.choice(cluster.writers)
@@ -53,7 +55,8 @@ class TenantLoad(Load):
     def _read(self, client: ClientProcess, slot: bytes) -> Program[bool]:
         """Read through the core, or past the core's own check of the rights. Return whether something was shown."""
         configuration, (namespace, key, _) = client.configuration, slot_parts(slot)
-        group, start = configuration.group_of(slot), m.Position(configuration.shard_of(slot))
+        group = configuration.group_of(slot)
+        start = m.Position(configuration.shard_of(slot))
         node = self.draw.choice(group.members)
         kind, fields = self.draw.choice(
             (
@@ -102,6 +105,7 @@ class TenantLoad(Load):
                 header = parse_header(stored.header)
                 if not header.namespace.startswith(rights.PRIVATE.encode()):
                     continue
-                role, key = "delete" if header.kind == DELETE else "write", slot_parts(header.slot)[1]
+                role = "delete" if header.kind == DELETE else "write"
+                key = slot_parts(header.slot)[1]
                 if not self._may(header.writer, role, key) or header.size > rights.PRIVATE_BYTES_MAX:
                     self.cluster.fail("rights", f"node {node.number} holds a forbidden entry of {key!r}")

@@ -22,7 +22,8 @@ class WatchLoad(Load):
 
     def begin(self) -> None:
         """See `Load.begin`."""
-        cluster, draw = self.cluster, self.draw
+        cluster = self.cluster
+        draw = self.draw
         self._client = draw.choice(cluster.clients)
         slot = draw.choice((*cluster.slots * 3, *cluster.exact_slots[:1], *(base for _, base in cluster.keys)))
         namespace, key, _ = slot_parts(slot)
@@ -42,7 +43,9 @@ class WatchLoad(Load):
 
     def _watch(self, waits: int) -> Program[None]:
         """Begin or resume the watch, and wait for changes `waits` times. This follows quorumcache/client/watch.py."""
-        client, core, began_us = self._client, self._client.core, self._client.stopwatch.read_us()
+        client = self._client
+        core = self._client.core
+        began_us = self._client.stopwatch.read_us()
         digest, standings = self._token or (core.configuration.digest, None)
         is_new_epoch = digest != core.configuration.digest
         standings = {} if is_new_epoch else standings
@@ -57,7 +60,8 @@ class WatchLoad(Load):
             for node in self.cluster.nodes:
                 for slot, stored in node.node.slots:
                     self._reached[slot] = max(self._reached.get(slot, b""), stored.stamp)
-        ranks, found = dict[bytes, bytes](), set[bytes]()
+        ranks = dict[bytes, bytes]()
+        found = set[bytes]()
         stream = core.listen(watching)
 
         def wait(take: Take) -> None:

@@ -66,7 +66,8 @@ def _is_repaired(cluster: Cluster) -> bool:
 
 async def _unwritable(cluster: Cluster, slots: list[bytes]) -> list[tuple[bytes, str]]:
     """Read and delete all `slots`. Return those for which that keeps failing, with their last errors."""
-    client, loop = cluster.client(), asyncio.get_running_loop()
+    client = cluster.client()
+    loop = asyncio.get_running_loop()
     end_s = loop.time() + _WRITING_S
 
     async def error_of(slot: bytes) -> str:

@@ -87,7 +87,8 @@ class History:
                 await asyncio.sleep(0.5)
 
     async def _run(self, gateway: Gateway, call: Call, as_script: bool) -> None:
-        report, commands = self._stage.report, call.commands
+        report = self._stage.report
+        commands = call.commands
         if as_script:
             arguments = [word for command in commands for word in words(len(command), *command)]
             commands = [words("EVAL", _SCRIPT, len(self.keys), *self.keys, *arguments)]
@@ -112,7 +113,8 @@ class History:
 
     def check(self, checker: str = "linearizable", more: Sequence[Call] = ()) -> bool:
         """Give the verdict on the calls and `more`. Return whether an order explains them."""
-        report, problem = self._stage.report, unexplained([*self.calls, *more], may_evict=self.may_evict)
+        report = self._stage.report
+        problem = unexplained([*self.calls, *more], may_evict=self.may_evict)
         if problem is None:
             report.result.undecided.add(checker)
         else:
@@ -170,7 +172,8 @@ def _likeliest_last(open_calls: list[Call], answered: list[Call]) -> list[Call]:
 
 def _outcomes(state: _State, call: Call) -> Iterator[_State]:
     """Yield each state that `call` can leave, if it gives the replies that it gave."""
-    first_ms, last_ms = (call.start_us - _EXPIRY_MARGIN_US) // 1000, (call.end_us + _EXPIRY_MARGIN_US) // 1000
+    first_ms = (call.start_us - _EXPIRY_MARGIN_US) // 1000
+    last_ms = (call.end_us + _EXPIRY_MARGIN_US) // 1000
     expiries_ms = {value.expires_at_ms for _, value in state}
     expiries_ms.update(at_ms for _, value in state for _, at_ms in value.deadlines)
     expiries_ms.update(int(command[2]) for command in call.commands if command[0].endswith(b"PEXPIREAT"))

@@ -78,7 +78,9 @@ def forbid_damage(stage: Stage) -> None:
 
 async def check_pages(cluster: Cluster) -> None:
     """Wait until the sweeps have left exactly the pages that the roots name, and give the verdicts."""
-    report, database, stored = cluster.stage.report, await open_database(cluster), None
+    report = cluster.stage.report
+    database = await open_database(cluster)
+    stored = None
     for _ in range(round(HEALING_S_MAX / _LOOK_S)):
         try:
             stored = await read_stored(database)

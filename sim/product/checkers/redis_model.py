@@ -129,7 +129,8 @@ def comparable(command: Words, reply: Any) -> Any:
 
 def _without_expired_fields(keys: Keys, command: Words, now_ms: int) -> Any:
     """Do the same as `apply`. A command that changes nothing leaves the fields for a gateway with a slower clock."""
-    key, value = command[1], keys[command[1]]
+    key = command[1]
+    value = keys[command[1]]
     expired = {field for field, at_ms in value.deadlines if at_ms <= now_ms}
     items = tuple(item for item in value.items if item[0] not in expired)
     left = Value(items, value.expires_at_ms, tuple(each for each in value.deadlines if each[0] not in expired))
@@ -144,7 +145,9 @@ def _without_expired_fields(keys: Keys, command: Words, now_ms: int) -> Any:
 
 def _on_deadlines(name: bytes, value: Value, rest: Sequence[bytes], now_ms: int) -> tuple[Any, Any, Any]:
     """Return a hash's items and deadlines after HPEXPIREAT or HPERSIST, and the reply."""
-    pairs, deadlines, codes = dict(value.items), dict(value.deadlines), []
+    pairs = dict(value.items)
+    deadlines = dict(value.deadlines)
+    codes = []
     for field in rest[rest.index(b"FIELDS") + 2 :]:
         had_one = deadlines.pop(field, None) is not None
         if field not in pairs:
@@ -169,7 +172,8 @@ def _on_string(name: bytes, items: tuple[Any, ...], rest: Sequence[bytes]) -> tu
 
 def _written(name: bytes, text: bytearray, rest: Sequence[bytes]) -> tuple[bytearray, int]:
     if name == b"SETBIT":
-        at, mask = int(rest[0]) // 8, 0x80 >> int(rest[0]) % 8
+        at = int(rest[0]) // 8
+        mask = 0x80 >> int(rest[0]) % 8
         text = text.ljust(at + 1, b"\0")
         old, text[at] = text[at], text[at] & ~mask | mask * int(rest[1])
         return text, int(old & mask > 0)

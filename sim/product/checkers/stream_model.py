@@ -75,7 +75,8 @@ def _on_group(stream: StreamState, command: Words) -> tuple[StreamState, Any]:
             if not (new := [entry for entry in stream.entries if entry[0] > stream.delivered][: int(count)]):
                 return stream, None
             pending |= {number: consumer for number, _ in new}
-            stream, reply = stream._replace(delivered=new[-1][0]), ((key, _shown(tuple(new))),)
+            stream = stream._replace(delivered=new[-1][0])
+            reply = ((key, _shown(tuple(new))),)
         case (b"XACK", _, _, *ids):
             reply = sum(pending.pop(_number(id_), None) is not None for id_ in ids)
         case (b"XCLAIM", _, _, consumer, b"0", *ids, b"JUSTID"):

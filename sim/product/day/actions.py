@@ -212,7 +212,8 @@ async def _add_member(use: Use) -> None:
 
 @_action("collections", "map", 2 * FIELD + READ, places=_COSTLY)
 async def _set_and_remove_name(use: Use) -> None:
-    names, name = use.cache.map_(use.key), str(use.site.draw.getrandbits(64))
+    names = use.cache.map_(use.key)
+    name = str(use.site.draw.getrandbits(64))
     await names.set(name, 7)
     _expect(await names.get(name), 7)
     await names.remove(name)

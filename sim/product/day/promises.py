@@ -115,7 +115,8 @@ def _ahead_of(call: Call, calls: Sequence[Call], attempt_s: float, trip_s: float
     # A transaction or a cancelled call tidies up after its end.
     met = [x for x in rivals if x.began_s <= call.ended_s and x.ended_s + x.trips * trip_s >= call.began_s]
     ahead = [each for each in met if each.began_s <= joined_s]
-    rounds_count, turns = sum(each.client == call.client for each in ahead), Counter[str]()
+    rounds_count = sum(each.client == call.client for each in ahead)
+    turns = Counter[str]()
     for later in (each for each in met if each.began_s > joined_s and each.client != call.client):
         turns[later.client] += 1
         if turns[later.client] <= rounds_count:

@@ -48,7 +48,8 @@ class Site:
     """The cluster and the servers of one day."""
 
     def __init__(self, stage: Stage, *, has_agents: bool = False) -> None:
-        self.stage, self.plan = stage, stage.plan
+        self.stage = stage
+        self.plan = stage.plan
         self.draw = stage.world.random("day")
         self.now_s = stage.director.time
         #: The time that the checkers allow for one round trip.
@@ -64,9 +65,11 @@ class Site:
 
     def break_node(self) -> Callable[[], None]:
         """Let one node be dead, hang or lie from now on. Return the function that ends this fault."""
-        draw, cluster = self.stage.world.random("faulty day"), self._cluster
+        draw = self.stage.world.random("faulty day")
+        cluster = self._cluster
         number = draw.randrange(len(cluster.nodes))
-        node, fault = cluster.nodes[number], draw.choice(("dead", "hung", "silent", *["lying"] * 3))
+        node = cluster.nodes[number]
+        fault = draw.choice(("dead", "hung", "silent", *["lying"] * 3))
         if fault == "dead":
             self.stage.kill(node.process)
         elif fault == "hung":
@@ -108,7 +111,8 @@ class Site:
         return process
 
     async def _connect(self, name: str) -> Server:
-        process, agent = self._process(name), self._draw_agent.choice(self._agents) if self._agents else None
+        process = self._process(name)
+        agent = self._draw_agent.choice(self._agents) if self._agents else None
         process.is_eager = self.plan.task_start == "eager"
         make = self._cluster.client if agent is None else agent.worker
         client = await self.stage.run_in(process, lambda: make().__aenter__())

@@ -130,7 +130,8 @@ class _Siblings(Key):
 
     def note(self, acknowledged: dict[str, Basis], unknown: dict[str, Basis]) -> None:
         self._is_new &= not acknowledged
-        replaced, perhaps_replaced = _seen_in(acknowledged.values()), _seen_in(unknown.values())
+        replaced = _seen_in(acknowledged.values())
+        perhaps_replaced = _seen_in(unknown.values())
         self._possible = {*self._possible, *unknown, *(self._sure & perhaps_replaced)} - replaced
         self._sure = {*self._sure, *acknowledged} - replaced - perhaps_replaced
 

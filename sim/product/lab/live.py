@@ -237,7 +237,8 @@ class LiveCluster:
         await self._write_at_once(LAB_WRITERS[:1])
 
     async def _write_at_once(self, writers: tuple[str, ...]) -> None:
-        key, all_have_read = self._meanings[self.kind].key, asyncio.Barrier(len(writers))
+        key = self._meanings[self.kind].key
+        all_have_read = asyncio.Barrier(len(writers))
         bases: dict[str, Basis] = {}
 
         async def write(client: Client, value: str) -> str:
@@ -262,7 +263,9 @@ class LiveCluster:
         self.writes = {by: Write(key.label_of(values[by]), outcomes[by], reached[by]) for by in writers}
 
     async def _read(self) -> None:
-        reader, meanings, patches = self._readers[self.verifies], self._meanings[self.kind], Patches()
+        reader = self._readers[self.verifies]
+        meanings = self._meanings[self.kind]
+        patches = Patches()
         listener = Listener(own_engine(reader._operations.connection)._core, self._simulation.nodes, meanings, patches)
         with patches:
             call = await self._time("read", meanings.key.read(reader))

@@ -41,7 +41,8 @@ def offer_load(phases: Sequence[tuple[float, float]], *, is_controlled: bool = T
     """
     if not phases or not all(rate > 0 and seconds > 0 for rate, seconds in phases):
         raise BadSetting("give phases such as [(5, 4), (100, 10)]: calls a second and seconds, both above 0")
-    call_count, load_s = sum(rate * seconds for rate, seconds in phases), sum(seconds for _, seconds in phases)
+    call_count = sum(rate * seconds for rate, seconds in phases)
+    load_s = sum(seconds for _, seconds in phases)
     if call_count > _CALLS_MAX or load_s > _LOAD_S_MAX:
         raise BadSetting(f"the phases may have {_CALLS_MAX:,} calls and {_LOAD_S_MAX} s: lower a rate or a time")
     costs = replace(Costs.reference().times(_SLOWNESS), client_frame_us=0, call_us=0, client_write_us=0)
@@ -69,7 +70,8 @@ async def _offer(phases: Sequence[tuple[float, float]], cluster: SimulatedCluste
             outcome = "unknown" if isinstance(error, OutcomeUnknown) else "unavailable"
         return at_s, time.monotonic() - start_s, outcome
 
-    times_s, phase_s = list[float](), 0.0
+    times_s = list[float]()
+    phase_s = 0.0
     for rate, seconds in phases:
         times_s += sorted(phase_s + random.uniform(0, seconds) for _ in range(round(rate * seconds)))
         phase_s += seconds

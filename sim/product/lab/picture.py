@@ -45,7 +45,9 @@ def png_of(cluster: LiveCluster) -> bytes:
 
 def figure_of(cluster: LiveCluster) -> Figure:
     """Return a picture of the last writes, the nodes, and the last read."""
-    nodes, vote, f = cluster.nodes, cluster.vote, cluster.config.f
+    nodes = cluster.nodes
+    vote = cluster.vote
+    f = cluster.config.f
     height = HEIGHT + _ROW_HEIGHT * max(0, len(nodes) - 4)
     figure = Figure((WIDTH / 72, height / 72))
     ax = figure.add_axes((0, 0, 1, 1), xlim=(0, WIDTH), ylim=(height, 0))
@@ -71,8 +73,10 @@ def figure_of(cluster: LiveCluster) -> Figure:
 
 def _draw_split(ax: Axes, y: float, height: int) -> None:
     """Draw a border around Bob and the nodes below `y`."""
-    between_y, right = sum(_WRITERS_Y) / 2, _NODES_X[1] + 14
-    xs, ys = [0, _WRITERS_X[1] + 8, _NODES_X[0] - 8, right, right], [between_y, between_y, y, y, height]
+    between_y = sum(_WRITERS_Y) / 2
+    right = _NODES_X[1] + 14
+    xs = [0, _WRITERS_X[1] + 8, _NODES_X[0] - 8, right, right]
+    ys = [between_y, between_y, y, y, height]
     ax.plot(xs, ys, color=_RED, lw=2, ls="--")
     _write(ax, _WRITERS_X[0], _WRITERS_Y[1] + 56, "Bob's side\nof the split", _RED, ha="left")
 
@@ -88,7 +92,8 @@ def _draw_writer(ax: Axes, y: float, name: str, write: Write | None, rows: dict[
 
 
 def _draw_node(ax: Axes, y: float, name: str, node: NodeView, answer: Answer) -> None:
-    is_away, is_liar = node.is_stopped or node.is_cut, node.lie != "honest"
+    is_away = node.is_stopped or node.is_cut
+    is_liar = node.lie != "honest"
     colour = _GREY if is_away else _ORANGE if is_liar else _INK
     state = "stopped" if node.is_stopped else "cut off" if node.is_cut else deed_of(node.lie) if is_liar else "honest"
     looks = {"fc": "#d4d4d4", "lw": 0} if node.is_stopped else {"fc": "white", "ls": "--"} if node.is_cut else {}
@@ -100,7 +105,8 @@ def _draw_node(ax: Axes, y: float, name: str, node: NodeView, answer: Answer) ->
 
 
 def _draw_answer(ax: Axes, y: float, node: NodeView, answer: Answer, is_wrong: bool) -> None:
-    left, middle = _NODES_X[1], (_NODES_X[1] + _BEND_X) / 2
+    left = _NODES_X[1]
+    middle = (_NODES_X[1] + _BEND_X) / 2
     has_lost = answer.verdict in (OUTVOTED, REJECTED)
     winners = _RED if is_wrong else _GREEN
     colour = _GREY if answer.value is None else winners if answer.verdict == AGREES else _ORANGE if has_lost else _INK
@@ -127,7 +133,8 @@ def _draw_reader(ax: Axes, vote: Vote, verifies: bool, latency_ms: float) -> Non
     judgement = "an error, and no value" if vote.has_failed else "right"
     if vote.is_wrong:
         judgement = f"WRONG: it should be\n{_short(vote.right)}"
-    x, result = sum(_READER_X) / 2, _short(vote.result)
+    x = sum(_READER_X) / 2
+    result = _short(vote.result)
     _box(ax, _READER_X, _READER_Y, 136, colour)
     _write(ax, x, _READER_Y - 50, "Reader with verify" if verifies else "Reader", ink, 14, weight="bold")
     _write(ax, x, _READER_Y - 18, textwrap.fill(result, 14), accent, 19 if len(result) < 12 else 15, weight="bold")

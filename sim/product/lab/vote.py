@@ -49,14 +49,17 @@ class Meanings:
     """The value behind each hash of one key, because most nodes answer with only a hash."""
 
     def __init__(self, key: Key, slot: bytes, liars: dict[str, ProgramLiar]) -> None:
-        self.key, self.slot, self._liars = key, slot, liars
+        self.key = key
+        self.slot = slot
+        self._liars = liars
         self.values = {ABSENT_DIGEST: NOTHING}
         #: The hashes of all that some node has really held.
         self.genuine = {ABSENT_DIGEST}
 
     def learn(self, program: NodeProgram) -> str:
         """Note what a node holds, and what it would show. Return the value that it holds."""
-        node, liar = program.node, self._liars[program.process.name]
+        node = program.node
+        liar = self._liars[program.process.name]
         request = m.Read(1, node.configuration.digest, [self.slot], 0, 1)
         honest = node.handle(request, program.process.world.now_us + program.process.offset_us)
         assert isinstance(honest, m.ReadReply)
@@ -76,13 +79,17 @@ class Listener:
     def __init__(
         self, reader: Coordinator, nodes: dict[str, NodeProgram], meanings: Meanings, patches: Patches
     ) -> None:
-        self._nodes, self._meanings = nodes, meanings
-        self._quorum, self._verifies = reader.configuration.q, reader.verifies
+        self._nodes = nodes
+        self._meanings = meanings
+        self._quorum = reader.configuration.q
+        self._verifies = reader.verifies
         self._request_id: int | None = None
         self._asked_for_value: set[str] = set()
         self._replies: dict[str, tuple[m.Reply, int]] = {}
         self._has_read_in_full = False
-        names, send, receive = list(nodes), reader.send, reader.receive
+        names = list(nodes)
+        send = reader.send
+        receive = reader.receive
 
         def note_request(targets: tuple[int, ...], request: m.Request) -> None:
             self._note_request([names[target] for target in targets], request)

@@ -41,7 +41,8 @@ T = TypeVar("T")
 
 def simulate_blocking_clients(patches: Patches, simulation: Simulation) -> None:
     """Connect each `SyncClient` and each backend with `simulation`, until `patches` is undone."""
-    loop, cluster = simulation.loop, simulation.cluster
+    loop = simulation.loop
+    cluster = simulation.cluster
 
     def entries_of(backend: Backend) -> Entries:
         """Keep nothing in the backend, because a framework keeps it for longer than a run or a process."""
@@ -69,7 +70,8 @@ class SimulatedRedirect(Redirect):
 
     def separate_processes(self, patches: Patches) -> None:
         """Let each simulated process start afresh with such a client, as a fork would."""
-        loop, kept = self._simulation.loop, self.sandbox.kept
+        loop = self._simulation.loop
+        kept = self.sandbox.kept
         threads: dict[tuple[LoopThread, Life | None], _LoopThread] = {}
 
         def of_process(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
@@ -177,7 +179,8 @@ class _LoopThread:
             coroutine.close()
             raise Misuse("this client is closed" if self._is_ending else "this client belongs to a run that has ended")
         context.run(BLOCKED_LINES.set, calling_lines())
-        future, task = Future[T](), self._loop.create_task(coroutine, context=context)
+        future = Future[T]()
+        task = self._loop.create_task(coroutine, context=context)
         self._has_begun, self._tasks[task] = True, None
         task.add_done_callback(partial(self._settle, future), context=context)
         future.add_done_callback(lambda _: future.cancelled() and task.cancel())

@@ -121,7 +121,9 @@ def _work_of(load: _Load) -> list[dict[str, float]]:
 
 
 def _signature_costs() -> dict[str, float]:
-    key, message, count = SigningKey.generate(), bytes(100), 2000
+    key = SigningKey.generate()
+    message = bytes(100)
+    count = 2000
     calls: dict[str, Callable[[], object]] = {
         "sign_us": partial(key.sign, message),
         "verify_us": partial(verify, key.public, message, key.sign(message)),

@@ -61,7 +61,8 @@ def check(
     named = {"timeline": timeline, "writers": writers, "namespaces": namespaces}
     limits = {"time_s_max": time_s_max, "events_max": events_max}
     given = {name: value for name, value in {**settings, **named, **limits}.items() if value is not UNSET}
-    trial, values = Trial((base or SimConfig()).but(program=program, **given)), list[T]()
+    trial = Trial((base or SimConfig()).but(program=program, **given))
+    values = list[T]()
     options = {"base": base, **given} if base else given
     with shown("seeds", len(seeds) if isinstance(seeds, Sized) else None) as tell, replaced_functions():
         for seed in map(int, seeds):

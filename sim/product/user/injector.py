@@ -85,12 +85,14 @@ class Injector:
         #: The faults of a timeline that found no client to kill.
         self.missed: list[PlannedFault] = []
         self._healed_s = 0.0
-        self._simulation, self._show = simulation, show
+        self._simulation = simulation
+        self._show = show
         self._callers: dict[str, _Callers] = {}
         self._waiting: defaultdict[object, list[PlannedFault]] = defaultdict(list)
         #: The present fault of each kind at each node or client.
         self._active: dict[tuple[str, str], PlannedFault] = {}
-        simulation.on_client, simulation.on_request = self._on_client, self._on_request
+        simulation.on_client = self._on_client
+        simulation.on_request = self._on_request
         for fault in faults:
             if isinstance(fault.when, tuple):
                 self._waiting[fault.when].append(fault)
@@ -147,7 +149,8 @@ class Injector:
     def _begin(self, fault: PlannedFault, occasion: str) -> None:
         if fault.heeds_calm and self._is_calm:
             return
-        simulation, target = self._simulation, fault.target
+        simulation = self._simulation
+        target = fault.target
         life = simulation.lives.get(target)
         if fault.kind == "die" and life is None:
             self.missed.append(fault)
@@ -183,7 +186,8 @@ class Injector:
         if self._active.get(_place_of(fault)) is not fault:
             return
         del self._active[_place_of(fault)]
-        simulation, target = self._simulation, fault.target
+        simulation = self._simulation
+        target = fault.target
         simulation.idleness.end()
         self._tell(f"HEALED: {fault}")
         if fault.link is not None:

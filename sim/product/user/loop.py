@@ -155,7 +155,8 @@ class ProgramLoop(IdlingProcess):
 
     def run_in_thread(self, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         """Call `func` in a thread of its own, and return a future for its result."""
-        future, context = self.create_future(), Context()
+        future = self.create_future()
+        context = Context()
         context.run(RUNNING_LIFE.set, RUNNING_LIFE.get())
         self.workers.append(worker := Worker(future, partial(context.run, func, *args), self._refuse_blocked))
         self._lives[worker] = RUNNING_LIFE.get()

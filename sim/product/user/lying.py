@@ -24,7 +24,8 @@ def lasting_lies(config: SimConfig, seed: int) -> dict[str, str]:
     """Return the lie of each node that lies for the whole run."""
     if config.liars:
         return {f"n{number}": lie for number, lie in config.lies_by_node.items()}
-    draw, count = random.Random(f"{seed} liars"), config.byzantine_nodes
+    draw = random.Random(f"{seed} liars")
+    count = config.byzantine_nodes
     if count is None:
         count = config.f if config.lies and config.timeline is None else 0
     lies = [lie.name for lie in LIES] if config.lies is None else config.lies
@@ -38,7 +39,8 @@ class ProgramLiar(Behaviour, FalseValues):
         self, name: str, key: FastKey, config: SimConfig, world: World, on_error: Callable[[Exception], None]
     ) -> None:
         super().__init__(key.sign)
-        self.key, self.world = key, world
+        self.key = key
+        self.world = world
         self.draw: random.Random = world.random(f"liar {name}")
         self.late_us = 0
         #: The name of the present lie, and the number of the process whose request is being answered.

@@ -92,7 +92,8 @@ class RoutedNetwork(Network):
         return self.names[socket], self.names[socket.peer]
 
     def _time_us(self, route: Route, socket: Socket, size_bytes: int) -> int:
-        draw, now_us = self._route_draw.random, self.world.now_us
+        draw = self._route_draw.random
+        now_us = self.world.now_us
         time_us = route.latency_us + int(5 * route.jitter_us * draw() ** 4)
         while route.loss and draw() < route.loss:
             time_us += 2 * route.latency_us + _RESEND_US

@@ -80,7 +80,8 @@ def _switch(real: Callable[..., Any], simulated: Callable[..., Any]) -> Callable
 
 def _simulated_functions() -> Iterator[tuple[object, str, Callable[..., Any]]]:
     """Yield the owner and name of each function, and a replacement that takes the loop first."""
-    real_seed, pool = random.Random.seed, concurrent.futures.ThreadPoolExecutor
+    real_seed = random.Random.seed
+    pool = concurrent.futures.ThreadPoolExecutor
 
     def seed(loop: ProgramLoop, generator: random.Random, a: Any = None, version: int = 2) -> None:
         real_seed(generator, loop.random.getrandbits(64) if a is None else a, version)

@@ -24,7 +24,11 @@ from sim.world.crypto import Ledger
 
 def charge_work(patches: Patches, cores: Cores, clients: Mapping[BaseEngine, str]) -> None:
     """Charge signatures, frames and the operations of `clients`. Call this before `replace_machine`."""
-    sign, verify, send, receive, submit = FastKey.sign, Ledger.verify, Socket.send, Socket.receive, Engine.submit
+    sign = FastKey.sign
+    verify = Ledger.verify
+    send = Socket.send
+    receive = Socket.receive
+    submit = Engine.submit
 
     def signing(key: FastKey, message: bytes) -> bytes:
         cores.charge("sign_us")
@@ -67,7 +71,8 @@ class NodeWork:
     """The requests and the syncs of one life of a node."""
 
     def __init__(self, cores: Cores, process: Process) -> None:
-        self._cores, self._process = cores, process
+        self._cores = cores
+        self._process = process
         self._has_written = False
         #: When the latest sync begins and ends.
         self._sync_start_s = self._sync_end_s = 0.0

@@ -135,7 +135,8 @@ class ActionRun:
 
     def content(self) -> bytes:
         """Return bytes to store. Most are unique. Some are numbers, or begin like the client's own formats."""
-        draw, number = self.draw, next(self.records.numbers)
+        draw = self.draw
+        number = next(self.records.numbers)
         text = b"<%d>" % number
         if self.flip(self.records.large_chance):
             size = SMALL_BYTES_MAX + draw.choice((0, 1, 32, 33))

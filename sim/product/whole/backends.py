@@ -47,7 +47,8 @@ _SERIALIZER: Final = SimpleNamespace(loads=_Data, dumps=lambda x: b"%d" % x if i
 
 def _backend(run: ActionRun, kind: Any) -> Any:
     """Return a new backend, as Django makes one for each request. Its keys are the family's."""
-    program, space = run.program, run.family.space
+    program = run.program
+    space = run.family.space
     if kind is flask.QuorumCache:
         backend = kind(default_timeout=_DEFAULT_S, key_prefix=run.family.prefix, serializer=_SERIALIZER)
     else:
@@ -64,7 +65,8 @@ class _Cache:
     """Either backend in a thread, or Django's async methods in a task."""
 
     def __init__(self, run: ActionRun) -> None:
-        self._run, self.is_flask = run, is_in_thread() and run.flip(0.4)
+        self._run = run
+        self.is_flask = is_in_thread() and run.flip(0.4)
         self.backend = _backend(run, flask.QuorumCache if self.is_flask else django.QuorumCache)
         self.key = self.name(run.key)
 
@@ -110,7 +112,8 @@ async def _read(run: ActionRun) -> None:
 
 @ACTIONS.on(*VALUES, weight=2, place="site")
 async def _write(run: ActionRun) -> None:
-    cache, kind = _Cache(run), run.draw.choice(("set", "set", "set", "set_many", "delete_many", "expired"))
+    cache = _Cache(run)
+    kind = run.draw.choice(("set", "set", "set", "set_many", "delete_many", "expired"))
     (timeout, life), keys = cache.timeout(), run.keys if kind.endswith("many") else [run.key]
     items = {cache.name(key): run.content() if kind.startswith("set") else MISSING for key in keys}
     with run.writing({key.name.encode(): put(run, key, items[cache.name(key)], life) for key in keys}):
@@ -129,7 +132,8 @@ async def _write(run: ActionRun) -> None:
 @ACTIONS.on(*VALUES, weight=2, place="site")
 async def _add(run: ActionRun) -> None:
     if _may_change(run):
-        cache, content = _Cache(run), b"%d000" % next(run.records.numbers) if run.flip() else run.content()
+        cache = _Cache(run)
+        content = b"%d000" % next(run.records.numbers) if run.flip() else run.content()
         timeout, life = cache.timeout()
         step = run.may(run.key, f"adds {content!r:.40}", lambda old: Value(content, life) if _is_empty(old) else old)
         with run.writing(step):
@@ -146,7 +150,8 @@ async def _incr(run: ActionRun) -> None:
     if not _may_change(run):
         return
     run.key = run.key if run.flip(0.2) else run.family.keys[-1]
-    cache, by = _Cache(run), run.draw.choice((1, 7, -3))
+    cache = _Cache(run)
+    by = run.draw.choice((1, 7, -3))
     with run.part() as own:
         adding = exact.adding(by, Life(own.span, _DEFAULT_S))
 
@@ -186,7 +191,8 @@ async def _touch(run: ActionRun) -> None:
 @ACTIONS.on(*VALUES, weight=2, place="site")
 async def _delete(run: ActionRun) -> None:
     """Under a claim, the look at the key and its deletion are two steps. But only one call can delete each value."""
-    key, cache = run.key, _Cache(run)
+    key = run.key
+    cache = _Cache(run)
     with run.writing(step := put(run, key, MISSING)):
         existed = await cache.delete(cache.key)
     if run.family.space == "exact":
@@ -208,7 +214,8 @@ async def _get_or_set(run: ActionRun) -> None:
     (timeout, life), loaded = cache.timeout(), run.program.kept(("loaded", run.key), list[tuple[object, Span]])
 
     async def load() -> bytes:
-        content, running = run.content(), Span(run.now_us)
+        content = run.content()
+        running = Span(run.now_us)
         await run.work(run.draw.uniform(0, 15) * run.records.stage.plan.latency_us / 1e6)
         loaded.append((content, running))
         step = put(run, run.key, content, life if life is FOR_EVER else Life(Span(run.now_us), life.ttl_s))
@@ -224,10 +231,13 @@ async def _get_or_set(run: ActionRun) -> None:
 
 @ACTIONS.on(*VALUES, weight=0.7, place="thread")
 async def _as_django_redis(run: ActionRun) -> None:
-    cache, keys = _backend(run, django.QuorumCache), run.family.keys
-    name, pattern = run.key.name.removeprefix(KEY_START), run.family.prefix.removeprefix(KEY_START) + "*"
+    cache = _backend(run, django.QuorumCache)
+    keys = run.family.keys
+    name = run.key.name.removeprefix(KEY_START)
+    pattern = run.family.prefix.removeprefix(KEY_START) + "*"
     if run.flip():
-        left_s, asked = cache.ttl(name), run.so_far
+        left_s = cache.ttl(name)
+        asked = run.so_far
         if left_s:  # It is rounded up.
             run.saw(run.key, left_s, lambda x: x is not None and x.life.may_have_left(left_s, asked, 1))
         else:
@@ -272,7 +282,8 @@ async def _clear(run: ActionRun) -> None:
 
 @ACTIONS.on("locks", weight=0.5, place="thread")
 async def _lock(run: ActionRun) -> None:
-    cache, name = _backend(run, django.QuorumCache), run.family.prefix + "site"
+    cache = _backend(run, django.QuorumCache)
+    name = run.family.prefix + "site"
     with suppress(LockLost), run.any_ending() as end, cache.lock(name, timeout=0.25, blocking_timeout=0.3) as lock:
         run.expect(not run.is_calm or (lock.locked() and lock.owned()), "a held lock is not locked or owned")
         if run.flip():
@@ -316,11 +327,15 @@ async def _request(run: ActionRun) -> None:
 @ACTIONS.on("default", "exact", weight=0.5, place="thread")
 async def _two_aliases(run: ActionRun) -> None:
     """One scope covers two clients. They keep the order of a key's writes, unless they have different clusters."""
-    records, name, life = run.records, run.key.name, run.default_life
+    records = run.records
+    name = run.key.name
+    life = run.default_life
     is_apart = records.apart is not None and run.flip() and not run.key.writes  # That cluster has no model.
     second = run.program.kept(("alias", is_apart), partial(run.program.new_client, records.apart if is_apart else None))
     other = Entries(second.namespace(run.family.space, serializer="bytes", ttl=run.program.ttl_s), None)
-    cache, steps, contents = _backend(run, django.QuorumCache), [], (run.content(), run.content())
+    cache = _backend(run, django.QuorumCache)
+    steps = []
+    contents = (run.content(), run.content())
     for content in contents[: 1 if is_apart else 2]:
         steps.append(step := put(run, run.key, content, life))
         step.follows = steps[:-1]

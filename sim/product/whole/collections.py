@@ -42,7 +42,8 @@ def put_field(
     run: ActionRun, name: Any, content: Any, life: Life, replaced: Collection[Any] = (), *, may_create: bool = True
 ) -> Step:
     """Note the write of a field. It may create the key first, and is repeated if the key ends meanwhile (§6)."""
-    key, names = run.key, (name, *replaced)
+    key = run.key
+    names = (name, *replaced)
 
     def effect(old: Value | None) -> Value | None:
         if old is None and not may_create:
@@ -116,7 +117,8 @@ def _amounts_in(run: ActionRun, key: Key, total: int) -> list[int]:
 @ACTIONS.on(*COLLECTIONS, weight=6)
 async def read(run: ActionRun) -> None:
     """Read a whole key."""
-    handle, space = _handle(run), run.family.space
+    handle = _handle(run)
+    space = run.family.space
     if run.flip(0.3):
         snapshot = await handle.snapshot()
         found = snapshot.value if snapshot else MISSING
@@ -173,7 +175,8 @@ async def _expire(run: ActionRun) -> None:
 async def count(run: ActionRun) -> None:
     """Add to a counter."""
     given, life = run.ttl()
-    handle, size = _handle(run, given), 1 << len(run.key.known) if run.flip(0.95) else AMOUNT_MAX
+    handle = _handle(run, given)
+    size = 1 << len(run.key.known) if run.flip(0.95) else AMOUNT_MAX
     if size > AMOUNT_MAX or size in map(abs, run.key.known) or run.flip(0.03):
         await handle.add(0)
         return
@@ -197,7 +200,8 @@ async def add(run: ActionRun) -> None:
 
 async def _add(run: ActionRun, chosen: list[str]) -> None:
     (given, life), is_set = run.ttl(), run.family.space == "sets"
-    handle, names = _handle(run, given), {run.either(name): name for name in chosen}
+    handle = _handle(run, given)
+    names = {run.either(name): name for name in chosen}
     items = {each: is_set or run.content() for each in names}
     ttl = run.draw.choice((None, None, "1d"))  # The workload `members` lets such times pass.
     with run.writing({each: put_field(run, name, items[each], life) for each, name in names.items()}):
@@ -237,8 +241,11 @@ async def _size(run: ActionRun) -> None:
 async def _scan(run: ActionRun) -> None:
     if run.flip():
         await _add(run, some_names(run, 3))  # Few keys have enough names for a second page.
-    handle, limit = _handle(run), run.draw.choice((1, 1, 2, 1000))
-    cursor, found, began_us = None, dict[str, object](), run.now_us
+    handle = _handle(run)
+    limit = run.draw.choice((1, 1, 2, 1000))
+    cursor = None
+    found = dict[str, object]()
+    began_us = run.now_us
     while True:
         items, cursor = await handle.scan(limit, cursor)
         run.expect(found.keys().isdisjoint(items), f"two pages of {run.key.name} have the same name")
@@ -252,7 +259,8 @@ async def _scan(run: ActionRun) -> None:
 
 @ACTIONS.on("maps", weight=3)
 async def _get(run: ActionRun) -> None:
-    handle, names = _handle(run), some_names(run)
+    handle = _handle(run)
+    names = some_names(run)
     found = {names[0]: await handle.get(names[0], MISSING)} if len(names) == 1 else await handle.get_many(names)
     for name in names:
         saw_field(run, run.key, name, found.get(name, MISSING))
@@ -297,7 +305,8 @@ class _Merger:
         return [data]
 
     def dumps(self, value: list[bytes]) -> bytes:
-        run, content = self._run, b"<%d>" % next(self._run.records.numbers)
+        run = self._run
+        content = b"<%d>" % next(self._run.records.numbers)
         saw_all(run, run.key, value)
         self.steps[None] = put_field(run, content, True, run.default_life, value, may_create=not value)
         run.expect(value == self.read, f"{self.read} are not merged: {value}")

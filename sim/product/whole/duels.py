@@ -45,8 +45,13 @@ class _Duel:
     def __init__(
         self, users: Users, first: Action, space: str, own: Program, other: Program, took_s: dict[Action, float]
     ) -> None:
-        self._users, self._first, self._own, self._other, self._took_s = users, first, own, other, took_s
-        self._stage, self._draw = users.records.stage, users.records.draw
+        self._users = users
+        self._first = first
+        self._own = own
+        self._other = other
+        self._took_s = took_s
+        self._stage = users.records.stage
+        self._draw = users.records.draw
         users.records.has_claims = first.name.startswith("backends")
         self.family = users.records.new_family(space)
         self._key = self._draw.choice(self.family.keys)
@@ -59,7 +64,8 @@ class _Duel:
 
     async def prepare(self) -> None:
         """Give the key a past."""
-        first, draw = [self._first], self._draw
+        first = [self._first]
+        draw = self._draw
         for kind in draw.choice(((), [_WRITERS], [_WRITERS], [first], [first], [self._related, _WRITERS])):
             await self._call(self._one_of(kind), self._own if draw.random() < 0.7 else self._other)
 
@@ -70,8 +76,13 @@ class _Duel:
 
     async def fight(self, strike_s: float, *, is_cancelled: bool) -> None:
         """Time the first call so that the mishap after `strike_s` meets it. Rivals come with it, or with the mishap."""
-        draw, own, users, is_over = self._draw, self._own, self._users, asyncio.Event()
-        witnesses, watcher, start_s = self._at_most_one(_WITNESSES), users.pick(), max(0.0, strike_s - self.delay_s)
+        draw = self._draw
+        own = self._own
+        users = self._users
+        is_over = asyncio.Event()
+        witnesses = self._at_most_one(_WITNESSES)
+        watcher = users.pick()
+        start_s = max(0.0, strike_s - self.delay_s)
         waiting = asyncio.gather(*(self._call(each, watcher, until=is_over) for each in witnesses))
         self._stage.director.call_later(strike_s + _WITNESS_S_MAX, is_over.set)
 
@@ -100,8 +111,10 @@ class _Duel:
     async def _call(
         self, action: Action, program: Program, limit_s: float = 0, until: asyncio.Event | None = None
     ) -> None:
-        world, took_s = self._stage.world, self._took_s
-        began_us, attempt = world.now_us, partial(self._users.attempt, action.act, self.family, self._key)
+        world = self._stage.world
+        took_s = self._took_s
+        began_us = world.now_us
+        attempt = partial(self._users.attempt, action.act, self.family, self._key)
         if program.is_ready and await attempt(program, limit_s, until) and not until:
             took_s[action] = min((world.now_us - began_us) / 1e6, 2 * took_s.get(action, 1))
 
@@ -117,15 +130,20 @@ class Duels:
     """Plays the plan's duels. Most begin with an action of the plan's aim."""
 
     def __init__(self, users: Users, failures: Failures) -> None:
-        self._users, self._records, self._failures = users, users.records, failures
-        self._stage, self._cluster = users.records.stage, users.records.cluster
+        self._users = users
+        self._records = users.records
+        self._failures = failures
+        self._stage = users.records.stage
+        self._cluster = users.records.cluster
         self._draw = self._stage.world.random("duels")
         self._liar = self._draw.choice(self._cluster.nodes).machine
         self._took_s: dict[Action, float] = {}
 
     async def play(self) -> None:
         """Play all duels. No other fault happens meanwhile."""
-        stage, draw, plan = self._stage, self._draw, self._stage.plan
+        stage = self._stage
+        draw = self._draw
+        plan = self._stage.plan
         stage.plan = replace(plan, failure_chance=0, stop_chance=0)
         mishaps = MISHAPS | ({"kill": 4} if plan.route == "agent" else {}) | ({plan.mishap: 8} if plan.mishap else {})
         for mishap in draw.choices(list(mishaps), list(mishaps.values()), k=-(-plan.duels_count // _DUELS_IN_ROUND)):
@@ -136,18 +154,22 @@ class Duels:
         stage.start_faults(0)
 
     def _first_call(self) -> tuple[Action, str]:
-        plan, draw = self._stage.plan, self._draw
+        plan = self._stage.plan
+        draw = self._draw
         is_stray = draw.random() < plan.stray_share
         return aim_of(replace(plan, focus=draw.choice(FOCUS_ROTATION), action="") if is_stray else plan, draw)
 
     async def _round(self, firsts: list[tuple[Action, str]], mishap: str) -> None:
-        records, stage, draw = self._records, self._stage, self._draw
+        records = self._records
+        stage = self._stage
+        draw = self._draw
         stage.report.event(f"a round of duels meets the mishap {mishap!r}")
         records.expiry_chance, records.long_life_chance = draw.choice(LIFE_CHANCES)
         lies = [None, *self._cluster.lies] if stage.plan.node_fault == "lying" else [None]
         lie = Frozen if mishap == "lag" and draw.random() < 0.7 else draw.choice(lies)
         self._liar.behaviour = lie and lie(self._liar.key.sign)
-        own, other = self._users.pick(), self._users.pick()
+        own = self._users.pick()
+        other = self._users.pick()
         duels = [_Duel(self._users, *each, own, other, self._took_s) for each in firsts]
         await asyncio.gather(*(each.prepare() for each in duels))
         await asyncio.gather(*(each.observe(2) for each in duels))  # A copy is in full use from its second read on.
@@ -170,10 +192,13 @@ class Duels:
 
     async def _strike(self, mishap: str, delay_s: float, own: Program, other: Program, has_gateway: bool) -> None:
         """Let the mishap befall the process that talks to the nodes. Or let a correct node lag for all but `other`."""
-        stage, draw, gateways = self._stage, self._draw, self._records.gateways
+        stage = self._stage
+        draw = self._draw
+        gateways = self._records.gateways
         if mishap == "lag":
             name = draw.choice([x for x in self._cluster.nodes if x.machine is not self._liar]).process.name
-            duration_us, near = round(delay_s * 1e6) + 50 * stage.plan.latency_us, other.connected.name
+            duration_us = round(delay_s * 1e6) + 50 * stage.plan.latency_us
+            near = other.connected.name
             stage.network.partition(duration_us, lambda one, two: one == name and two != near)
         await asyncio.sleep(delay_s)
         process = gateways.running[-1].process if has_gateway and gateways else own.connected

@@ -27,7 +27,8 @@ def _demand(is_done: object, text: str) -> None:
 
 @ACTIONS.on(*VALUES, weight=0, place="task")
 async def _load_once(run: ActionRun) -> None:
-    content, loads = b"<%d>" % next(run.records.numbers), list[int]()
+    content = b"<%d>" % next(run.records.numbers)
+    loads = list[int]()
 
     def loader() -> bytes:
         loads.append(run.now_us)
@@ -51,7 +52,8 @@ async def _load_once(run: ActionRun) -> None:
 
 @ACTIONS.on(*VALUES, weight=0)
 async def _report_without_gap(run: ActionRun) -> None:
-    content, name = b"<%d>" % next(run.records.numbers), run.key.name
+    content = b"<%d>" % next(run.records.numbers)
+    name = run.key.name
 
     async def next_is(*right: object) -> None:
         change = await watch.next(1)

@@ -41,7 +41,8 @@ async def _check_arguments(run: ActionRun) -> None:
 @ACTIONS.on("default", weight=0.2, place="task")
 async def _visit(run: ActionRun) -> None:
     """Connect, store an object under the longest key, and close."""
-    serializer, key = run.draw.choice(list(_SAMPLES)), str(next(run.records.numbers)).ljust(_KEY_BYTES_MAX)
+    serializer = run.draw.choice(list(_SAMPLES))
+    key = str(next(run.records.numbers)).ljust(_KEY_BYTES_MAX)
     value = run.draw.choice(_SAMPLES[serializer])
     async with await run.program.connect() as connected:
         client = connected.within("locks").namespace(serializer=serializer)

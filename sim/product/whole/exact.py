@@ -42,7 +42,8 @@ async def cas(run: ActionRun) -> None:
     """Replace a value that the key has had lately."""
     key, content, (ttl, life) = run.key, run.content(), run.ttl()
     expected = run.draw.choice([MISSING, *(each for each in key.known[-2:] if each is not None)])
-    fits, text = has(expected), f"from {expected!r:.40} to {content!r:.40} for {life.ttl_s}"
+    fits = has(expected)
+    text = f"from {expected!r:.40} to {content!r:.40} for {life.ttl_s}"
     with run.writing(step := run.may(key, text, lambda old: Value(content, life) if fits(old) else old)):
         if expected is MISSING and run.flip(0.7):
             token = await run.client.add(key.name, content, ttl=ttl)
@@ -117,7 +118,9 @@ class _Attempt:
         self._step = step
         self._transaction = transaction
         self._effects: dict[str, Effect] = {}
-        step.conditions, step.effects, step.overwrites = {}, {}, True
+        step.conditions = {}
+        step.effects = {}
+        step.overwrites = True
 
     async def run(self) -> None:
         run = self._run

@@ -37,7 +37,8 @@ class Failures:
     """While the stage is faulty, fails some kinds of operations with the plan's chance, and the others never."""
 
     def __init__(self, stage: Stage) -> None:
-        self._chosen, self._chance = tuple[type, ...](), 0.0
+        self._chosen = tuple[type, ...]()
+        self._chance = 0.0
         self._stage = stage
         self._draw = draw = stage.world.random("failures")
         self._may_fail = defaultdict[type, bool](lambda: draw.random() < 0.5)

@@ -83,12 +83,14 @@ class Hazards:
         """Cause a fault when a node gets one of the next requests of `process`."""
         draw = self._draw
         fault = draw.choice((self._cut_off, self._cut_off, self._cut_off, self._restart_nodes, self._stage.kill))
-        count, step = draw.randint(1, 12 if is_exact else 4), draw.choice(_EXACT_STEPS if is_exact else _PLAIN_STEPS)
+        count = draw.randint(1, 12 if is_exact else 4)
+        step = draw.choice(_EXACT_STEPS if is_exact else _PLAIN_STEPS)
         process.after(count, step, lambda: fault(process) if self._stage.is_faulty else None)
 
     def _cut_off(self, process: Process) -> None:
         """Let others overtake the call, or leave its outcome unknown to a client that lives on."""
-        draw, short_us = self._draw, self._stage.plan.latency_us * log_uniform(self._draw, 5, 100)
+        draw = self._draw
+        short_us = self._stage.plan.latency_us * log_uniform(self._draw, 5, 100)
         duration_us = round(draw.choice((short_us, short_us, draw.uniform(1, 1.5) * OP_TIME_US)))
         cut_off(self._stage, process, draw.sample(self._cluster.nodes, draw.randint(1, 4)), duration_us)
 

@@ -29,7 +29,10 @@ async def list_keys(run: ActionRun) -> None:
     if run.flip():
         found = [name async for name in run.client.keys(prefix, pattern=pattern)]
     else:
-        found, cursor, limit, epoch = [], None, run.draw.choice((1, 2, 10_000)), run.client.configuration.epoch
+        found = []
+        cursor = None
+        limit = run.draw.choice((1, 2, 10_000))
+        epoch = run.client.configuration.epoch
         while True:
             try:
                 page = await run.client.scan(prefix, limit, cursor, pattern=pattern)

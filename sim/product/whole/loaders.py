@@ -28,7 +28,8 @@ class _Ownership:
     """Checks when the loader of one call runs, and that its hidden error is counted."""
 
     def __init__(self, run: ActionRun, options: dict[str, Any]) -> None:
-        self._run, self._is_background = run, options["background"]
+        self._run = run
+        self._is_background = options["background"]
         self._timeout_s = options["background_timeout"] or options["timeout"] or math.inf
         if is_in_thread():
             self._timeout_s = math.inf  # Nothing can stop a thread.
@@ -122,7 +123,8 @@ async def load(run: ActionRun) -> None:
             run.saw(
                 key, "a reason to load", lambda old: old is None or (old.content is None and not options["keep_none"])
             )
-        content, running = None if run.flip(0.1) else run.content(), Span(run.now_us)
+        content = None if run.flip(0.1) else run.content()
+        running = Span(run.now_us)
         await ownership.work()
         running.end_us = run.now_us
         loaded.append((content, running))
@@ -155,7 +157,8 @@ def _ended_before(step: Step, span: Span) -> bool:
 @ACTIONS.on(*VALUES)
 async def invalidate(run: ActionRun) -> None:
     """Let a cached function forget one result."""
-    function, rest = _cached(run, lambda: sleep(0)), run.key.name.removeprefix(run.family.prefix)
+    function = _cached(run, lambda: sleep(0))
+    rest = run.key.name.removeprefix(run.family.prefix)
     run.expect(function.key_of(rest) in (run.key.name, run.key.name.encode()), f"the key is {function.key_of(rest)}")
     with run.writing(put(run, run.key, MISSING)):
         await function.invalidate(rest)

@@ -144,12 +144,14 @@ class _Search:
         self._seen: dict[tuple[int, _State], list[int]] = {}
 
     def run(self) -> str | None:
-        stack, later = [furthest := _Point(0, 0, (None,) * len(self._keys))], list[tuple[int, int, _Point]]()
+        stack = [furthest := _Point(0, 0, (None,) * len(self._keys))]
+        later = list[tuple[int, int, _Point]]()
         for count in range(_POINTS_MAX):
             while later and (not stack or later[0][0] + _DETOUR < stack[-1].cost):
                 stack += filter(self._is_new, self._after_possible(heappop(later)[-1]))
             if not stack:
-                step, left = self._certain[furthest.first], dict(zip(self._keys, furthest.state, strict=True))
+                step = self._certain[furthest.first]
+                left = dict(zip(self._keys, furthest.state, strict=True))
                 return f"no order explains {step.text} at {step.span}\nOne order leaves {left}"
             if (point := stack.pop()).first == len(self._certain):
                 return ""
@@ -198,7 +200,9 @@ def _after(step: Step, keys: Sequence[str], state: _State, now_us: int) -> Itera
 
 def _values_after(step: Step, key: str, value: Value | None, now_us: int) -> list[Value | None]:
     """Clocks differ, so a step may see a value as live or as expired. Only a change settles that for later steps."""
-    condition, effect, clock = step.conditions.get(key), step.effects.get(key), step.clock or step.span
+    condition = step.conditions.get(key)
+    effect = step.effects.get(key)
+    clock = step.clock or step.span
     if condition is None and effect is None:
         return [value]
     views: list[Value | None] = []

@@ -26,7 +26,8 @@ class _Near:
 
 def _near(run: ActionRun) -> _Near:
     def make() -> _Near:
-        staleness_s, most = run.draw.choice((0, 0, 0.3, 2)), run.draw.choice((2, 100))
+        staleness_s = run.draw.choice((0, 0, 0.3, 2))
+        most = run.draw.choice((2, 100))
         cache = run.client.near(staleness=staleness_s, entries_max=most, bytes_max=run.draw.choice((1000, 1 << 20)))
         return _Near(cache, staleness_s, most)
 
@@ -36,8 +37,11 @@ def _near(run: ActionRun) -> _Near:
 @ACTIONS.on(*VALUES, weight=7)
 async def near_get(run: ActionRun) -> None:
     """Read through the near cache."""
-    near, name, keys = _near(run), run.key.name, [run.key]
-    forgotten_us, oldest_us = dict(near.forgotten_us), run.now_us - round(near.staleness_s * 1e6)
+    near = _near(run)
+    name = run.key.name
+    keys = [run.key]
+    forgotten_us = dict(near.forgotten_us)
+    oldest_us = run.now_us - round(near.staleness_s * 1e6)
     if run.flip():
         found = await near.cache.get_many(key.name for key in run.keys)
         keys = run.keys
@@ -53,7 +57,9 @@ async def near_get(run: ActionRun) -> None:
 @ACTIONS.on(*VALUES, weight=3)
 async def _near_write(run: ActionRun) -> None:
     near, (given, life), is_bulk, deletes = _near(run), run.ttl(), run.flip(0.3), run.flip(0.3)
-    keys, cache, name = run.keys if is_bulk else [run.key], near.cache, run.key.name
+    keys = run.keys if is_bulk else [run.key]
+    cache = near.cache
+    name = run.key.name
     items: dict[str | bytes, bytes] = {key.name: MISSING if deletes else run.content() for key in keys}
     with run.writing({key.name: put(run, key, items[key.name], life) for key in keys}):
         if deletes:

@@ -19,7 +19,10 @@ ACTIONS: Final = Actions()
 @ACTIONS.on("counters", *NAMED, weight=3)
 async def _deliver(run: ActionRun) -> None:
     """The changes are complete after `flush`. Until then, that of a name may happen again."""
-    program, key, space, steps = run.program, run.key, run.family.space, dict[int, Step]()
+    program = run.program
+    key = run.key
+    space = run.family.space
+    steps = dict[int, Step]()
     directory = program.kept("directory", run.records.stage.directory)
     outbox: Any = program.kept(("outbox", is_in_thread()), lambda: run.client.outbox(directory, durability="process"))
     handle = getattr(outbox, collections.HANDLES[space])(key.name, ttl=math.inf)
@@ -31,7 +34,8 @@ async def _deliver(run: ActionRun) -> None:
             steps[number] = collections.put_field(run, amount, True, FOR_EVER)
             await handle.add(amount)
             continue
-        content, removes = space == "sets" or run.content(), run.flip(0.3)
+        content = space == "sets" or run.content()
+        removes = run.flip(0.3)
         step = collections.removal(run, name) if removes else collections.put_field(run, name, content, FOR_EVER)
         steps[number] = step
         for _ in range(2):

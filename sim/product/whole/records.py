@@ -79,7 +79,8 @@ class Family:
     """A few keys with a common prefix. A busy key hides a loss, so users soon go on to the next family."""
 
     def __init__(self, space: str, number: int, *, has_claims: bool = False) -> None:
-        self.space, self.has_claims = space, has_claims
+        self.space = space
+        self.has_claims = has_claims
         self.prefix = f"{KEY_START}{number}:"
         self.calls_count = 0
         #: By tag or tagged key: the number that its latest finished invalidation drew at its start (see tags.py).

@@ -40,7 +40,8 @@ class _Command(NamedTuple):
 
 async def _send(run: ActionRun, first: Sequence[Words], *later: Sequence[Words]) -> list[Any]:
     """Return the replies of any gateway. That may get SIGTERM meanwhile, and still has to answer."""
-    records, stage = run.records, run.records.stage
+    records = run.records
+    stage = run.records.stage
     records.gateways = records.gateways or Gateways(records.cluster, ("app", "app"), databases=_DATABASES)
     gateway = await records.gateways.pick()
     if stage.is_faulty and run.flip(0.04):
@@ -72,10 +73,14 @@ def _is_shown(reply: Any, value: Value | None) -> bool:
 
 def _command(run: ActionRun, key: Key, luck: float) -> _Command:
     """Return a command with random arguments. The same `luck` from 0 to 1 gives the same kind."""
-    name, content, ttl_s = key.name, run.content(), run.ttl()[1].ttl_s
+    name = key.name
+    content = run.content()
+    ttl_s = run.ttl()[1].ttl_s
     life = FOR_EVER if ttl_s == math.inf else Life(run.span, ttl_s)
-    expiry, new = () if life is FOR_EVER else ("PX", round(ttl_s * 1000)), Value(content, life)
-    at, by = run.draw.choice((0, 3, 60, 100)), run.draw.choice((1, -7))
+    expiry = () if life is FOR_EVER else ("PX", round(ttl_s * 1000))
+    new = Value(content, life)
+    at = run.draw.choice((0, 3, 60, 100))
+    by = run.draw.choice((1, -7))
 
     def kept(old: Value | None, data: bytes) -> Value:
         return Value(data, old.life if old else FOR_EVER)
@@ -149,8 +154,10 @@ async def _pipeline(run: ActionRun) -> None:
     ]
     answers: list[list[Any]] = [[] for _ in commands]
     steps = [_step(run, [each], answer) for each, answer in zip(commands, answers, strict=True)]
-    counts, errors = run.records.stage.report.result.counts, list[Exception]()
-    misses_count, replies = counts[UNCERTAIN_MISSES], await _send(run, [each.words for each in commands])
+    counts = run.records.stage.report.result.counts
+    errors = list[Exception]()
+    misses_count = counts[UNCERTAIN_MISSES]
+    replies = await _send(run, [each.words for each in commands])
     run.tell(f"the replies are {replies!r:.300}")
     for at, step in enumerate(steps):
         step.follows = [x for x, each in zip(steps[:at], commands, strict=False) if each.key is commands[at].key]
@@ -179,7 +186,8 @@ async def _transaction(run: ActionRun) -> None:
     commands = [
         _command(run, run.draw.choice(run.family.keys), run.draw.random()) for _ in range(run.draw.choice((1, 1, 2, 3)))
     ]
-    block, answers = [words("MULTI"), *(each.words for each in commands), words("EXEC")], list[Any]()
+    block = [words("MULTI"), *(each.words for each in commands), words("EXEC")]
+    answers = list[Any]()
     with run.writing(step := _step(run, watched + commands, answers)):
         if watched:
             watch = words("WATCH", *(each.key.name for each in watched))
@@ -227,7 +235,8 @@ async def _hand_over(run: ActionRun) -> None:
 async def _field(run: ActionRun) -> None:
     (name,), key, is_set = collections.some_names(run, 1), run.key, run.family.space == "sets"
     put, remove, get = ("SADD", "SREM", "SISMEMBER") if is_set else ("HSET", "HDEL", "HGET")
-    field, content = name.encode(errors="surrogateescape"), [] if is_set else [run.content()]
+    field = name.encode(errors="surrogateescape")
+    content = [] if is_set else [run.content()]
     if run.flip(0.4):
         found = _checked((await _send(run, [words(get, key.name, field)]))[0])
         collections.saw_field(

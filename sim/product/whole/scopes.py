@@ -29,8 +29,11 @@ class Request:
     """The calls of one scope. Inner scopes are those of `owner`, which is a client or a backend."""
 
     def __init__(self, run: ActionRun, owner: Any) -> None:
-        self._run, self._owner, self.defers = run, owner, run.flip(0.7)
-        self._barrier_us, self._warnings_count = run.now_us, len(run.program.process.warnings)
+        self._run = run
+        self._owner = owner
+        self.defers = run.flip(0.7)
+        self._barrier_us = run.now_us
+        self._warnings_count = len(run.program.process.warnings)
         #: The deferred writes since the last barrier, each with the time at which its time to live may begin.
         self._deferred: list[tuple[Step, Span]] = []
         #: The last write of each key, and its content.
@@ -130,7 +133,8 @@ class Request:
             SCOPE.reset(token)
 
     async def _barrier(self) -> None:
-        client, began_us = self._run.client, self._run.now_us
+        client = self._run.client
+        began_us = self._run.now_us
         await self._run.draw.choice((client.barrier, client.counter("none").value, client.scan))()
         self.note_barrier(began_us)
         await self._let_other(may_write=False)
@@ -162,7 +166,8 @@ class Request:
 
     async def _locked(self) -> None:
         """The next holder of a lock sees the writes of the last one, unless the lock has expired."""
-        run, began_us = self._run, self._run.now_us
+        run = self._run
+        began_us = self._run.now_us
         async with run.program.within("locks").lock(f"for {run.key.name}", _LOCK_S, wait=0.3) as lock:
             self.note_barrier(began_us)
             left_by, held_until_us = run.key.guarded
@@ -208,7 +213,8 @@ async def _asgi(run: ActionRun) -> None:
 
 async def outlast_revocation(run: ActionRun) -> None:
     """Keep reading a key whose only writer is being revoked. A new epoch is a barrier."""
-    client, epoch = run.client, run.records.cluster.signed.configuration.epoch
+    client = run.client
+    epoch = run.records.cluster.signed.configuration.epoch
     async with client.scope():
         revoked = run.key.known[-1]
         for number in range(100):

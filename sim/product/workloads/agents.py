@@ -28,7 +28,8 @@ _WORKER_OFFSET_US: Final = -3_600_000_000
 
 class _Worker:
     def __init__(self, stage: Stage, agent: SimulatedAgent) -> None:
-        self._stage, self.agent = stage, agent
+        self._stage = stage
+        self.agent = agent
         self.process = stage.process(f"worker{len(stage.processes)}", _WORKER_OFFSET_US)
         self._cache: Client | None = None
 

@@ -60,7 +60,8 @@ class _Backups:
 
     async def _use(self, group: Group | None) -> None:
         """Change a collection, or else move money between two accounts."""
-        stage, draw = self._stage, self._draw
+        stage = self._stage
+        draw = self._draw
         while stage.is_faulty:
             gateway = await self._gateways.pick()
             if group is not None:

@@ -110,8 +110,11 @@ async def _take_turns(stage: Stage, programs: Programs[WriteBehind], database: _
 
 async def run(stage: Stage) -> None:
     """Check that the database ends with the last acknowledged write of each key, and that reads show it."""
-    cluster, draw, numbers = Cluster(stage), stage.world.random("workload"), count()
-    database, file = _Database(stage), stage.directory() / "queue"
+    cluster = Cluster(stage)
+    draw = stage.world.random("workload")
+    numbers = count()
+    database = _Database(stage)
+    file = stage.directory() / "queue"
     # During faults, the clocks decide which write is later.
     registers = Registers(stage, "the database", margin_us=2 * CLOCK_SKEW_US)
     _simulate_files(stage)
@@ -121,7 +124,8 @@ async def run(stage: Stage) -> None:
         return WriteBehind(client, database, queue=file, ttl=600, durability="process", batch_max=3, delay=delay_s)
 
     async def write(cache: WriteBehind) -> None:
-        key, value = draw.choice(_KEYS), None if draw.random() < 0.2 else b"value-%d" % next(numbers)
+        key = draw.choice(_KEYS)
+        value = None if draw.random() < 0.2 else b"value-%d" % next(numbers)
         with registers.writing({key: value}, current().name):
             await (cache.delete(key) if value is None else cache.set(key, value))
 

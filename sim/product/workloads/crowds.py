@@ -147,7 +147,8 @@ class Crowd:
 
     async def repeat(self, caller: Caller, duration_s: float, pause_s: float = 0) -> list[Call]:
         """Make one call after the other (a closed loop), and return them when the last has ended."""
-        calls, end_s = [], self._now_s() + duration_s
+        calls = []
+        end_s = self._now_s() + duration_s
         while self._now_s() < end_s:
             calls.append(call := self._next_call())
             await self._stage.run_in(self._process_of(caller), partial(self._make, caller, call))
@@ -156,7 +157,8 @@ class Crowd:
 
     async def offer(self, callers: list[Caller], rate: float, duration_s: float) -> list[Call]:
         """Begin `rate` calls a second at random times (an open loop), and return them without waiting for their end."""
-        calls, began_s = [], self._now_s()
+        calls = []
+        began_s = self._now_s()
         for after_s in sorted(self._draw.uniform(0, duration_s) for _ in range(max(1, round(rate * duration_s)))):
             await asyncio.sleep(began_s + after_s - self._now_s())
             calls.append(call := self._next_call())
@@ -176,7 +178,8 @@ class Crowd:
 
     async def effects(self, keys: list[str]) -> dict[str, int]:
         """Return how many calls have changed each of `keys`, as a further caller sees it."""
-        caller, read = await self.join("reader"), self.kind.effects
+        caller = await self.join("reader")
+        read = self.kind.effects
         assert read is not None
         reading = partial(self._stage.run_in, self._process_of(caller))
         counts = await reading(lambda: asyncio.gather(*(read(caller.target, key) for key in keys)))

@@ -48,7 +48,9 @@ async def run(stage: Stage, *, has_agents: bool = False, has_faulty_node: bool =
 
 class _Day:
     def __init__(self, site: Site) -> None:
-        self._site, self._plan, self._draw = site, site.plan, site.draw
+        self._site = site
+        self._plan = site.plan
+        self._draw = site.draw
         self._calls: list[Call] = []
         self._lives_s: dict[str, tuple[float, float]] = {}
         self._progress_s = site.now_s()
@@ -62,18 +64,21 @@ class _Day:
 
     async def work(self, servers: list[Server]) -> None:
         """Let all tasks make their calls. Return when these have ended, or are stuck."""
-        site, pause_s = self._site, self._site.trip_s
+        site = self._site
+        pause_s = self._site.trip_s
         tasks = [x.process.create_task(self._task(x)) for x in servers for _ in range(self._plan.task_count)]
         stall_s = _STALL_S + self._is_blocking * self._plan.task_count * self._plan.work_s
         while not all(task.done() for task in tasks) and site.now_s() < self._progress_s + stall_s:
             await asyncio.sleep(pause_s := min(1.5 * pause_s, _BYSTANDER_S_MAX))
             if not self._is_blocking:
-                action, key = self._draw.choice((incr, plain_set)), f"<aside {len(self._calls)}>"
+                action = self._draw.choice((incr, plain_set))
+                key = f"<aside {len(self._calls)}>"
                 await site.run(servers[0], self._call, servers[0], action, key)
 
     async def judge(self) -> None:
         """Give the verdict on each promise."""
-        site, calls = self._site, self._calls
+        site = self._site
+        calls = self._calls
         await asyncio.sleep(COMMIT * site.trip_s + self._plan.work_s)  # Commits and loaders end in the background.
         (inspector,) = await site.connect(1, "inspector")
         has_ended = all(call.ended_s < math.inf for call in calls)
@@ -87,7 +92,8 @@ class _Day:
         site.judge("round-trips", list(promises.delays(calls, site.trip_s, site.now_s())) or stuck)
 
     async def _task(self, server: Server) -> None:
-        plan, draw = self._plan, self._draw
+        plan = self._plan
+        draw = self._draw
         await asyncio.sleep(draw.uniform(0, plan.arrival_s))
         for _ in range(max(1, _CALLS_MIN // (plan.client_count * plan.task_count))):
             action = draw.choice(self._actions)
@@ -97,7 +103,9 @@ class _Day:
             self._progress_s = self._site.now_s()
 
     async def _call(self, server: Server, action: Action, key: str, impatience: str = "none") -> None:
-        site, process, report = self._site, server.process, self._site.stage.report
+        site = self._site
+        process = server.process
+        report = self._site.stage.report
         work_s = self._plan.work_s
         call = Call(action.name, process.name, key, process.time(), action.trips, action.runs * work_s + action.pause_s)
         call.sender = server.sender
@@ -136,7 +144,8 @@ class _Day:
 
     async def _leftovers(self, inspector: Server) -> list[str]:
         """Return the locks that are still held or renewed. A turn that is still held makes the last calls late."""
-        site, since_s = self._site, self._site.now_s()
+        site = self._site
+        since_s = self._site.now_s()
         data = tuple(self._keys("sum", "log", "quota", "aside"))
         held = [key async for key in inspector.cache.namespace("exact").keys("") if not str(key).startswith(data)]
         await asyncio.gather(*(self._call(inspector, incr, key) for key in self._keys("sum")[:3]))

@@ -36,7 +36,8 @@ class Group:
 
     def add(self, key: bytes, size: int) -> Words:
         """Return a command that adds or replaces `size` items."""
-        members, numbers = self._members(size), [next(self._numbers) for _ in range(size)]
+        members = self._members(size)
+        numbers = [next(self._numbers) for _ in range(size)]
         if self.kind == "list":
             return words(self._draw.choice(("RPUSH", "LPUSH")), key, *(f"item-{number:07}" for number in numbers))
         if self.kind == "set":
@@ -55,7 +56,8 @@ class Group:
 
     def command(self) -> Words:
         """Return any command."""
-        draw, keys = self._draw, self.history.keys
+        draw = self._draw
+        keys = self.history.keys
         key, (action,) = draw.choice(keys), draw.choices(list(self._weights), list(self._weights.values()))
         # An application that gives a key a time to live often changes that time soon.
         if self._has_expiry and draw.random() < 0.5:
@@ -112,7 +114,8 @@ class Strings(Group):
 
     def add(self, key: bytes, size: int) -> Words:
         """Return a command that writes about `size` times 8 bytes."""
-        draw, text = self._draw, f"<{next(self._numbers):06}>" * size
+        draw = self._draw
+        text = f"<{next(self._numbers):06}>" * size
         return draw.choice(
             (
                 words("SET", key, text),
@@ -129,7 +132,8 @@ class Strings(Group):
 
     def command(self) -> Words:
         """Return any command."""
-        command, draw = super().command(), self._draw
+        command = super().command()
+        draw = self._draw
         if command[0] == b"GET" and draw.random() < 0.3:
             return words("GETRANGE", command[1], start := draw.randrange(_START_MAX), start + _TINY_PAGE_BYTES)
         return command

@@ -36,7 +36,9 @@ class _Story:
     """One key, the fresh client that loads it, and another client."""
 
     def __init__(self, key: str, cache: Client, other: Client) -> None:
-        self._key, self._cache, self._other = key, cache, other
+        self._key = key
+        self._cache = cache
+        self._other = other
         self._runs_count = 0
 
     async def _load(self, seconds: float = 0.01, result: bytes | None = b"tea") -> bytes | None:
@@ -45,7 +47,8 @@ class _Story:
 
     async def _call(self, loader: Any, *, timeout: float | None = None, has_read: bool = False) -> None:
         """With `has_read`, another connection reads the key first, as the blocking driver of a `SyncClient` does."""
-        own, other = self._cache._operations, self._other._operations
+        own = self._cache._operations
+        other = self._other._operations
         policy = policy_of(600, 0, 0, timeout, CACHE_TIMEOUT_S, "load", None, 30, True).checked(own)
         read = await read_cached(other, other.slot(self._key), policy) if has_read else None
         with contextlib.suppress(DeadlineExceeded):
@@ -108,7 +111,8 @@ async def _look_up(cache: Client, name: str, draw: random.Random) -> Counter[str
         return b"tea"
 
     async def step() -> None:
-        key, reader = draw.choice(keys), draw.choice(readers)
+        key = draw.choice(keys)
+        reader = draw.choice(readers)
         match draw.randrange(6):
             case 0:
                 await (cache.set(key, b"tea", ttl=draw.choice((0.5, 600))) if draw.randrange(2) else cache.delete(key))
@@ -133,7 +137,8 @@ async def _look_up(cache: Client, name: str, draw: random.Random) -> Counter[str
 
 async def _compare_counts(stage: Stage, cluster: Cluster) -> None:
     """Let a direct client and two workers look keys up. Their own counts have to agree, and so do their agent's."""
-    agent, draw = SimulatedAgent(cluster, partial(stage.process, "counting agent")), stage.world.random("counts")
+    agent = SimulatedAgent(cluster, partial(stage.process, "counting agent"))
+    draw = stage.world.random("counts")
     of_workers = Counter[str]()
 
     async def compare(who: str, client: Client, seen: Counter[str]) -> None:
@@ -155,7 +160,8 @@ async def run(stage: Stage) -> None:
     # A lease lasts only while its reads are less than `max_skew` apart. Other workloads make that a few round trips.
     cluster = Cluster(stage, has_real_times=True, max_skew_us=Configuration.max_skew_us)
     draw = stage.world.random("workload")
-    agent, other = SimulatedAgent(cluster, partial(stage.process, "agent")), cluster.client()
+    agent = SimulatedAgent(cluster, partial(stage.process, "agent"))
+    other = cluster.client()
     await cluster.recovered()
     await asyncio.sleep(3)  # Nodes that have just started have floors in the future.
     if (lie := draw.choice(_LIES)) is not None:

@@ -156,7 +156,8 @@ def _is_ready(node: NodeProgram, now_us: int) -> bool:
 
 async def _check_ready(cluster: Cluster, site: _Site) -> None:
     """Wait until the correct nodes say that they are ready. Then each has to hold all keys that have to last."""
-    stage, correct = cluster.stage, [node for node in cluster.nodes if node.machine.behaviour is None]
+    stage = cluster.stage
+    correct = [node for node in cluster.nodes if node.machine.behaviour is None]
     for _ in range(round(HEALING_S_MAX / _STEP_S)):
         await asyncio.sleep(_STEP_S)
         if all(_is_ready(node, stage.world.now_us) for node in correct):
@@ -170,7 +171,8 @@ async def _check_ready(cluster: Cluster, site: _Site) -> None:
 
 
 async def _fail(cluster: Cluster, number: int, fault: str, duration_us: int) -> None:
-    stage, node = cluster.stage, cluster.nodes[number]
+    stage = cluster.stage
+    node = cluster.nodes[number]
     stage.report.event(f"node {number}: {fault}", f"faults of full nodes: {fault}")
     if fault == "replacement":
         await cluster.replace([number])
@@ -189,7 +191,8 @@ async def _fail(cluster: Cluster, number: int, fault: str, duration_us: int) -> 
 
 async def run(stage: Stage, *, has_gateway: bool = False) -> None:
     """Check that no key in use gets lost, and that "ready" is true and comes."""
-    draw, is_lying = stage.world.random("workload"), stage.plan.node_fault == "lying"
+    draw = stage.world.random("workload")
+    is_lying = stage.plan.node_fault == "lying"
     sizes = [_NODE_BYTES * draw.choice((4, 4, 4, 5, 6)) // 4 for _ in range(4)]
     # A gateway cannot tell one small node from a liar, so it needs nodes of one size.
     limits = [NodeLimits(bytes_max=sizes[0] if has_gateway else size) for size in sizes]

@@ -90,7 +90,8 @@ async def interrupt(
 
     Only the nodes `reached` get its commits, or its `locks`.
     """
-    stage, lost = cluster.stage, (m.Commit, m.CommitAll, *((m.Lock, m.LockAll) if locks else ()))
+    stage = cluster.stage
+    lost = (m.Commit, m.CommitAll, *((m.Lock, m.LockAll) if locks else ()))
     nodes = [_Interrupting(x.machine.key.sign, () if at in reached else lost) for at, x in enumerate(cluster.nodes)]
     for node, behaviour in zip(cluster.nodes, nodes, strict=True):
         node.machine.behaviour = behaviour
@@ -152,8 +153,10 @@ async def _check_gone(stage: Stage, client: Client, near: NearCache, *, is_revok
 async def run(stage: Stage) -> None:
     """Check that each key works with one node down, and that nobody reads a revoked value."""
     stage.plan = replace(stage.plan, node_fault="correct", latency_us=min(stage.plan.latency_us, 1000))
-    cluster, draw = Cluster(stage), stage.world.random("workload")
-    is_revoked, down = draw.random() < 0.7, draw.randrange(len(cluster.nodes))
+    cluster = Cluster(stage)
+    draw = stage.world.random("workload")
+    is_revoked = draw.random() < 0.7
+    down = draw.randrange(len(cluster.nodes))
     others = [number for number in range(len(cluster.nodes)) if number != down]
     waves = [[Key(*each, f"{wave} {' '.join(each)}") for each in product(_KINDS, _CALLS)] for wave in range(4)]
     keys = [key for wave in waves for key in wave]

@@ -86,7 +86,8 @@ class _Journal:
                 await asyncio.sleep(0.5)
 
     async def _send(self, call: Call) -> None:
-        report, gateway = self._stage.report, await self._gateways.pick()
+        report = self._stage.report
+        gateway = await self._gateways.pick()
         report.event(f"{gateway.process.name} <- {call}", "calls")
         try:
             *_, reply = await gateway.call(

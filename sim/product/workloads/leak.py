@@ -40,7 +40,8 @@ class _Leak:
         self._expiries_ms: tuple[int, ...] = ()
 
     async def run(self) -> None:
-        stage, cluster = self._stage, self._cluster
+        stage = self._stage
+        cluster = self._cluster
         trusted = await self._work()
         robbed = self._groups[:2]
         await self._rob(robbed)
@@ -61,7 +62,8 @@ class _Leak:
             stage.report.verdict("leaked-key", "" if is_right else f"{group.history.keys} is {found}, not {value}")
         (planted,) = await History(stage, []).insist(gateways, words("EXISTS", "planted"))
         stage.report.verdict("leaked-key", "a key of the thief has survived" if planted else "")
-        found_ms, due_ms = await self._read_expiries(gateways), self._expiries_ms
+        found_ms = await self._read_expiries(gateways)
+        due_ms = self._expiries_ms
         is_right = found_ms == due_ms and min(due_ms) > 0
         stage.report.verdict("leaked-key", "" if is_right else f"the expiry times {due_ms} are now {found_ms}")
         found = await self._in_python(_NEW_KEY, _read_values)
@@ -72,7 +74,8 @@ class _Leak:
 
     async def _work(self) -> list[Any]:
         """Write the data, make a backup, and end the epoch. Return the collections' values."""
-        stage, cluster = self._stage, self._cluster
+        stage = self._stage
+        cluster = self._cluster
         gateways = Gateways(cluster, ["leaked"])
         await self._in_python("leaked", _write_values)
         for group in self._groups:
@@ -92,9 +95,12 @@ class _Leak:
 
     async def _rob(self, groups: list[Group]) -> None:
         """Let the thief write until the key is rotated. The rotation and other faults may interrupt any write."""
-        stage, cluster, draw = self._stage, self._cluster, self._draw
+        stage = self._stage
+        cluster = self._cluster
+        draw = self._draw
         gateways = Gateways(cluster, ["leaked"] * 2)
-        history, has_stopped = History(stage, [b"planted", *(x.history.keys[0] for x in groups)]), False
+        history = History(stage, [b"planted", *(x.history.keys[0] for x in groups)])
+        has_stopped = False
         history.may_deny = True
 
         async def steal() -> None:

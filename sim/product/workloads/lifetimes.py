@@ -16,13 +16,15 @@ from sim.product.world.stage import Stage
 
 async def run(stage: Stage) -> None:
     """Check that the replies are linearizable, and that exactly the needed pages stay."""
-    cluster, draw = Cluster(stage), stage.world.random("workload")
+    cluster = Cluster(stage)
+    draw = stage.world.random("workload")
     gateways = Gateways(cluster)
     groups: list[Group] = []
     returns: list[asyncio.Task[None]] = []
 
     async def live(group: Group) -> None:
-        history, key = group.history, group.history.keys[0]
+        history = group.history
+        key = group.history.keys[0]
         call = await history.send(await gateways.pick(), group.add(key, 12))
         for _ in range(draw.randrange(10)):
             if call.replies is None:

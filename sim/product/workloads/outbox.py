@@ -52,7 +52,8 @@ class _Site:
     """The programs of one host, and all that they were told."""
 
     def __init__(self, stage: Stage) -> None:
-        self.stage, self.draw = stage, stage.world.random("workload")
+        self.stage = stage
+        self.draw = stage.world.random("workload")
         self.cluster = Cluster(stage, more=[NamespaceInfo("siblings", type="siblings")])
         self.reader: Client[Any] = self.cluster.client().namespace(serializer="json")
         self.programs = Programs(self.cluster, self._setup)
@@ -65,7 +66,9 @@ class _Site:
         #: By type and name: the last value. None stands for a removal.
         self.values: dict[tuple[str, str], int | None] = {}
         self.items: set[int] = set()
-        self._directory, self._numbers, self._is_deleting = stage.directory(), count(), False
+        self._directory = stage.directory()
+        self._numbers = count()
+        self._is_deleting = False
         self._has_agent = stage.world.random("agent").random() < 0.4
         self._agents: dict[str, SimulatedAgent] = {}
 
@@ -99,7 +102,8 @@ class _Site:
             await outbox.counter(key).add(_SIGNS[key] * 4 ** (len(adds) - 1))
 
     async def _change(self, outbox: Outbox) -> None:
-        kind, name = self.draw.choice(("set", "map")), self.draw.choice("ab")
+        kind = self.draw.choice(("set", "map"))
+        name = self.draw.choice("ab")
         value = None if self.draw.random() < 0.3 else kind == "set" or next(self._numbers)
         self.values[kind, name] = value
         self.stage.report.event(f"{current().name} sets {name} of the {kind} to {value}")
@@ -114,7 +118,8 @@ class _Site:
 
     async def delete(self) -> None:
         """Delete a counter now and then. An add that was seen before must not return."""
-        counter, adds = self.reader.counter("deleted"), self.adds["deleted"]
+        counter = self.reader.counter("deleted")
+        adds = self.adds["deleted"]
         while self.stage.is_faulty or self._is_deleting:
             await asyncio.sleep(self.draw.uniform(0, 0.3))
             with suppress(Unavailable, OutcomeUnknown):
@@ -189,7 +194,8 @@ class _Site:
 
     async def problems(self) -> list[str]:
         """Return each difference between the cluster and the changes that the outbox has accepted."""
-        problems, letters = [], self.letters
+        problems = []
+        letters = self.letters
         for key, total in (await self.reader.counter_values(self.adds)).items():
             undecided = sum(letter.amount for letter in letters if letter.key == key)
             adds = self.adds[str(key)]

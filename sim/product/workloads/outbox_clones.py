@@ -32,7 +32,8 @@ class Clones:
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._stage = cluster, cluster.stage
+        self._cluster = cluster
+        self._stage = cluster.stage
         self._draw = self._stage.world.random("clones")
         self._disks: dict[Path, Programs[Outbox]] = {}
         #: For each add, the disks that have it. The first has accepted it.
@@ -80,7 +81,8 @@ class Clones:
 
     async def problems(self) -> list[str]:
         """Return each breach."""
-        problems, undecided = [], set()
+        problems = []
+        undecided = set()
         for programs in self._disks.values():
             for letter in await programs.insist(Outbox.dead_letters):
                 adds = self._adds[letter.key]

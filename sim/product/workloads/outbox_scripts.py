@@ -23,7 +23,9 @@ class _Program:
     """A process with an outbox. Its first round halts at `halt`: "before" or "after" its writes."""
 
     def __init__(self, cluster: Cluster, disk: Path, halt: str) -> None:
-        self._cluster, self.disk, self.halt = cluster, disk, halt
+        self._cluster = cluster
+        self.disk = disk
+        self.halt = halt
         self.process = cluster.stage.process("script")
         self.has_halted = False
         self._outbox: Outbox | None = None
@@ -56,10 +58,12 @@ class Scripts:
     """Each script has its own key and disks, and knows its one right result."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._stage = cluster, cluster.stage
+        self._cluster = cluster
+        self._stage = cluster.stage
         self._reader: Client[Any] = cluster.client().namespace(serializer="json")
         self._programs: dict[Process, _Program] = {}
-        call, finish = Round.call, Round.finish
+        call = Round.call
+        finish = Round.finish
 
         async def call_and_halt(round_: Round, work: Any, *, syncs: bool = False) -> Any:
             result = await call(round_, work, syncs=syncs)
@@ -101,7 +105,8 @@ class Scripts:
                 await outbox.counter(key).add(number)
                 await outbox.siblings(key, merge=max).write(number)
 
-        program, siblings = self._start(halt="after"), self._reader.siblings(key, merge=max)
+        program = self._start(halt="after")
+        siblings = self._reader.siblings(key, merge=max)
         await program.run(lambda outbox: change(outbox, 900))
         await siblings.delete()
         await program.run(lambda outbox: change(outbox, 20, 1))
@@ -110,7 +115,8 @@ class Scripts:
 
     async def _early(self, key: str) -> None:
         """A worker dies before its agent has started. The next one changes one of its members again."""
-        disk, process = self._stage.directory(), self._stage.process("script")
+        disk = self._stage.directory()
+        process = self._stage.process("script")
 
         async def change() -> None:
             outbox = Client(agent=disk / "agent.sock").outbox(disk)

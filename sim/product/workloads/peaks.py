@@ -36,7 +36,9 @@ class _Peaks:
     """The phases of one run."""
 
     def __init__(self, stage: Stage) -> None:
-        self._stage, self._plan, self._report = stage, stage.plan, stage.report
+        self._stage = stage
+        self._plan = stage.plan
+        self._report = stage.report
         self._draw = stage.world.random("workload")
         self._now_s = stage.director.time
         kind = CALL_KINDS[stage.plan.crowd_call]
@@ -48,7 +50,8 @@ class _Peaks:
 
     async def connect(self) -> None:
         """Store the keys that reads need, and connect one client after the other."""
-        crowd, variant = self._crowd, self._plan.peak_variant
+        crowd = self._crowd
+        variant = self._plan.peak_variant
         if variant == "distant-node":
             self._draw.choice(self._processors).distance_us = self._plan.distance_us
         if crowd.kind.effects is None:
@@ -60,7 +63,8 @@ class _Peaks:
 
     async def measure(self) -> tuple[float, float]:
         """Return the capacity, and the usual duration of a call at that load."""
-        from_s, duration_s = self._now_s() + _WARMING_S, _WARMING_S + _MEASURING_S
+        from_s = self._now_s() + _WARMING_S
+        duration_s = _WARMING_S + _MEASURING_S
         loops = [self._crowd.repeat(caller, duration_s) for caller in self._callers]
         _, *lists = await asyncio.gather(self._quiet_calls(duration_s), *loops)
         calls = [call for each in lists for call in each]
@@ -72,7 +76,8 @@ class _Peaks:
 
     async def call_from_afar(self, capacity: float) -> None:
         """Check that distant clients with many open calls are served as well as with one."""
-        crowd, distance_us = self._crowd, self._plan.distance_us
+        crowd = self._crowd
+        distance_us = self._plan.distance_us
         callers = [await crowd.join(f"far{number}", distance_us=distance_us) for number in range(2)]
         alone = await crowd.repeat(callers[0], _MEASURING_S)
         calls = await crowd.offer(callers, _DISTANT_SHARE * capacity, self._plan.peak_s / 2)
@@ -82,9 +87,12 @@ class _Peaks:
 
     async def overload(self, capacity: float, usual_s: float) -> None:
         """Check a peak and the time after it."""
-        crowd, plan, report = self._crowd, self._plan, self._report
+        crowd = self._crowd
+        plan = self._plan
+        report = self._report
         report.event(f"the peak begins, with {plan.peak_factor * capacity:.0f} calls a second", "peaks")
-        quiet, tracing = self._stage.spawn(self._quiet_calls(plan.peak_s)), self._stage.spawn(self._trace())
+        quiet = self._stage.spawn(self._quiet_calls(plan.peak_s))
+        tracing = self._stage.spawn(self._trace())
         peak = await crowd.offer(self._callers, plan.peak_factor * capacity, plan.peak_s)
         # In the first half, even a cluster that collapses still has successes.
         rate = overload.success_rate(peak, self._now_s() - plan.peak_s / 2, self._now_s())
@@ -107,7 +115,8 @@ class _Peaks:
         """Make all nodes fast and honest, and compare a sample of the keys with the outcomes of their writes."""
         for process, node in zip(self._processors, self._cluster.nodes, strict=True):
             process.slowness, node.machine.behaviour = 0, None
-        calls, keys = self._crowd.calls, set[str]()
+        calls = self._crowd.calls
+        keys = set[str]()
         for outcome in ("done", "refused", "unknown"):
             told = [call.key for call in calls if call.outcome == outcome]
             self._report.result.counts[f"calls {outcome}"] += len(told)

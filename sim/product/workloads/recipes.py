@@ -41,12 +41,14 @@ def _recipe(name: str) -> Any:
 
 async def _limiter(site: Site, tasks: list[Server]) -> AsyncIterator[str]:
     """The limiter refuses nobody below the limit, and passes no more than the limit."""
-    allow, window_s = _recipe("allow"), max(1, site.plan.ttl_s)
+    allow = _recipe("allow")
+    window_s = max(1, site.plan.ttl_s)
 
     async def passes(servers: list[Server], user: str, limit: int, within_s: float) -> list[tuple[float, float]]:
         async def request(server: Server) -> tuple[float, float] | None:
             await asyncio.sleep(site.draw.uniform(0, within_s))
-            began_s, is_allowed = site.now_s(), await site.run(server, allow, server.cache, user, limit, window_s)
+            began_s = site.now_s()
+            is_allowed = await site.run(server, allow, server.cache, user, limit, window_s)
             site.stage.report.event(f"{server.process.name} answers {is_allowed} to {user} of {began_s:.3f} s", "calls")
             return (began_s, site.now_s()) if is_allowed else None
 
@@ -72,7 +74,8 @@ def excess(spans: Sequence[tuple[float, float]], limit: int, window_s: float) ->
 
 async def _presence(site: Site, tasks: list[Server]) -> AsyncIterator[str]:
     """The screen shows all who are online without a break, and loses the others in time."""
-    stay_online, notice_s = _recipe("stay_online"), 2 + 3 * FIELD * site.trip_s
+    stay_online = _recipe("stay_online")
+    notice_s = 2 + 3 * FIELD * site.trip_s
     shown: list[set[str]] = [set()]
     tasks[0].process.create_task(_recipe("follow")(tasks[0].cache, shown.append))
     people = {}
@@ -95,7 +98,8 @@ async def _presence(site: Site, tasks: list[Server]) -> AsyncIterator[str]:
 
 async def _metering(site: Site, tasks: list[Server]) -> AsyncIterator[str]:
     """Each event counts once, although two servers get it, and the first may be cancelled."""
-    record, events = _recipe("record"), range(min(len(tasks) + 2, _EVENTS_MAX))
+    record = _recipe("record")
+    events = range(min(len(tasks) + 2, _EVENTS_MAX))
 
     async def deliver(event: int, *, is_cancelled: bool) -> None:
         await asyncio.sleep(site.draw.uniform(0, site.plan.arrival_s))
@@ -107,7 +111,8 @@ async def _metering(site: Site, tasks: list[Server]) -> AsyncIterator[str]:
             await site.run(server, record, server.cache, "ada", event, 3**event)
             site.stage.report.event(f"{server.process.name} has recorded event {event}", "calls")
 
-    began_s, both = site.now_s(), (site.plan.impatience != "none", False)
+    began_s = site.now_s()
+    both = (site.plan.impatience != "none", False)
     await asyncio.gather(*(deliver(event, is_cancelled=each) for event in events for each in both))
     allowed_s = site.plan.arrival_s + (2 * len(events) + 1) * (COMMIT + QUEUE_TRIPS) * site.trip_s
     if (took_s := site.now_s() - began_s) > allowed_s:

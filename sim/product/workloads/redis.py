@@ -99,7 +99,8 @@ class _Varied(Group):
         """Give both keys pages. The second hash or set is instead stored as version 0.1.0 did."""
         for key in self.history.keys:
             if self.kind in _OLD_MARKS and key == self.history.keys[1]:
-                command, database = self.add(key, 12), await open_database(cluster)
+                command = self.add(key, 12)
+                database = await open_database(cluster)
                 data = _OLD_MARKS[self.kind] + msgspec.msgpack.encode(command[2:])
                 await write_records(database, [(database.string_slot(key), data)])
                 self.history.calls.append(Call([command], 0, self._stage.world.now_us, (12,)))
@@ -110,7 +111,8 @@ class _Varied(Group):
                 await self.history.insist(gateways, self.add(key, 20))
 
     def _words_for(self, word: str, keys: list[bytes]) -> list[bytes | str | int]:
-        draw, recent = self._draw, range(max(1, self._last - 16), self._last + 1)
+        draw = self._draw
+        recent = range(max(1, self._last - 16), self._last + 1)
         match word:
             case "$key" | "$other":
                 return [keys[word == "$other"]]
@@ -131,7 +133,8 @@ class _Varied(Group):
 
 async def _check_listings(stage: Stage, gateways: Gateways, keys: list[bytes]) -> None:
     """Compare listings with EXISTS. Only keys count that are the same before and after them."""
-    history, listed = History(stage, keys), dict[str, list[bytes]]()
+    history = History(stage, keys)
+    listed = dict[str, list[bytes]]()
     pattern = stage.world.random("listings").choice(_PATTERNS)
     probes = [words("EXISTS", key) for key in keys]
     before = await history.insist(gateways, *probes)
@@ -156,7 +159,8 @@ def _group(stage: Stage, name: str, sort: str) -> Group:
     draw = stage.world.random(f"sort of {name}")
     if sort == "commands":
         return _Varied(stage, name, draw.choice(list(_TEMPLATES)))
-    keys_count, weights = draw.choice((1, 1, 2)), {"expire": draw.choice((0, 0, 3)), "prolong": 1, "move": 1}
+    keys_count = draw.choice((1, 1, 2))
+    weights = {"expire": draw.choice((0, 0, 3)), "prolong": 1, "move": 1}
     if sort == "strings":
         return Strings(stage, name, "string", keys_count, add=6, remove=0, read=4, delete=0.5, **weights)
     return Group(stage, name, draw.choice(COLLECTION_KINDS), keys_count, delete=1, **weights)
@@ -165,7 +169,8 @@ def _group(stage: Stage, name: str, sort: str) -> Group:
 async def run(stage: Stage, sorts: Sequence[str] = SORTS) -> None:
     """Check the replies and the pages, and that listings have exactly the keys that exist."""
     shorten_strings(stage)
-    cluster, draw = Cluster(stage), stage.world.random("workload")
+    cluster = Cluster(stage)
+    draw = stage.world.random("workload")
     gateways = Gateways(cluster)
     groups = [_group(stage, f"g{i}", draw.choice(sorts)) for i in range(4)]
     for group in groups:

@@ -20,7 +20,8 @@ from sim.product.world.stage import HEALING_S_MAX, Stage
 
 async def run(stage: Stage) -> None:
     """Check that a key is whole or missing, and is lost only if the revoked writer wrote its root or a current page."""
-    cluster, draw = Cluster(stage), stage.world.random("workload")
+    cluster = Cluster(stage)
+    draw = stage.world.random("workload")
     gateways = Gateways(cluster, ("app", "app", "leaked"))
     groups = [Group(stage, f"g{i}", draw.choice(COLLECTION_KINDS), 1, add=8) for i in range(4)]
     for group in groups:

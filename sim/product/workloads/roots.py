@@ -34,7 +34,8 @@ class _Race:
     """One key. A writer of a large value is `doomed`, and another client may keep writing small values meanwhile."""
 
     def __init__(self, cluster: Cluster, key: str) -> None:
-        self._cluster, self.key = cluster, key
+        self._cluster = cluster
+        self.key = key
         self.slot = slot_of(b"default", key.encode())
         self.large = key.encode() * 100
         self.acknowledged = b"old"
@@ -61,7 +62,8 @@ class _MissesRoots(Behaviour):
 
     def __init__(self, sign: Callable[[bytes], bytes], stage: Stage, races: list[_Race]) -> None:
         super().__init__(sign)
-        self._stage, self._races = stage, {race.slot: race for race in races}
+        self._stage = stage
+        self._races = {race.slot: race for race in races}
 
     def answer(self, node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply | None:
         for header in map(parse_header, request.headers) if isinstance(request, m.Prepare) else ():
@@ -80,8 +82,10 @@ async def run(stage: Stage) -> None:
     stage.patches.set(long_string, "STRING_PAGE_BYTES", 128)
     stage.patches.set(long_string, "SHORT_BYTES_MAX", _SMALL_BYTES_MAX)
     stage.patches.set(sweeper, "STAGING_S_MAX", _STAGING_S)
-    cluster, draw = Cluster(stage), stage.world.random("workload")
-    client, holder = cluster.client(), draw.randrange(len(cluster.nodes))
+    cluster = Cluster(stage)
+    draw = stage.world.random("workload")
+    client = cluster.client()
+    holder = draw.randrange(len(cluster.nodes))
     races = [_Race(cluster, f"key {number}") for number in range(_KEYS_COUNT)]
     await client.set_many({race.key: race.acknowledged for race in races})
     others = [node.machine for node in cluster.nodes if node is not cluster.nodes[holder]]

@@ -49,7 +49,8 @@ class _Reader:
         self._client = client
         self.shown: list[tuple[str, object]] = []
         self._calls: dict[str, Callable[[], Awaitable[object]]] = {}
-        key, exact = _KEYS[0], client.namespace("t-exact")
+        key = _KEYS[0]
+        exact = client.namespace("t-exact")
         for name in _PLAIN:
             space = client.namespace(name)
             self._calls |= {
@@ -144,7 +145,8 @@ async def run(stage: Stage) -> None:
     spaces = [NamespaceInfo(f"t-{kind}", type=kind) for kind in _TYPES] + [NamespaceInfo("t-primary", mode="primary")]
     is_revoked = draw.random() < 0.5
     cluster = Cluster(stage, more=spaces if is_revoked else [replace(each, writers=("app",)) for each in spaces])
-    then, machines = cluster.signed.configuration, [node.machine for node in cluster.nodes]
+    then = cluster.signed.configuration
+    machines = [node.machine for node in cluster.nodes]
 
     async def fill() -> None:
         async with cluster.client() as client:

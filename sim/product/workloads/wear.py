@@ -51,7 +51,9 @@ class _Key:
     def __init__(self, stage: Stage, space: str, name: str) -> None:
         self._stage = stage
         self._draw = stage.world.random(f"wear of {name}")
-        self.space, self.name, self.count = space, name, 0
+        self.space = space
+        self.name = name
+        self.count = 0
         self._certain: set[int] = set()
         #: The items whose removal has begun, and those whose removal was acknowledged or read.
         self._leaving: set[int] = set()
@@ -92,7 +94,8 @@ class _Key:
 
     async def read(self, client: Client) -> int:
         """Check the key's items, and return how many fields they need."""
-        certain, gone = self._certain.copy(), self._gone.copy()
+        certain = self._certain.copy()
+        gone = self._gone.copy()
         if self.space == "siblings":
             return len((await self._read_siblings(client)).values)
         if self.space == "counters":
@@ -106,7 +109,8 @@ class _Key:
         return len(names)
 
     async def _read_siblings(self, client: Client) -> Found:
-        certain, gone = self._certain.copy(), self._gone.copy()
+        certain = self._certain.copy()
+        gone = self._gone.copy()
         found = await client.siblings(self.name).read()
         self._verdict(lost := certain.difference(*found.values), f"has no descendant of {sorted(lost)}")
         self._judge({value[0] for value in found.values}, certain, gone)
@@ -163,8 +167,10 @@ def hold_back_commits(stage: Stage, cluster: Cluster, read: Callable[[], Awaitab
     Each commit also reaches one node again, long after its operation has ended. One that no node got may instead
     appear between a checkpoint's grants and its commit, with a `read` before and after that commit.
     """
-    draw, handle = stage.world.random("held commits"), Node.handle
-    chance, left_out = draw.choice((0.1, 0.3)), dict[bytes, list[int]]()
+    draw = stage.world.random("held commits")
+    handle = Node.handle
+    chance = draw.choice((0.1, 0.3))
+    left_out = dict[bytes, list[int]]()
 
     unseen: list[m.Commit] = []
 
@@ -177,7 +183,8 @@ def hold_back_commits(stage: Stage, cluster: Cluster, read: Callable[[], Awaitab
 
     async def repeat(request: m.Commit) -> None:
         bundle = request.bundles[0]
-        header, is_unseen = bundle.items[0].header, len(left_out[bundle.certificate.root]) == len(cluster.nodes)
+        header = bundle.items[0].header
+        is_unseen = len(left_out[bundle.certificate.root]) == len(cluster.nodes)
         if is_unseen and draw.random() < 0.6:
             if not is_checkpoint(header):
                 unseen.append(request)
@@ -193,7 +200,8 @@ def hold_back_commits(stage: Stage, cluster: Cluster, read: Callable[[], Awaitab
 
     def handle_some(node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply:
         if stage.is_faulty and isinstance(request, m.Commit) and (bundle := request.bundles[0]).leaves:
-            root, header = bundle.certificate.root, bundle.items[0].header
+            root = bundle.certificate.root
+            header = bundle.items[0].header
             if root not in left_out and not is_base_slot(header_slot(header)):
                 stage.report.result.counts["checkpoints"] += is_checkpoint(header)
                 is_held = draw.random() < (0.6 if is_checkpoint(header) else chance)
@@ -208,7 +216,8 @@ def hold_back_commits(stage: Stage, cluster: Cluster, read: Callable[[], Awaitab
 
 async def check_shrinking(cluster: Cluster, space: str, name: str, read: Callable[[], Awaitable[int]]) -> None:
     """Check that nodes soon store few more fields of a key than `read` says that it needs."""
-    slot, report = slot_of(space.encode(), name.encode()), cluster.stage.report
+    slot = slot_of(space.encode(), name.encode())
+    report = cluster.stage.report
     for _ in range(int(HEALING_S_MAX) // 4):
         needed = await read()
         stored = [each for node in cluster.nodes if (each := node.node.slots.keys.get(slot))]
@@ -258,7 +267,8 @@ async def run(stage: Stage) -> None:
     if stage.world.random("hints").random() < 0.5:  # Even small keys are read by their difference.
         stage.patches.set(last_reads, "KEPT_BYTES_MIN", 0)
         stage.patches.set(last_reads, "KEPT_BYTES_EACH_MIN", 0)
-    cluster, space = Cluster(stage, more=[NamespaceInfo("siblings", type="siblings")]), draw.choice(_WORN_SPACES)
+    cluster = Cluster(stage, more=[NamespaceInfo("siblings", type="siblings")])
+    space = draw.choice(_WORN_SPACES)
     programs = Programs(cluster, lambda client: client.namespace(space, serializer="json"))
     keys = [_Key(stage, space, f"{space} {number}") for number in range(2)]
     merged = [_MergedKey(stage)] if space == "siblings" else []

@@ -33,7 +33,8 @@ class _Pipe(asyncio.Transport):
 
     def __init__(self, process: Process) -> None:
         super().__init__()
-        self._process, self._is_closed = process, False
+        self._process = process
+        self._is_closed = False
         process.on_death.append(self.abort)
 
     def begin(self, make: Callable[[], asyncio.Protocol]) -> None:
@@ -99,7 +100,9 @@ class SimulatedAgent(AgentAddress):
         self, cluster: Cluster, new_process: Callable[[], Process], writer: str = "app", *, verify: bool = False
     ) -> None:
         super().__init__("/agent.sock")
-        self._cluster, self._new_process, self._key = cluster, new_process, FastKey(writer)
+        self._cluster = cluster
+        self._new_process = new_process
+        self._key = FastKey(writer)
         encrypted = [each.name for each in cluster.signed.configuration.namespaces if each.encryption == "client"]
         self._description = Description(to_toml(cluster.signed), self._key.public, verify, encrypted)
         self._agent: Agent | None = None
@@ -123,7 +126,8 @@ class SimulatedAgent(AgentAddress):
     def _join(self, protocol: asyncio.Protocol) -> None:
         if self._agent is None or self.process.is_dead:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
-        ours, theirs = _Pipe(current()), _Pipe(self.process)
+        ours = _Pipe(current())
+        theirs = _Pipe(self.process)
         ours.peer, theirs.peer = theirs, ours
         self.process.call_soon(theirs.begin, self._agent.session)
         ours.begin(lambda: protocol)
@@ -141,7 +145,8 @@ class SimulatedAgent(AgentAddress):
         self._cluster.stage.director.call_later(RESTART_S, self._start)
 
     async def _serve(self) -> None:
-        cluster, data_keys = self._cluster, DATA_KEYS if self._description.encrypted else None
+        cluster = self._cluster
+        data_keys = DATA_KEYS if self._description.encrypted else None
         client = Client(cluster.signed, key=self._key, data_keys=data_keys, verify=self._description.verifies)
         agent = Agent(cluster.adopt(client), lambda description: setattr(self, "_description", description))
         try:

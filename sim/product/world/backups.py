@@ -23,7 +23,8 @@ class BackupFile:
 
     async def save(self) -> Contents:
         """Write the file, and return what it holds and lacks."""
-        signed, directory = self._cluster.signed, self._path.parent
+        signed = self._cluster.signed
+        directory = self._path.parent
         with create_backup(self._path) as writer:
             return await back_up(signed, FastKey("app"), self._names, writer, timeout_s=3, directory=directory)
 
@@ -39,7 +40,9 @@ class BackupFile:
 
     async def keep_data(self, writer: str, trust: Trust | None = None) -> None:
         """Let `writer` sign the trusted data of the key "leaked" again. Without `trust`, that is the file's data."""
-        signed, key, spare = self._cluster.signed, FastKey(writer), self._path.with_name("spare")
+        signed = self._cluster.signed
+        key = FastKey(writer)
+        spare = self._path.with_name("spare")
         with open_backup(self._path) as backup:
             backup.verify()
             old, trust = FastKey("leaked").public, trust or Trust(backup=backup)

@@ -129,7 +129,8 @@ class _Session:
 
     def __init__(self, socket: Socket, process: FiniteProcess) -> None:
         self.unread_bytes = 0
-        self.ping, self.cut = socket.ping, socket.cut
+        self.ping = socket.ping
+        self.cut = socket.cut
         self._socket = socket
         self._process = process
 

@@ -111,7 +111,8 @@ class NodeProgram:
         self.process = process
         self._draw = draw
         self._held: HeldRequests[_Session] = HeldRequests()
-        key, now_us = machine.key, self._clock_us()
+        key = machine.key
+        now_us = self._clock_us()
         self.lifecycle = Lifecycle(
             machine.founding,
             key.public,
@@ -214,7 +215,8 @@ class NodeProgram:
     def _handle(self, request: m.Request, client: bytes) -> m.Reply | None:
         behaviour = self.machine.behaviour
         if behaviour is None or isinstance(request, m.Follow | m.SealEpoch):
-            membership, reply = self.lifecycle.membership, None
+            membership = self.lifecycle.membership
+            reply = None
             if (
                 self.piece_count
                 and not self.lifecycle.is_stuck
@@ -247,7 +249,9 @@ class NodeProgram:
 
     def _answer(self, session: _Session, requests: list[m.AnyRequest]) -> list[bytes]:
         """Handle the requests of one frame, sign, store, and return the encoded replies."""
-        lifecycle, client, replies = self.lifecycle, session[1].client, []
+        lifecycle = self.lifecycle
+        client = session[1].client
+        replies = []
         if self.machine.behaviour is None:
             lifecycle.ballots.gather()
         for request in requests:
@@ -262,7 +266,8 @@ class NodeProgram:
     async def _open(self, socket: Socket) -> handshake.Channel | None:
         if (opening := await Pings().next(socket)).type is not WSMsgType.BINARY:
             return None
-        hello, membership = handshake.read_hello(opening.data), self.lifecycle.membership
+        hello = handshake.read_hello(opening.data)
+        membership = self.lifecycle.membership
         is_served = hello.configuration == membership.configuration.digest or membership.serves(hello.configuration)
         if not is_served or (hello.client and not membership.is_client(hello.client)):
             code = handshake.UNKNOWN_CLIENT if is_served else handshake.OTHER_CONFIGURATION
@@ -292,4 +297,5 @@ def _payloads(replies: list[bytes]) -> Iterator[bytes]:
         size += len(reply)
         if size > REPLIES_BYTES_GOAL or end == len(replies):
             yield codec.join(replies[start:end])
-            start, size = end, 0
+            start = end
+            size = 0

@@ -52,7 +52,8 @@ class Operator:
 
     async def _mend(self, cluster: Cluster, slots: set[bytes]) -> str:
         """Run `status --deep` and `accept-loss`. Return the problem, or an empty string."""
-        report, named = self._stage.report, await _blocked_in_status(cluster)
+        report = self._stage.report
+        named = await _blocked_in_status(cluster)
         if not ((slots := slots & _blocked(cluster)) and self._stage.is_healed):
             return ""
         stored = {slot: _headers_in(cluster, slot) for slot in sorted(slots)}

@@ -30,7 +30,8 @@ def clone_outbox(source: Path, target: Path, *, with_memory: bool = False) -> No
 
 def simulate_outboxes(patches: Patches, on_death: Callable[[], list[Callable[[], None]]]) -> None:
     """Run SQLite without its thread and without syncs. `on_death()` has the callbacks for the running process's end."""
-    make, transact = OutboxFile.__init__, OutboxFile._transact
+    make = OutboxFile.__init__
+    transact = OutboxFile._transact
 
     def make_mortal(self: OutboxFile, directory: str) -> None:
         make(self, directory)

@@ -123,7 +123,8 @@ class Process(asyncio.AbstractEventLoop):
 
     def end(self) -> None:
         """Report the errors that no task has awaited, and unwind all tasks. Call this after the run."""
-        failed, report = [task for task in self._tasks if task.done() and task._log_traceback], self._on_error
+        failed = [task for task in self._tasks if task.done() and task._log_traceback]
+        report = self._on_error
         self._on_error, self._is_scheduled = lambda text, error: None, True
         outer = asyncio._get_running_loop()
         asyncio._set_running_loop(self)

@@ -132,11 +132,14 @@ class _Teller:
         return self._found.address_of(op.client)
 
     def _watch(self, sent: tracing.Sent) -> None:
-        message, lie, honest = sent.message, sent.lie, sent.honest
+        message = sent.message
+        lie = sent.lie
+        honest = sent.honest
         self._contents.learn(message)
         if sent.time_us not in self._span:
             return
-        gist, truth = self._contents.of(message), ""
+        gist = self._contents.of(message)
+        truth = ""
         if lie is not None and lie.effect == "late":
             truth = "The answer is true, but the node held it back."
         elif honest is not None and type(honest) is type(message) and self._contents.of(honest) == gist:
@@ -202,7 +205,9 @@ class _Teller:
         """Yield the start and the end of each operation."""
         start_us = self._found.start_us
         for op in self.ops:
-            who, call, address = f"Client {op.client}", _call(op), self._address(op)
+            who = f"Client {op.client}"
+            call = _call(op)
+            address = self._address(op)
             text = f"{who} begins operation {op.id}: {call}."
             yield Step(op.start_us - start_us, "begin", call, text, address, ops=[op.id])
             if op.end_us is not None:

@@ -78,7 +78,8 @@ class LastReads:
         factor = _BUSY_FACTOR if have_differed else 1
         size_bytes = sum([len(raw) + len(salted) for raw, salted in fields])
         self._was_large = size_bytes >= KEPT_BYTES_MIN
-        last, credit = self._reads.get(slot), self.credits.get(slot, 0) - 1
+        last = self._reads.get(slot)
+        credit = self.credits.get(slot, 0) - 1
         if last is None and size_bytes * factor < KEPT_BYTES_MIN:
             return
         self.forget(slot)

@@ -70,7 +70,8 @@ class PrimaryRouter:
                 is_part_full = len(part) == BATCH_COUNT_MAX or size + len(write.value) > m.BATCH_BYTES_MAX
                 if part and is_part_full:
                     context.schedule(PutBatch(context, order, ack, part, now_us))
-                    part, size = [], 0
+                    part = []
+                    size = 0
                 part.append(write)
                 size += write.size()
             context.schedule(PutBatch(context, order, ack, part, now_us))

@@ -88,7 +88,8 @@ class CheckedAnswers:
             raise Unproven  # A node that is unsure of a key names another digest.
         base_slot = base_slot_of(slot)
         self._check(base_slot, base, intents)
-        generation, here = generation_of(base), WHOLE if slot == base_slot else range_of(slot)
+        generation = generation_of(base)
+        here = WHOLE if slot == base_slot else range_of(slot)
         if contents[0] is None and packed:
             raise Malformed("fields that the digest does not cover")
         for raw, _ in unpack(packed) if contents[0] else ():  # Revoked fields too have the headers that were signed.
@@ -134,7 +135,8 @@ class CheckedAnswers:
         return root
 
     def _check_signature(self, header: Header, then: Configuration, root: bytes, signature: bytes) -> None:
-        verifier, slot = self._verifier, header.slot
+        verifier = self._verifier
+        slot = header.slot
         if then.is_exact(slot):
             check_lineage(header)
             is_signed = verifier.has_signed_intent(header.writer, slot, root, signature, then)

@@ -31,7 +31,8 @@ class AuthorVerifier(Verifier):
 
         A node's checkpoint passes, because a full read needs it to settle its key.
         """
-        slot, namespace = header.slot, then.namespace(header.namespace)
+        slot = header.slot
+        namespace = then.namespace(header.namespace)
         if namespace is None or (self.removals and self.is_removed(slot, then)):
             raise Malformed("an entry of a namespace that does not exist")
         if not has_right(then, header):

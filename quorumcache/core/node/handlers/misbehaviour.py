@@ -37,7 +37,8 @@ def has_granted(node: NodeState, stored: StoredEntry) -> bool:
 
     Without that grant, the node may have promised another header with the same stamp, and must not sign a second one.
     """
-    certificate, position = stored.batch.certificate, stored.position
+    certificate = stored.batch.certificate
+    position = stored.position
     return certificate.configuration == node.configuration.digest and any(
         grant.node == node.index and grant.bitmap[position >> 3] >> (position & 7) & 1 for grant in certificate.grants
     )

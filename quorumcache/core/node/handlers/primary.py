@@ -46,7 +46,9 @@ def put(node: NodeState, request: m.Put, now_us: int, client: bytes | None) -> m
         return m.Reject(request.id, now_us, m.BAD_SIGNATURE, "the batch is not signed by the writer it names")
     certificate = Certificate(configuration.digest, group.id, root, len(headers), request.writer, request.signature, ())
     batch = Batch.of(certificate, leaves, b"")
-    codes, times, detail = bytearray(), [], ""
+    codes = bytearray()
+    times = []
+    detail = ""
     for position, (header, salted) in enumerate(zip(headers, request.salted, strict=True)):
         stored = StoredEntry(header.digest, header.raw, salted, batch, position, None)
         code, time_us, why = _accept(node, header, stored, now_us)

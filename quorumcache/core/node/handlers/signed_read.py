@@ -67,10 +67,14 @@ def _add_intents(answer: m.ReadSignedReply, entries: list[StoredEntry]) -> None:
     for stored in entries:
         tree: int | bytes
         if stored.batch in numbers:
-            signed, position, tree = certificates[numbers[stored.batch]], stored.position, numbers[stored.batch]
+            signed = certificates[numbers[stored.batch]]
+            position = stored.position
+            tree = numbers[stored.batch]
         else:
             entry = stored.entry(with_value=False)
-            signed, position, tree = entry.certificate, entry.position, entry.path
+            signed = entry.certificate
+            position = entry.position
+            tree = entry.path
         answer.intents.append(
             m.Intent(stored.digest, signed.configuration, signed.signature, signed.count, position, tree)
         )

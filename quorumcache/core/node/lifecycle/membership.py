@@ -304,7 +304,8 @@ class Membership:
                 raise ConfigurationError(f"the step to epoch {step.successor.configuration.epoch} lacks seals")
 
     def _begin(self, step: Step, now_us: int) -> None:
-        before, after = self.configuration, step.successor.configuration
+        before = self.configuration
+        after = step.successor.configuration
         self._record.began(before, step)
         self._places[self._digest] = len(self.steps)
         self.steps.append(step)
@@ -365,7 +366,8 @@ class Membership:
             signed = self._ending.successor
             if now_us >= self._tell_at_us and signed is not None:
                 self._told.clear()
-                seals, successor = list(self._ending.seals), signed_of(signed)
+                seals = list(self._ending.seals)
+                successor = signed_of(signed)
                 for info in self.configuration.nodes:
                     if info.index != own:
                         request_id = self._new_id()

@@ -151,7 +151,8 @@ class NodeFloors:
 
     def uncovered(self, shard: Shard) -> dict[bytes, int]:
         """Return the floors of slots that the floors of `shard` do not cover."""
-        floors_us, is_exact = (shard.plain_floor_us, shard.exact_floor_us), self._tables.configuration.is_exact
+        floors_us = (shard.plain_floor_us, shard.exact_floor_us)
+        is_exact = self._tables.configuration.is_exact
         return {slot: time_us for slot, time_us in shard.slot_floors.items() if time_us > floors_us[is_exact(slot)]}
 
     def reported(self, shard: Shard, *, is_exact: bool) -> dict[bytes, int]:
@@ -159,7 +160,8 @@ class NodeFloors:
 
         Only the last page of a report needs them, because the floor of a slot never falls.
         """
-        own, prefixes = {**shard.namespace_floors, **shard.slot_floors}, self._tables.configuration.exact_prefixes
+        own = {**shard.namespace_floors, **shard.slot_floors}
+        prefixes = self._tables.configuration.exact_prefixes
         return {name: time_us for name, time_us in own.items() if (name[: 1 + name[0]] in prefixes) == is_exact}
 
     def strand(self, shard: Shard, slot: bytes, time_us: int) -> bool:

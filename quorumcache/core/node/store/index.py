@@ -43,7 +43,8 @@ class SlotIndex:
 
     def remove(self, slot: bytes) -> None:
         """Remove a slot that the index has."""
-        slots, order = self._by_namespace[head := slot[: 1 + slot[0]]], _FROM_KEY[slot[0]]
+        slots = self._by_namespace[head := slot[: 1 + slot[0]]]
+        order = _FROM_KEY[slot[0]]
         del slots[slots.index(slot, bisect_left(slots, order(slot), key=order))]
         if not slots:
             del self._by_namespace[head]
@@ -56,7 +57,8 @@ class SlotIndex:
         slots = self._by_namespace.get(head)
         if slots is None:
             return []
-        first, key_at = bisect_left(slots, prefix, key=_FROM_KEY[head[0]]), len(head) + 2
+        first = bisect_left(slots, prefix, key=_FROM_KEY[head[0]])
+        key_at = len(head) + 2
         if first == len(slots) or not slots[first].startswith(prefix, key_at):
             return []
         return slots[first : bisect_right(slots, prefix, first, key=itemgetter(slice(key_at, key_at + len(prefix))))]

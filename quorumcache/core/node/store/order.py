@@ -33,7 +33,8 @@ def saving(memory: Memory) -> Iterator[bytes]:
     """Yield empty bytes after each step, and at last the saved order. The node may change between two steps."""
     saved = {}
     for pool in memory.pools:
-        places, parts = pool.policy.queued(), list[bytes]()
+        places = pool.policy.queued()
+        parts = list[bytes]()
         for at in range(0, len(places), STEP_KEYS):
             step = (place for place in places[at : at + STEP_KEYS] if place.is_here)
             parts.append(b"".join([_PLACE.pack(fingerprint_of(x.key), x.uses, x.in_main, x.is_guess) for x in step]))
@@ -52,7 +53,8 @@ def restore(slots: Slots, raw: bytes) -> bool:
 
 
 def _decode(raw: bytes) -> dict[str, _SavedPool]:
-    checksum, body = raw[:_CRC_BYTES], raw[_CRC_BYTES:]
+    checksum = raw[:_CRC_BYTES]
+    body = raw[_CRC_BYTES:]
     if checksum != crc32(body).to_bytes(_CRC_BYTES):
         return {}
     try:

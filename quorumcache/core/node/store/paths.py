@@ -18,7 +18,8 @@ def share_path(
     memory: Memory, current: Mapping[bytes, StoredEntry], slot: bytes, place_of: Callable[[bytes], bytes]
 ) -> None:
     """Move the path of a plain entry that has just become current into its batch, if that saves memory."""
-    stored, slots = current[slot], [slot]
+    stored = current[slot]
+    slots = [slot]
     batch = stored.batch
     if not stored.path or batch.leaves or merkle.NO_HASH in stored.path:
         return

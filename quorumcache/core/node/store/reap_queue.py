@@ -43,7 +43,8 @@ class ReapQueue:
 
     def add(self, plan: Plan, current: Mapping[bytes, StoredEntry]) -> None:
         """Add `plan`. The node's `current` entries tell which other plans are void."""
-        heap, uncleaned = self._heap, self._uncleaned
+        heap = self._heap
+        uncleaned = self._uncleaned
         heappush(heap, plan)
         if uncleaned:
             for each in uncleaned[-CLEANED_EACH:]:
@@ -56,7 +57,8 @@ class ReapQueue:
 
     def take_due(self, now_us: int) -> Plan | None:
         """Remove and return the earliest plan, if it is due before `now_us`."""
-        heap, other = self._heap, self._uncleaned
+        heap = self._heap
+        other = self._uncleaned
         if not heap or (other and other[0] < heap[0]):
             heap = other
         return heappop(heap) if heap and heap[0].due_us < now_us else None

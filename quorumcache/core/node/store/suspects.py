@@ -43,7 +43,8 @@ class Suspects:
 
     def add(self, topic: Topic, slot: bytes, source: int = ITSELF) -> bool:
         """Let `slot` wait, unless the queue has it. Return False if too many slots of `source` are waiting."""
-        groups, group_id = self._waiting.setdefault(topic, OrderedDict()), self._configuration.group_of(slot).id
+        groups = self._waiting.setdefault(topic, OrderedDict())
+        group_id = self._configuration.group_of(slot).id
         if not self.has(topic, slot):
             sharing_count = 1 if source in (ITSELF, CLIENT) else len(self._configuration.nodes) - 1
             if self._waiting_bytes[topic, source] * sharing_count >= WAITING_BYTES_MAX:

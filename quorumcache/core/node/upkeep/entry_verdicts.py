@@ -85,7 +85,8 @@ def verdict_on_key(
     base = max(bases, key=lambda pair: rank_of(pair[0].raw))
     if is_lone_late_end(base[0], [base_slot, *fields], reports, trust):
         return verdict_on_key(kind, base_slot, fields, [each for each in reports if not each.shows(base[0])], trust)
-    generation, chosen = generation_of(base[0].raw), list[Reported]()
+    generation = generation_of(base[0].raw)
+    chosen = list[Reported]()
     for slot in fields:
         here = [report.entries[slot] for report in reports if slot in report.entries]
         here = [pair for pair in here if generation_of(pair[0].raw) == generation]
@@ -94,7 +95,8 @@ def verdict_on_key(
     checkpoints = [pair for pair in chosen if is_checkpoint_slot(pair[0].slot)]
     if (others := without_hearsay(checkpoints, reports, trust)) is not reports:
         return verdict_on_key(kind, base_slot, fields, others, trust)  # A forged checkpoint must make nothing void.
-    chosen, replaced = _without_void(kind, chosen), []
+    chosen = _without_void(kind, chosen)
+    replaced = []
     if kind.replaces:  # A node that kept a replaced field would differ from all other nodes for ever.
         standing = set(kind.standing(header.raw for header, _ in chosen))
         replaced = [header for header, _ in chosen if header.raw not in standing]

@@ -62,6 +62,8 @@ class Leftovers(Question):
             commit.offer(self.node, header, as_stored(self.node, header, entry), now_us)
 
     def _is_dropped(self, slot: bytes, floors_us: list[int]) -> bool:
-        slots, f = self.node.slots, self.node.configuration.f
-        begun_us, latest_us = time_at(slots, slot), latest_at(slots, slot)
+        slots = self.node.slots
+        f = self.node.configuration.f
+        begun_us = time_at(slots, slot)
+        latest_us = latest_at(slots, slot)
         return is_dropped(floors_us, begun_us, latest_us, f, has_evicted=slots.has_evicted_since(slot, begun_us))

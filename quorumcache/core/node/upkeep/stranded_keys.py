@@ -41,7 +41,8 @@ class StrandedKeys:
         A key that the last start, epoch or recovery left behind counts until 2f peers agree with the node. One that a
         comparison found counts while more than f peers hold it, so that liars alone cannot add any.
         """
-        configuration, found = self._node.configuration, []
+        configuration = self._node.configuration
+        found = []
         for slot in (slot for shard in self._node.slots.shards for slot in shard.stranded):
             agreed = [bool(each.agreed_us) for each in self._verdicts.get(slot, {}).values()]
             is_unconfirmed = slot not in self._found and sum(agreed) < configuration.q - 1
@@ -73,7 +74,9 @@ class StrandedKeys:
 
     def shown(self, header: Header) -> bool:
         """Strand the key of a verified entry that the node had to refuse. Return False if there is no room for that."""
-        slots, slot, generation = self._node.slots, base_slot_of(header.slot), generation_of(header.raw)
+        slots = self._node.slots
+        slot = base_slot_of(header.slot)
+        generation = generation_of(header.raw)
         key = slots.keys.get(slot)
         if key is None:
             begun_us = stamp_time(generation)
@@ -108,7 +111,8 @@ class StrandedKeys:
 
     def compared(self, number: int, peer: int, until_us: int) -> None:
         """Judge the stranded keys of a shard, after a comparison with `peer` that covers all writes to `until_us`."""
-        slots, q = self._node.slots, self._node.configuration.q
+        slots = self._node.slots
+        q = self._node.configuration.q
         for slot, time_us in slots.shards[number].stranded.items():
             by_peer = self._verdicts.setdefault(slot, {})
             by_peer[peer] = self._opposed.get(slot, _Verdict(until_us))

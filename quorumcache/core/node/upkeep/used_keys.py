@@ -45,12 +45,14 @@ class UsedKeys:
         #: The end of each slot's wait, the earliest first.
         self._waiting: deque[tuple[int, bytes]] = deque()
         self._fetches_left = float(len(node.slots.memory.places))
-        self._evicted_count, self._fetched_count = node.slots.evicted_count, 0
+        self._evicted_count = node.slots.evicted_count
+        self._fetched_count = 0
         self._rests_end_us = self._busy_us = self._fetched_us = 0
 
     def is_learning(self, now_us: int) -> bool:
         """Return whether the node may still lack keys in use, because it was behind only lately."""
-        configuration, behind_us = self._node.configuration, self._node.slots.behind_us
+        configuration = self._node.configuration
+        behind_us = self._node.slots.behind_us
         watched_us = max(behind_us + LEARNING_TIMES * configuration.op_time_us, self._busy_us)
         watched_us = min(watched_us, behind_us + LEARNING_TIMES_MAX * configuration.op_time_us)
         return bool(behind_us) and now_us < watched_us + settling_us(configuration) + configuration.op_time_us
@@ -68,7 +70,8 @@ class UsedKeys:
             self._missed.ask_about(self._waiting.popleft()[1])
 
     def _count_fetches(self, now_us: int) -> None:
-        slots, fetched_count = self._node.slots, self._missed.recovered_count
+        slots = self._node.slots
+        fetched_count = self._missed.recovered_count
         earned = (slots.evicted_count - self._evicted_count) * FETCHES_PER_EVICTION
         if spent := fetched_count - self._fetched_count:
             self._fetched_us = now_us
@@ -77,7 +80,8 @@ class UsedKeys:
         self._evicted_count, self._fetched_count = slots.evicted_count, fetched_count
 
     def _begin_waits(self, now_us: int) -> None:
-        configuration, is_hurried = self._node.configuration, self.is_learning(now_us)
+        configuration = self._node.configuration
+        is_hurried = self.is_learning(now_us)
         self._pace.refill(now_us)
         for slot in filter(self._is_lacking, self._node.slots.misses.take()):
             if self._pace.left_bytes <= 0 or self._fetches_left <= 0:

@@ -32,7 +32,8 @@ def monitor(call: CommandCall) -> object:
     summary="Shows slow commands: GET, LEN, RESET.",
 )
 def slowlog(call: CommandCall) -> object:
-    entries, words = call.session.gateway.activity.slow_log, call.arguments[2:]
+    entries = call.session.gateway.activity.slow_log
+    words = call.arguments[2:]
     match subcommand := shown(call.arguments[1]).upper():
         case "GET" if len(words) <= 1:
             count = integer(words[0]) if words else 10
@@ -66,7 +67,8 @@ async def wait(call: CommandCall) -> object:
 
 @command("acl", -2, "admin no_script loading stale", group="server", summary="Describes the gateway's only user.")
 def acl(call: CommandCall) -> object:
-    gateway, words = call.session.gateway, call.arguments[2:]
+    gateway = call.session.gateway
+    words = call.arguments[2:]
     password = gateway.settings.password
     hashes = [] if password is None else [sha256(password.encode()).hexdigest().encode()]
     commands = b"+@all" if gateway.client.writer else b"+@all -@write"

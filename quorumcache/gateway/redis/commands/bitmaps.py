@@ -93,7 +93,8 @@ def bitcount(call: CommandCall, keys: Keys) -> int:
     if len(words) not in (0, 2, 3):
         raise ErrorReply(SYNTAX)
     first, last = map(integer, words[:2]) if words else (0, -1)
-    unit, data = _unit(words[2:]), String(keys, key)
+    unit = _unit(words[2:])
+    data = String(keys, key)
     start, stop = (0, 0) if last < first < 0 else _bit_range(data, first, last, unit)
     data.prefetch([_bytes_of(start, stop)])
     return sum(_read(data, at, min(at + _PIECE_BITS, stop)).bit_count() for at in range(start, stop, _PIECE_BITS))
@@ -101,13 +102,17 @@ def bitcount(call: CommandCall, keys: Keys) -> int:
 
 @_command("bitpos", -3, "readonly", ONE_KEY, summary="Returns the position of the first 0 or 1.")
 def bitpos(call: CommandCall, keys: Keys) -> int:
-    bit, words = integer(call.arguments[2]), call.arguments[3:]
+    bit = integer(call.arguments[2])
+    words = call.arguments[3:]
     if bit not in (0, 1):
         raise ErrorReply("ERR The bit argument must be 1 or 0.")
     if len(words) > 3:
         raise ErrorReply(SYNTAX)
-    first, unit, has_end = integer(words[0]) if words else 0, _unit(words[2:]), len(words) > 1
-    last, data = integer(words[1]) if has_end else -1, String(keys, call.arguments[1])
+    first = integer(words[0]) if words else 0
+    unit = _unit(words[2:])
+    has_end = len(words) > 1
+    last = integer(words[1]) if has_end else -1
+    data = String(keys, call.arguments[1])
     if not keys.kind(call.arguments[1]):
         return -1 if bit else 0
     start, stop = _bit_range(data, first, last, unit)
@@ -131,7 +136,8 @@ def bitop(call: CommandCall, keys: Keys) -> int:
     sources = [keys.string(name) or b"" for name in names]
     size = max(map(len, sources))
     if operation == b"NOT":
-        operation, sources = b"XOR", [*sources, b"\xff" * size]
+        operation = b"XOR"
+        sources = [*sources, b"\xff" * size]
     if size:
         result = reduce(_OPERATORS[operation], (int.from_bytes(source, "little") for source in sources))
         keys.set_string(destination, result.to_bytes(size, "little"))
@@ -177,7 +183,8 @@ def _field_steps(words: Words) -> Iterator[_FieldStep]:
             if overflow not in (b"WRAP", b"SAT", b"FAIL"):
                 raise ErrorReply("ERR Invalid OVERFLOW type specified")
         elif words.accept(b"GET", 2) or words.accept(b"SET", 3) or words.accept(b"INCRBY", 3):
-            kind, place = words.take(), words.take()
+            kind = words.take()
+            place = words.take()
             if kind not in _FIELD_TYPES:
                 raise ErrorReply(
                     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
@@ -193,7 +200,8 @@ def _field_steps(words: Words) -> Iterator[_FieldStep]:
 @_command("bitfield", -2, "write denyoom", ONE_KEY, summary="Reads, sets and increments integers within a string.")
 @_command("bitfield_ro", -2, "readonly fast", ONE_KEY, summary="Reads integers within a string.")
 def bitfield(call: CommandCall, keys: Keys) -> object:
-    key, steps = call.arguments[1], list(_field_steps(Words(call.arguments[2:])))
+    key = call.arguments[1]
+    steps = list(_field_steps(Words(call.arguments[2:])))
     written_bits = max((step.stop for step in steps if step.action != b"GET"), default=0)
     if written_bits and not call.command.is_write:
         raise ErrorReply("ERR BITFIELD_RO only supports the GET subcommand")

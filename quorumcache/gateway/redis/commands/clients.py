@@ -76,7 +76,8 @@ def _line(session: Session) -> str:
 )
 async def client(call: CommandCall) -> object:
     session = call.session
-    subcommand, words = call.arguments[1].upper().decode("ascii", "replace"), call.arguments[2:]
+    subcommand = call.arguments[1].upper().decode("ascii", "replace")
+    words = call.arguments[2:]
     least, most = _SUBCOMMANDS.get(subcommand, (0, ARGUMENTS_MAX))
     if not least <= len(words) <= most:
         raise wrong_arguments(f"client|{subcommand}")
@@ -232,8 +233,11 @@ def _tracking_info(session: Session) -> dict[bytes, object]:
 
 
 def _tracker_of(session: Session, options: list[bytes]) -> Tracker:
-    before, rest = session.tracker, iter(options)
-    flags, prefixes, redirect = set(), set(before.prefixes if before else ()), 0
+    before = session.tracker
+    rest = iter(options)
+    flags = set()
+    prefixes = set(before.prefixes if before else ())
+    redirect = 0
     for word in rest:
         option = shown(word).lower()
         if option in _MODES or option == "noloop":

@@ -20,7 +20,8 @@ _EVENTS: Final = "notify-keyspace-events"
 
 @command("config", -2, "admin loading stale separate", group="server", summary="Shows and changes settings: GET, SET.")
 async def config(call: CommandCall) -> object:
-    gateway, words = call.session.gateway, call.arguments[2:]
+    gateway = call.session.gateway
+    words = call.arguments[2:]
     match subcommand := shown(call.arguments[1]).upper():
         case "GET" if words:
             values = {name.encode(): value.encode() for name, value in _settings_of(gateway).items()}
@@ -67,7 +68,8 @@ def _settings_of(gateway: SharedState) -> dict[str, str]:
 
 async def _set(call: CommandCall, wanted: dict[str, str]) -> None:
     """Change all of the settings, or none."""
-    gateway, changes = call.session.gateway, []
+    gateway = call.session.gateway
+    changes = []
     for name, text in wanted.items():
         try:
             changes += _changes(gateway, name, text)
@@ -82,7 +84,8 @@ async def _set(call: CommandCall, wanted: dict[str, str]) -> None:
 
 def _changes(gateway: SharedState, name: str, text: str) -> list[tuple[object, str, object]]:
     """Return the attributes that a setting changes, each with its owner and value. Raises ValueError and ErrorReply."""
-    activity, notifications = gateway.activity, gateway.notifications
+    activity = gateway.activity
+    notifications = gateway.notifications
     match name:
         case "maxclients":
             return [(gateway, "connections_max", _within(text, 1, gateway.settings.connections_max))]

@@ -99,7 +99,8 @@ def auth(call: CommandCall) -> object:
 
 @command("hello", -1, f"{_FLAGS} no_auth separate", group="connection", summary="Chooses the protocol, 2 or 3.")
 def hello(call: CommandCall) -> object:
-    session, words = call.session, call.arguments[1:]
+    session = call.session
+    words = call.arguments[1:]
     resp3 = session.resp3
     if words:
         try:
@@ -114,7 +115,8 @@ def hello(call: CommandCall) -> object:
     for word in rest:
         option = word.upper()
         if option == b"AUTH":
-            user, password = next(rest, None), next(rest, None)
+            user = next(rest, None)
+            password = next(rest, None)
             if user is None or password is None:
                 raise ErrorReply(f"ERR Syntax error in HELLO option '{shown(word)}'")
             if session.gateway.settings.password is not None:

@@ -53,7 +53,8 @@ def fcall(call: CommandCall, keys: Keys) -> object:
 @_command("function", -2, "write no_script", summary="Manages function libraries: LOAD, LIST, DELETE, FLUSH, STATS.")
 def function(call: CommandCall, keys: Keys) -> object:
     check_enabled(call)
-    libraries, words = call.session.gateway.libraries, call.arguments[2:]
+    libraries = call.session.gateway.libraries
+    words = call.arguments[2:]
     match subcommand(call, _WORD_COUNTS):
         case "load":
             return _load(call, keys)
@@ -97,7 +98,10 @@ def _load(call: CommandCall, keys: Keys) -> bytes:
 
 
 def _list(call: CommandCall, keys: Keys) -> object:
-    libraries, words, pattern, has_code = call.session.gateway.libraries, Words(call.arguments[2:]), None, False
+    libraries = call.session.gateway.libraries
+    words = Words(call.arguments[2:])
+    pattern = None
+    has_code = False
     while words:
         if not has_code and words.accept(b"WITHCODE"):
             has_code = True

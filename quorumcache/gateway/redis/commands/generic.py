@@ -86,7 +86,8 @@ def ttl(call: CommandCall, keys: Keys) -> object:
 @_generic("pexpireat", -3, "write fast", ONE_KEY, summary="Sets when a key expires, in milliseconds.")
 def expire(call: CommandCall, keys: Keys) -> object:
     _, key, word, *options = call.arguments
-    conditions, at_ms = conditions_of(options), deadline_ms(call.command.name, word, keys.now_ms)
+    conditions = conditions_of(options)
+    at_ms = deadline_ms(call.command.name, word, keys.now_ms)
     if conditions:
         keys.need_root(key, f"{call.command.name.upper()} of a hash or set with a condition")
     if not keys.kind(key) or not may_expire(conditions, keys.expires_at_us(key) // 1000, at_ms):

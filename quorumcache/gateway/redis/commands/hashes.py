@@ -73,7 +73,8 @@ def hincrbyfloat(call: CommandCall, keys: Keys) -> object:
 
 
 def _change(call: CommandCall, keys: Keys, add: Callable[[bytes], bytes]) -> bytes:
-    found, name = open_hash(keys, call.arguments[1]), call.arguments[2]
+    found = open_hash(keys, call.arguments[1])
+    name = call.arguments[2]
     old = found.field(name)
     total = add(old.value if old else b"0")
     found.set(name, total, old.expires_at_ms if old else 0)
@@ -149,7 +150,8 @@ def random_reply(options: list[bytes], items: Sequence[tuple[bytes, bytes | None
 @_hash("hrandfield", -2, "readonly", summary="Returns random fields.")
 def hrandfield(call: CommandCall, keys: Keys) -> object:
     _, key, *options = call.arguments
-    count, fields = random_count(options), open_hash(keys, key).fields
+    count = random_count(options)
+    fields = open_hash(keys, key).fields
     picked = fields.items_at(random_positions(keys.random, len(fields), count))
     values = in_order(list(set(picked)))
     return random_reply(options, [(name, values[name]) for name, _ in picked])
@@ -188,7 +190,8 @@ def hexpire(call: CommandCall, keys: Keys) -> object:
     if at_ms > _TIME_MS_MAX:
         raise ErrorReply(f"ERR invalid expire time in '{call.command.name}' command")
     conditions = {words.pop(0).upper()} if words[0].upper() in CONDITIONS else set()
-    names, replies = _names(words, "ERR Parameter `numFields` should be greater than 0"), []
+    names = _names(words, "ERR Parameter `numFields` should be greater than 0")
+    replies = []
     found.fields.prefetch(names)
     for name in names:
         field = found.field(name)
@@ -219,7 +222,8 @@ def httl(call: CommandCall, keys: Keys) -> object:
 
 @_hash("hpersist", -5, "write fast", summary="Removes the expiry time of fields.")
 def hpersist(call: CommandCall, keys: Keys) -> object:
-    found, replies = open_hash(keys, call.arguments[1], call.arguments[4:]), []
+    found = open_hash(keys, call.arguments[1], call.arguments[4:])
+    replies = []
     for name in _names(call.arguments[2:]):
         field = found.field(name)
         replies.append(_NO_FIELD if field is None else _DONE if field.expires_at_ms else _NO_EXPIRY)

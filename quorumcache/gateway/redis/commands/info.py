@@ -42,7 +42,8 @@ def time_(call: CommandCall) -> object:
 
 
 def _server(gateway: SharedState, _totals: InfoTotals) -> _Facts:
-    configuration, uptime_s = gateway.client.configuration, int(time.monotonic() - gateway.began_s)
+    configuration = gateway.client.configuration
+    uptime_s = int(time.monotonic() - gateway.began_s)
     return {
         "redis_version": REDIS_VERSION,
         "redis_mode": "standalone",
@@ -121,7 +122,8 @@ def _keyspace(gateway: SharedState, _totals: InfoTotals) -> _Facts:
 
 
 def _nodes(gateway: SharedState, _totals: InfoTotals) -> _Facts:
-    configuration, unreachable = gateway.client.configuration, gateway.client.unreachable
+    configuration = gateway.client.configuration
+    unreachable = gateway.client.unreachable
     return {
         "f": configuration.f,
         "nodes": len(configuration.nodes),
@@ -156,7 +158,8 @@ def _sections_of(call: CommandCall) -> list[str]:
 
 
 def _report(call: CommandCall) -> bytes:
-    gateway, sections = call.session.gateway, []
+    gateway = call.session.gateway
+    sections = []
     totals = gateway.totals()
     for other in gateway.others.totals() if gateway.others else ():
         totals.add(other)
@@ -175,7 +178,8 @@ def info_inside(call: CommandCall, _keys: Keys) -> object:
 @plain("info")
 async def info(call: CommandCall) -> object:
     """Do the same as INFO in a transaction or script, but first renew the figures that only the nodes know."""
-    gateway, sections = call.session.gateway, _sections_of(call)
+    gateway = call.session.gateway
+    sections = _sections_of(call)
     slow = {"Keyspace": gateway.keyspace.refresh, "Memory": gateway.memory.refresh}
     await asyncio.gather(*(refresh() for name, refresh in slow.items() if name in sections))
     return _report(call)

@@ -122,7 +122,8 @@ def _described(each: Command) -> list[Any]:
     "command", -1, "loading stale", group="server", summary="Describes commands: COUNT, INFO, DOCS, LIST, GETKEYS."
 )
 def command_(call: CommandCall) -> object:
-    subcommand, words = b"".join(call.arguments[1:2]).upper(), call.arguments[2:]
+    subcommand = b"".join(call.arguments[1:2]).upper()
+    words = call.arguments[2:]
     named = [COMMANDS.get(word.lower()) for word in words or COMMANDS]
     if subcommand == b"INFO" or len(call.arguments) == 1:
         return [each and _described(each) for each in named]

@@ -90,10 +90,15 @@ async def keys_(call: CommandCall) -> object:
 @plain("scan")
 async def scan(call: CommandCall) -> object:
     """Return the keys of whole shards. The cursor names the next shard, so it is valid at any gateway, at any time."""
-    cursor, options = cursor_of(call.arguments[1]), scan_options(call.arguments[2:], b"TYPE")
-    glob, configuration = Glob(options.pattern), call.database.strings.configuration
-    listings, size = listings_of(call.database, glob.prefix), 1 << _CURSOR_BITS
-    epoch, number, shard = configuration.epoch % size, cursor // size % size, cursor % size
+    cursor = cursor_of(call.arguments[1])
+    options = scan_options(call.arguments[2:], b"TYPE")
+    glob = Glob(options.pattern)
+    configuration = call.database.strings.configuration
+    listings = listings_of(call.database, glob.prefix)
+    size = 1 << _CURSOR_BITS
+    epoch = configuration.epoch % size
+    number = cursor // size % size
+    shard = cursor % size
     if cursor // size**2 != epoch or shard >= configuration.shards:
         number = shard = 0  # Another epoch has another order of shards. Redis allows a scan to repeat keys.
     found: list[bytes] = []
@@ -103,12 +108,14 @@ async def scan(call: CommandCall) -> object:
         found += await _of_kind(listing, list(filter(glob.matches, await listing.live(stored))), options.kind)
         if following is not None:
             return [b"%d" % ((epoch * size + number) * size + following), found]
-        number, shard = number + 1, 0
+        number = number + 1
+        shard = 0
     return [b"0", found]
 
 
 async def _of_kind(listing: DatabaseListing, keys: list[bytes], kind: str | None) -> list[bytes]:
-    part, found = listing.part, []
+    part = listing.part
+    found = []
     if kind is None or listing.kind != STRING or not part.is_exact:
         return keys if kind in (None, listing.kind) else []
     for at in range(0, len(keys), _TYPE_READS_MAX):

@@ -74,7 +74,8 @@ def pop(call: CommandCall, keys: Keys) -> object:
 @_command("blpop", -3, "write blocking", KEYS_BEFORE_TIMEOUT, summary="Waits for the first item of any of some lists.")
 @_command("brpop", -3, "write blocking", KEYS_BEFORE_TIMEOUT, summary="Waits for the last item of any of some lists.")
 def blocking_pop(call: CommandCall, keys: Keys) -> object:
-    names, wait_s = call.arguments[1:-1], timeout_s(call.arguments[-1], keys)
+    names = call.arguments[1:-1]
+    wait_s = timeout_s(call.arguments[-1], keys)
     for key in names:
         if popped := _pop(keys, key, call.command.name == "blpop", 1):
             return [key, popped[0]]
@@ -198,7 +199,9 @@ def lrem(call: CommandCall, keys: Keys) -> int:
 
 @_command("lpos", -3, "readonly", ONE_KEY, summary="Returns the indexes of the items that equal a value.")
 def lpos(call: CommandCall, keys: Keys) -> object:
-    rank, count, within = 1, None, 0
+    rank = 1
+    count = None
+    within = 0
     words = Words(call.arguments[3:])
     while words:
         if words.accept(b"RANK", 1):

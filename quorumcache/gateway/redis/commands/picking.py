@@ -42,7 +42,11 @@ class ScanOptions(NamedTuple):
 
 def scan_options(words: list[bytes], extra: bytes = b"") -> ScanOptions:
     """Parse MATCH, COUNT, and the option `extra`, which is TYPE or NOVALUES."""
-    pattern, count, kind, has_values, rest = b"*", 10, None, True, iter(words)
+    pattern = b"*"
+    count = 10
+    kind = None
+    has_values = True
+    rest = iter(words)
     for word in rest:
         option = word.upper()
         if option == extra == b"NOVALUES":
@@ -74,12 +78,15 @@ def scan_items(
     If that position has changed, the gateway that made the cursor finds the item by its remembered name.
     Any other gateway starts the scan again, which repeats items but skips none. `at_once` returns all the rest.
     """
-    cursors, key, cursor = call.session.gateway.cursors, call.arguments[1], cursor_of(call.arguments[2])
+    cursors = call.session.gateway.cursors
+    key = call.arguments[1]
+    cursor = cursor_of(call.arguments[2])
     start = cursor >> _CHECK_BITS
     if cursor and [_cursor_at(start, name) for name, _ in items.items(start, start + 1)] != [cursor]:
         start = items.rank(cursors.find(key, cursor))
     count = len(items) if at_once else max(options.limit, SCANNED_MIN)
-    found, following = items.items(start, start + count + 1), 0
+    found = items.items(start, start + count + 1)
+    following = 0
     if len(found) > count:
         name, _ = found.pop()
         following = _cursor_at(start + count, name)

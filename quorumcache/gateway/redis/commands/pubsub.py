@@ -28,7 +28,8 @@ def _confirmation(call: CommandCall, name: bytes | None) -> Push:
 
     CLIENT REPLY may drop replies, but Redis sends this one all the same. So it goes as a message then.
     """
-    session, shards = call.session, len(call.session.shard_channels)
+    session = call.session
+    shards = len(call.session.shard_channels)
     is_shard = call.command.name in ("ssubscribe", "sunsubscribe")
     told = Push([call.command.name.encode(), name, shards if is_shard else session.subscriptions - shards])
     if session.reply_mode == "off" or session.is_skipped:
@@ -104,7 +105,8 @@ def _news_of(call: CommandCall) -> Published:
 )
 @command("publish", 3, f"{_PUBSUB_FLAGS} fast in_scripts", group="pubsub", summary="Sends a message to subscribers.")
 async def publish(call: CommandCall) -> object:
-    gateway, news = call.session.gateway, _news_of(call)
+    gateway = call.session.gateway
+    news = _news_of(call)
     since_s = call.session.active_s if call.session.only_publishes else time.monotonic()
     relay = gateway.notifications.relay
     count = gateway.channels.publish(news.channel, news.message, is_shard=news.is_shard)
@@ -122,7 +124,8 @@ async def publish(call: CommandCall) -> object:
 
 def publish_after(call: CommandCall, after_commit: Callable[[Callable[[], object]], None]) -> int:
     """Run a script's PUBLISH or SPUBLISH after its commit. Return the number of receivers that the gateway knows."""
-    gateway, news = call.session.gateway, _news_of(call)
+    gateway = call.session.gateway
+    news = _news_of(call)
     relay = gateway.notifications.relay
     after_commit(lambda: gateway.channels.publish(news.channel, news.message, is_shard=news.is_shard))
     after_commit(lambda: relay.post(news, time.monotonic()))
@@ -132,7 +135,8 @@ def publish_after(call: CommandCall, after_commit: Callable[[Callable[[], object
 
 @command("pubsub", -2, _PUBSUB_FLAGS, group="pubsub", summary="Lists channels, and counts their subscribers.")
 async def pubsub(call: CommandCall) -> object:
-    notifications, words = call.session.gateway.notifications, call.arguments[2:]
+    notifications = call.session.gateway.notifications
+    words = call.arguments[2:]
     interests = [*await notifications.relay.others(time.monotonic()), notifications.interest()]
     subcommand = call.arguments[1].upper()
     counts = [each.shard_channels if subcommand.startswith(b"SHARD") else each.channels for each in interests]

@@ -33,7 +33,8 @@ _script: Final = partial(atomic, arity=-3, keys=counted_keys(2), group="scriptin
 @_script("evalsha_ro", flags="readonly no_script", summary="Runs a loaded script that only reads.")
 def eval_(call: CommandCall, keys: Keys) -> object:
     check_enabled(call)
-    gateway, source = call.session.gateway, call.arguments[1]
+    gateway = call.session.gateway
+    source = call.arguments[1]
     names, arguments = keys_and_arguments(call, integer(call.arguments[2]))
     if call.command.name.startswith("evalsha"):
         source = gateway.scripts.get(source)
@@ -69,7 +70,8 @@ def run_script(call: CommandCall, keys: Keys, flags: Container[bytes] | None, ru
 @command("script", -2, "no_script", group="scripting", summary="Manages loaded scripts: LOAD, EXISTS, FLUSH.")
 def script(call: CommandCall) -> object:
     check_enabled(call)
-    scripts, words = call.session.gateway.scripts, call.arguments[2:]
+    scripts = call.session.gateway.scripts
+    words = call.arguments[2:]
     what = call.arguments[1].upper()
     if what == b"LOAD":
         if len(words) != 1:
@@ -105,8 +107,10 @@ class _Commands:
 
     def answer(self, words: list[bytes]) -> Any:
         """Return the reply to a command. Raises ErrorReply and NotLoaded."""
-        call, keys = self._call_of(words), self._keys
-        session, found = call.session, call.command
+        call = self._call_of(words)
+        keys = self._keys
+        session = call.session
+        found = call.command
         if session.is_observed:
             keys.after_commit(partial(session.ran_in_script, words))
         if found.name == "select":

@@ -181,7 +181,8 @@ def combine_and_store(call: CommandCall, keys: Keys) -> object:
 @_set("sintercard", -3, "readonly", counted_keys(1), summary="Counts the members of the intersection of sets.")
 def sintercard(call: CommandCall, keys: Keys) -> object:
     _, word, *words = call.arguments
-    count, limit = at_least(1, word, "ERR numkeys should be greater than 0"), 0
+    count = at_least(1, word, "ERR numkeys should be greater than 0")
+    limit = 0
     if count > len(words):
         raise ErrorReply("ERR Number of keys can't be greater than number of args")
     rest = iter(words[count:])

@@ -44,7 +44,9 @@ def pairs_of(call: CommandCall, first: int) -> list[tuple[bytes, bytes]]:
 
 def options_of(words: list[bytes], flags: tuple[bytes, ...]) -> tuple[list[bytes], tuple[bytes, bytes] | None]:
     """Parse the options of SET or GETEX. Return those among `flags`, and the one for the expiry with its argument."""
-    given, expiry, rest = [], None, iter(words)
+    given = []
+    expiry = None
+    rest = iter(words)
     for word in rest:
         option = word.upper()
         if option in flags:

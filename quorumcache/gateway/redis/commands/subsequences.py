@@ -28,7 +28,8 @@ class _Lengths:
     def __init__(self, first: bytes, second: bytes) -> None:
         self._is_swapped = len(first) > len(second)
         shorter, longer = (second, first) if self._is_swapped else (first, second)
-        backwards, full = longer[::-1], (1 << len(longer)) - 1
+        backwards = longer[::-1]
+        full = (1 << len(longer)) - 1
         places = {byte: int(backwards.translate(b"0" * byte + b"1".ljust(256 - byte, b"0")), 2) for byte in {*shorter}}
         self._rows = [row := full]
         for byte in shorter:
@@ -48,14 +49,16 @@ def _runs(first: bytes, second: bytes, lengths: _Lengths) -> list[list[int]]:
     `second` for as long as that loses nothing.
     """
     runs: list[list[int]] = []
-    i, j = len(first), len(second)
+    i = len(first)
+    j = len(second)
     for left in range(lengths.of(i, j), 0, -1):
         if first[i - 1] != second[j - 1]:
             needed = bisect_left(range(j), left, key=partial(lengths.of, i))
             j = max(needed, second.rfind(first[i - 1], needed, j) + 1)
             i = first.rfind(second[j - 1], 0, i) + 1
         before = runs.pop()[2] if runs and runs[-1][:2] == [i, j] else 0
-        i, j = i - 1, j - 1
+        i = i - 1
+        j = j - 1
         runs.append([i, j, before + 1])
     return runs
 
@@ -64,7 +67,9 @@ def _runs(first: bytes, second: bytes, lengths: _Lengths) -> list[list[int]]:
 def lcs(call: CommandCall, keys: Keys) -> object:
     if any(keys.kind(key) not in (None, STRING) for key in call.arguments[1:3]):
         raise ErrorReply("ERR The specified keys must contain string values")
-    words, options, least = Words(call.arguments[3:]), set(), 0
+    words = Words(call.arguments[3:])
+    options = set()
+    least = 0
     while words:
         if words.accept(b"MINMATCHLEN", 1):
             least = integer(words.take())

@@ -83,7 +83,8 @@ class Batches:
 
     def finish(self) -> bool:
         """Note that the batch has run. Return whether the client wants the replies."""
-        session, gateway = self._session, self._session.gateway
+        session = self._session
+        gateway = self._session.gateway
         commands, self._commands = self._commands, []
         took_s = 0.0 if self.may_block else time.monotonic() - session.active_s
         if session.ran:
@@ -111,7 +112,8 @@ class Batches:
             return None  # Answer the valid requests before it first.
 
     def _report(self) -> None:
-        session, gateway = self._session, self._session.gateway
+        session = self._session
+        gateway = self._session.gateway
         is_tracking = session.tracker is not None and session.tracker.wants_reads
         for command, words in self._commands:
             if "admin" not in command.flags:

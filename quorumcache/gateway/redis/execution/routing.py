@@ -16,7 +16,8 @@ from quorumcache.redis_store.errors import ErrorReply
 
 def routed(call: CommandCall) -> CommandCall:
     """Return the call for the parts that store its keys. Raises ErrorReply if its replies could not be combined."""
-    database, command = call.database, call.command
+    database = call.database
+    command = call.command
     keys = command.keys_of(call.arguments)
     if not keys:
         return call
@@ -38,7 +39,8 @@ def _in_parts(call: CommandCall, own: Command, parts: list[Database]) -> Steps:
     places: dict[int, list[int]] = {}
     for place, part in enumerate(parts):
         places.setdefault(id(part), []).append(place)
-    total, values = 0, list[Any]([None] * len(parts))
+    total = 0
+    values = list[Any]([None] * len(parts))
     for some in places.values():
         arguments = [name]
         for place in some:

@@ -28,7 +28,8 @@ def fold(calls: list[tuple[int, CommandCall]]) -> tuple[list[tuple[int, CommandC
     #: Key -> index in `kept` of the last command that uses the key.
     last: dict[tuple[int, bytes], int] = {}
     for number, call in calls:
-        command, database = call.command, call.database
+        command = call.command
+        database = call.database
         if command.name in DEADLINES and len(call.arguments) == 3:
             key = call.arguments[1]
             place = last.get((database.number, key))

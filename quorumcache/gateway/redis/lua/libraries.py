@@ -110,7 +110,8 @@ class Libraries:
     def put(self, view: View, library: Library) -> None:
         """Add or replace a library."""
         others = {name: entry for name, entry in self.begin_change(view, library.name).items() if name != library.name}
-        names, data = frozenset(function.name for function in library.functions), msgspec.msgpack.encode(library)
+        names = frozenset(function.name for function in library.functions)
+        data = msgspec.msgpack.encode(library)
         if taken := [name for entry in others.values() for name in entry.functions & names]:
             raise ErrorReply(f"ERR Function {shown(min(taken))} already exists")
         index = others | {library.name: LibraryEntry(sha256(data).digest(), len(data), names)}

@@ -39,7 +39,8 @@ def seen_by_script(reply: Any, resp3: bool) -> Any:
 
 
 def _decode(stream: BytesIO) -> Any:
-    kind, line = stream.read(1), stream.readline()[:-2]
+    kind = stream.read(1)
+    line = stream.readline()[:-2]
     match kind:
         case b"$":
             return line != b"-1" and stream.read(int(line) + 2)[:-2]

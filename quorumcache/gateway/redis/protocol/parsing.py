@@ -166,7 +166,8 @@ class RequestParser:
 
     def _small(self) -> list[bytes] | None:
         """Return the next request if it is complete, valid and small, as most are. Otherwise change nothing."""
-        data, at = self._data, self._at
+        data = self._data
+        at = self._at
         end = data.find(b"\r\n", at, at + 8)
         count = _SMALL_COUNTS.get(data[at:end]) if end > 0 else None
         if count is None:
@@ -243,7 +244,8 @@ class RequestParser:
 
     def _number(self, problem: str) -> int | None:
         """Return the number in the present header, and move behind the header. Return None if bytes are missing."""
-        data, at = self._data, self._at
+        data = self._data
+        at = self._at
         end = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
         if end < 0:
             if len(data) - at >= _HEADER_BYTES_MAX:
@@ -258,7 +260,8 @@ class RequestParser:
 
     def _line(self) -> list[bytes] | None:
         """Return the words of a typed line, an empty list for a blank line, or None if the line is incomplete."""
-        data, at = self._data, self._at
+        data = self._data
+        at = self._at
         end = data.find(b"\n", at, at + LINE_BYTES_MAX)
         if end < 0:
             if len(data) - at >= LINE_BYTES_MAX:
@@ -285,7 +288,8 @@ def split_line(line: bytes) -> list[bytes]:
     A backslash starts an escape in "...". In '...', it escapes only a single quote.
     """
     words: list[bytes] = []
-    at, end = 0, len(line)
+    at = 0
+    end = len(line)
     while True:
         while at < end and line[at] in b" \t\r\n\v\f\0":
             at += 1

@@ -107,7 +107,8 @@ async def count_keys(databases: Sequence[Database]) -> dict[int, KeyCount]:
             by_namespace.setdefault(listing.space.namespace, []).append(listing)
     found: dict[int, KeyCount] = {}
     for listings in by_namespace.values():
-        counts, samples = [0] * len(listings), [list[bytes]() for _ in listings]
+        counts = [0] * len(listings)
+        samples = [list[bytes]() for _ in listings]
         async for stored in stored_keys(listings[0].space, b""):
             for at, listing in enumerate(listings):
                 if keys := await listing.live([key for key in stored if key.startswith(listing.prefix)]):
@@ -125,13 +126,17 @@ async def count_keys(databases: Sequence[Database]) -> dict[int, KeyCount]:
 
 async def _lifetimes_ms(listing: DatabaseListing, keys: list[bytes]) -> list[int]:
     """Return the times to live of some of `keys`, with 0 for a key that does not expire."""
-    part, lifetimes_ms, read_bytes = listing.part, [], 0
+    part = listing.part
+    lifetimes_ms = []
+    read_bytes = 0
     slots = [part.string_slot(key) if listing.kind == STRING else part.probe_slot(listing.kind, key) for key in keys]
     while slots and read_bytes < _EXPIRY_SAMPLE_BYTES_MAX:
-        some, slots = slots[:_EXPIRY_READS_MAX], slots[_EXPIRY_READS_MAX:]
+        some = slots[:_EXPIRY_READS_MAX]
+        slots = slots[_EXPIRY_READS_MAX:]
         for outcome in await run_pipeline(listing.space, [ReadSlot(slot) for slot in some]):
             if isinstance(outcome, Found):
-                at_ms, read_bytes = header_expires_at(outcome.header) // 1000, read_bytes + len(outcome.salted)
+                at_ms = header_expires_at(outcome.header) // 1000
+                read_bytes = read_bytes + len(outcome.salted)
                 lifetimes_ms.append(at_ms and max(1, at_ms - part.now_ms))
     return lifetimes_ms
 

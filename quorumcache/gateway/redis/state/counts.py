@@ -104,7 +104,9 @@ class Counts:
 
     def totals(self, numbers: dict[str, float]) -> InfoTotals:
         """Return a copy of the counts, together with more `numbers`."""
-        calls, tally, rates = self.calls, self.tally, [0.0] * 3
+        calls = self.calls
+        tally = self.tally
+        rates = [0.0] * 3
         if len(self._samples) > 1:
             span_s, *increases = (new - old for old, new in zip(self._samples[0], self._samples[-1], strict=True))
             rates = [increase / max(span_s, 1e-3) for increase in increases]

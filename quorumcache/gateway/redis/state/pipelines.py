@@ -105,6 +105,7 @@ class LongPipelines:
         if self._window().is_busy:
             self._busy_s = now_s
         if now_s < min(self._busy_s, self._short_s) + _RECENT_S:
-            earlier, end_s = list(self._running), now_s + _GIVE_WAY_S_MAX
+            earlier = list(self._running)
+            end_s = now_s + _GIVE_WAY_S_MAX
             while not self._running.isdisjoint(earlier) and self._loop.time() < end_s:  # noqa: ASYNC110
                 await asyncio.sleep(_LOOK_S)

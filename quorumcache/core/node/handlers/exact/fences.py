@@ -32,15 +32,19 @@ def answer(node: NodeState, request: m.Fences, now_us: int) -> m.Reply:
 
 def of_shards(node: NodeState, instances: Instances, numbers: list[int], now_us: int) -> list[int]:
     """Return the fence of each shard: the lowest of its slots that are or will be empty. Only a silent one has 0."""
-    configuration, current = node.configuration, node.slots.current
+    configuration = node.configuration
+    current = node.slots.current
     limits_us = dict.fromkeys(instances.unsure, 0)
     for slot, instance in instances.items():
         if instance.open_from_us and (slot not in current or node.slots.will_reap(current[slot].header)):
-            number, below_us = configuration.shard_of(slot), instance.open_from_us - 1
+            number = configuration.shard_of(slot)
+            below_us = instance.open_from_us - 1
             limits_us[number] = min(below_us, limits_us.get(number, below_us))
-    fences_us, named_us = [], instances.named_fences_us
+    fences_us = []
+    named_us = instances.named_fences_us
     for number in numbers:
-        shard, fence_us = node.shard_numbered(number), 0
+        shard = node.shard_numbered(number)
+        fence_us = 0
         if shard.exact_floor_us:  # Most shards have never forgotten an exact entry.
             fence_us = min(_fence_us(node, instances, shard, now_us), limits_us.get(number, now_us))
             named_us[number] = max(fence_us, named_us.get(number, 0))
@@ -55,7 +59,9 @@ def _of_slot(node: NodeState, instances: Instances, slot: bytes, now_us: int) ->
         raise Malformed("only the slots of exact namespaces have fences")
     if instances.is_silent(slot):
         return NO_FENCE
-    stored, locked, shard = node.slots.current.get(slot), instances.get(slot).locked, node.slots.shard(slot)
+    stored = node.slots.current.get(slot)
+    locked = instances.get(slot).locked
+    shard = node.slots.shard(slot)
     if stored is not None:
         return m.SlotFence(stored.digest, 0, 0) if locked is None else NO_FENCE
     fence_us = min(_fence_us(node, instances, shard, now_us, shard.namespace_floor_of(slot)), instances.floor_in(slot))

@@ -65,7 +65,8 @@ class Comparisons:
 
         The caller makes sure that the peer has not restarted since it named its fence.
         """
-        comparison, known = self._open[shard].pop(peer), self._confirmed.setdefault(shard, {})
+        comparison = self._open[shard].pop(peer)
+        known = self._confirmed.setdefault(shard, {})
         if peer not in known or comparison.fence_us >= known[peer].fence_us:
             known[peer] = comparison
 

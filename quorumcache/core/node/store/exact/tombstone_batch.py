@@ -79,7 +79,9 @@ class TombstoneBatch(msgspec.Struct, eq=False, gc=False):
 
     def paths_in(self, block: int) -> dict[int, tuple[bytes, bytes]]:
         """Return the paths of the intent and of the grants for each tombstone in a block, by place."""
-        common, intents, grants = self.batch.origin, {}, {}
+        common = self.batch.origin
+        intents = {}
+        grants = {}
         for digest, time, nonce, _, place, _ in _RECORD.iter_unpack(self.records):
             if place // _BLOCK_PLACES == block:
                 head = (common.configuration, common.group, merkle.root_of(digest))
@@ -108,7 +110,8 @@ class BatchedTombstone(msgspec.Struct, eq=False, gc=False):
     @property
     def header(self) -> bytes:
         """See `StoredEntry`."""
-        batch, index = self.tombstone_batch, self.index
+        batch = self.tombstone_batch
+        index = self.index
         _, time, nonce, salt, _, end = self._record(index)
         line = batch.lines[self._record(index - 1)[-1] if index else 0 : end]
         if len(line) > _NAME_AT:
@@ -128,9 +131,11 @@ class BatchedTombstone(msgspec.Struct, eq=False, gc=False):
     @property
     def path(self) -> bytes:
         """See `StoredEntry`."""
-        batch, place = self.tombstone_batch, self._record(self.index)[4]
+        batch = self.tombstone_batch
+        place = self._record(self.index)[4]
         intent_path, grant_path = batch.paths_in(place // _BLOCK_PLACES)[place]
-        signed, start = Proofs.of(batch.signatures), _TAIL.pack(batch.count, place)
+        signed = Proofs.of(batch.signatures)
+        start = _TAIL.pack(batch.count, place)
         return Proofs(signed.intent + start + intent_path, signed.grants, start + grant_path).packed()
 
     @property
@@ -180,7 +185,8 @@ def tombstone_batches_of(tombstones: Iterable[tuple[bytes, StoredEntry]]) -> Ite
         if stored.position or not stored.path:
             continue  # Its ballot is not its stamp.
         proofs = Proofs.of(stored.path)
-        intent, tail = proofs.intent, proofs.tail
+        intent = proofs.intent
+        tail = proofs.tail
         if (
             tail
             and len(intent) == SIGNATURE_BYTES + len(tail)
@@ -202,10 +208,12 @@ def tombstone_batches_of(tombstones: Iterable[tuple[bytes, StoredEntry]]) -> Ite
 def _batch_of(
     batch: Batch, writer: bytes, signatures: bytes, count: int, members: Sequence[_Tombstone]
 ) -> TombstoneBatch:
-    records, lines = list[bytes](), b""
+    records = list[bytes]()
+    lines = b""
     blocks: list[list[_Tombstone]] = [[] for _ in range(0, count, _BLOCK_PLACES)]
     for each in members:
-        stored, header = each.stored, each.stored.header
+        stored = each.stored
+        header = each.stored.header
         metadata = header[SLOT_AT + len(each.slot) + 2 :]
         lines += metadata[:_NAME_AT] + metadata[_NAME_AT + NAME_BYTES :]
         nonce = header[WRITER_AT.stop : STAMP_AT.stop]

@@ -64,7 +64,8 @@ class TombstoneBatches:
 
     def take_waiting(self, count_max: int) -> dict[bytes, StoredEntry]:
         """Return at most `count_max` tombstones that wait for a batch, by slot."""
-        current, journal = self._slots.current, self._slots.journal
+        current = self._slots.current
+        journal = self._slots.journal
         tombstones: dict[bytes, StoredEntry] = {}
         for slot in list(islice(self.waiting, count_max)):
             if journal is not None and slot in journal.entries:

@@ -46,9 +46,13 @@ class CheckpointDraft:
         before: Checkpoint | None,
         as_read: Callable[[bytes], bytes],
     ) -> None:
-        self._kind, self._as_read = kind, as_read
-        self._cut_us, self._cut = cut_us, cut_us.to_bytes(8)
-        self._fields, self._past, self._before = fields, past, before
+        self._kind = kind
+        self._as_read = as_read
+        self._cut_us = cut_us
+        self._cut = cut_us.to_bytes(8)
+        self._fields = fields
+        self._past = past
+        self._before = before
         #: The first byte of a tag -> slot -> the highest stamp up to the cut, and its item if the name was live.
         self._parts: list[dict[bytes, bytes]] = [{} for _ in range(256)]
         self._sorted = [b""] * 256
@@ -58,7 +62,9 @@ class CheckpointDraft:
         """Take the header of a field that is not void."""
         if raw[TIME_AT] <= self._cut:
             item, is_live = self._kind.item_of(self._as_read(raw), self._cut_us)
-            part, slot, stamp = self._parts[item[0]], header_slot(raw), raw[STAMP_AT]
+            part = self._parts[item[0]]
+            slot = header_slot(raw)
+            stamp = raw[STAMP_AT]
             if part.get(slot, b"") < stamp:
                 part[slot] = stamp + item if is_live else stamp
                 self._unsorted[item[0]] = None
@@ -92,20 +98,23 @@ class Sweep:
 
     def __init__(self, kind: NamedFields, checkpoint: Checkpoint, slots: list[bytes]) -> None:
         self.slots = slots
-        self._kind, self._checkpoint = kind, checkpoint
+        self._kind = kind
+        self._checkpoint = checkpoint
         #: Most fields are listed, and a set of the checkpoint's items shows that faster than `is_void`.
         self._listed: set[bytes] = set()
         self._unread = bytes(checkpoint.body)
 
     def step(self, fields: Mapping[bytes, StoredEntry]) -> list[bytes]:
         """Do one piece of the work. Return the slots of the void ones that it has found in the key's `fields`."""
-        kind, checkpoint = self._kind, self._checkpoint
+        kind = self._kind
+        checkpoint = self._checkpoint
         if self._unread:
             end = 16 * PIECE_FIELDS * ITEM_BYTES
             self._listed.update(items_of(memoryview(self._unread)[:end], ITEM_BYTES))
             self._unread = self._unread[end:]
             return []
-        void, work = list[bytes](), 0
+        void = list[bytes]()
+        work = 0
         while self.slots and work < PIECE_FIELDS:
             work += 1
             stored = fields.get(slot := self.slots.pop())

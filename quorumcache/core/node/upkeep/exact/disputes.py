@@ -86,7 +86,9 @@ class Disputes(Question):
             self._answers[peer] = reply.slots
 
     def conclude(self, now_us: int) -> list[Question]:
-        node, q, further = self.node, self.node.configuration.q, list[Question]()
+        node = self.node
+        q = self.node.configuration.q
+        further = list[Question]()
         wanted: dict[int, list[tuple[bytes, bytes]]] = {}  # holder -> slots and digests
         turn = crc32(b"%d" % now_us)  # A liar may withhold the entry, so later questions choose other holders.
         for at, slot in enumerate(self.slots):
@@ -118,7 +120,8 @@ class Disputes(Question):
             self._instances.ruled_out[slot] = obsolete_us, max(obsolete_us, refused_us)
 
     def _drop_if_obsolete(self, slot: bytes, answers: list[m.SlotFence], now_us: int) -> None:
-        slots, instances = self.node.slots, self._instances
+        slots = self.node.slots
+        instances = self._instances
         stored = slots.current[slot]
         if stored.time_us > max(obsolete_until_us(answers, self._f), instances.ended_us(slot, now_us)):
             if stored.time_us > refused_until_us(answers, self._f):

@@ -67,7 +67,8 @@ class ExactRepair:
                 self._send(peer, ping)
 
     def _ask_for_fences(self, peer: int) -> None:
-        numbers, asked = self._shards[peer], self._asked[peer]
+        numbers = self._shards[peer]
+        asked = self._asked[peer]
         asked.clear()
         for at in range(0, len(numbers), m.FENCES_MAX):
             request = m.Fences(self._new_id(), self._node.configuration.digest, numbers[at : at + m.FENCES_MAX], [])
@@ -78,7 +79,8 @@ class ExactRepair:
         """Take a reply if it is for this object."""
         if isinstance(reply, m.Pong):
             self._heard_us[peer] = now_us
-            needed, heard_us = self._node.configuration.q - 1, self._heard_us
+            needed = self._node.configuration.q - 1
+            heard_us = self._heard_us
             times_us = [reached_by(needed, (heard_us.get(each, 0) for each in group)) for group in self._groups]
             self._instances.isolation.contact(min(times_us))
         elif isinstance(reply, m.FencesReply) and (numbers := self._asked.get(peer, {}).pop(reply.id, None)):
@@ -120,7 +122,8 @@ class ExactRepair:
             self._ask_for_fences(peer)
 
     def _begin_shard(self, shard: int) -> None:
-        instances, peer = self._instances, self._peer
+        instances = self._instances
+        peer = self._peer
         instances.comparisons.begin(shard, peer, self._round_fences_us.get(shard, 0))
         until_us = 0  # A silent peer may have lost the entries that this node has missed.
         if self._fences_us[peer].get(shard):
@@ -135,7 +138,9 @@ class ExactRepair:
 
     def listed(self, request: m.ShardList, reply: m.ShardListReply) -> None:
         """Take a well-formed page of the peer's keys."""
-        instances, current, number = self._instances, self._node.slots.current, request.shard
+        instances = self._instances
+        current = self._node.slots.current
+        number = request.shard
         if not request.after:
             self._begin_shard(number)
             self._shared[number] = set()

@@ -58,7 +58,8 @@ class SlotReport:
 
         A peer still reports these if it has not entered the epoch of the revocation.
         """
-        entry, locked = self.entry, self.locked
+        entry = self.entry
+        locked = self.locked
         if entry is not None and is_dropped(configuration, entry[0].raw):
             self.floor_us = max(entry[0].time_us, stamp_time(entry[1].certificate.ballot))
             self.entry = None

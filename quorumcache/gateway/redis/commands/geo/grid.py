@@ -47,7 +47,8 @@ def geohash_of(position: GeoPosition) -> bytes:
 
 def distance_m(one: GeoPosition, other: GeoPosition) -> float:
     """Return the distance on a sphere, by the haversine formula."""
-    first, second = math.radians(one.latitude), math.radians(other.latitude)
+    first = math.radians(one.latitude)
+    second = math.radians(other.latitude)
     across = math.sin((math.radians(other.longitude) - math.radians(one.longitude)) / 2)
     if not across:
         return _EARTH_RADIUS_M * abs(second - first)
@@ -82,7 +83,8 @@ class Area(NamedTuple):
         while any(abs((each >> shift) - (some[1] >> shift)) > 1 for some in (columns, rows) for each in some):
             shift += 1
         (left, column, right), (bottom, row, top) = ([each >> shift for each in some] for some in (columns, rows))
-        count, scores = 1 << _BITS - shift, 1 << 2 * shift
+        count = 1 << _BITS - shift
+        scores = 1 << 2 * shift
         cells: dict[int, None] = {}
         for x, y in ((column + to_east, row + to_north) for to_east, to_north in _AROUND):
             if left <= x <= right and bottom <= y <= top:

@@ -46,7 +46,8 @@ def _positions(keys: Keys, key: bytes, members: list[bytes]) -> list[GeoPosition
 
 @_command("geoadd", -5, "write denyoom", summary="Adds places, or moves them.")
 def geoadd(call: CommandCall, keys: Keys) -> object:
-    words, options = Words(call.arguments[2:]), set()
+    words = Words(call.arguments[2:])
+    options = set()
     while words and words[0].upper() in (b"NX", b"XX", b"CH"):
         options.add(words.take().upper())
     if len(words) % 3 or {b"NX", b"XX"} <= options:

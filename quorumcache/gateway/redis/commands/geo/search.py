@@ -63,7 +63,9 @@ class _Search:
         self.unit_m = take_unit_m(words)
 
     def take_option(self, words: Words, name: str) -> None:
-        option, given, is_new = words.take().upper(), self.given, name.startswith("geosearch")
+        option = words.take().upper()
+        given = self.given
+        is_new = name.startswith("geosearch")
         given.add(option)
         if option in (b"ASC", b"DESC"):
             self.is_descending = option == b"DESC"
@@ -94,7 +96,8 @@ class _Search:
 
 
 def _parse(call: CommandCall, keys: Keys) -> _Search:
-    name, words = call.command.name, Words(call.arguments[1:])
+    name = call.command.name
+    words = Words(call.arguments[1:])
     destination = words.take() if name == "geosearchstore" else None
     search = _Search(open_sorted(keys, words.take())[1], destination=destination)
     if name.startswith("georadiusbymember"):
@@ -118,7 +121,10 @@ def _parse(call: CommandCall, keys: Keys) -> _Search:
 
 
 def _find(search: _Search) -> list[_Place]:
-    members, area, found, is_loaded = search.members, search.area, list[_Place](), True
+    members = search.members
+    area = search.area
+    found = list[_Place]()
+    is_loaded = True
     enough = search.count if b"ANY" in search.given else None
     for least, end in area.score_ranges():
         try:
@@ -137,7 +143,8 @@ def _find(search: _Search) -> list[_Place]:
 
 
 def _radius_keys(words: list[bytes]) -> list[bytes]:
-    options, destination = Words(words[6 if words[0].lower() == b"georadius" else 5 :]), []
+    options = Words(words[6 if words[0].lower() == b"georadius" else 5 :])
+    destination = []
     while options:
         if options.take().upper() in _STORES and options:
             destination = [options.take()]

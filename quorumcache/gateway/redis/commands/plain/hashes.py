@@ -65,7 +65,9 @@ def count_all(database: Database, kind: str, key: bytes) -> Steps:
 
 def read_page(call: CommandCall, kind: str, limit: int) -> Steps:
     """Return the next cursor and some fields or members by name, for HSCAN and SSCAN. Raises ErrorReply."""
-    database, key, word = call.database, call.arguments[1], call.arguments[2]
+    database = call.database
+    key = call.arguments[1]
+    word = call.arguments[2]
     if word == b"0":
         here = Range.first_page((yield from count_all(database, kind, key)), limit)
     else:
@@ -89,7 +91,8 @@ def _read(database: Database, kind: str, key: bytes, slot: bytes) -> Steps:
 
 def put_names(call: CommandCall, kind: str, items: dict[bytes, bytes]) -> Steps:
     """Write fields or members of the key. Return how many did not exist when they were read."""
-    database, key = call.database, call.arguments[1]
+    database = call.database
+    key = call.arguments[1]
     check_collections(database, kind)
     writes = [database.put_name(kind, key, name, value) for name, value in items.items()]
     before = yield from read_names(database, kind, key, list(items))
@@ -99,7 +102,8 @@ def put_names(call: CommandCall, kind: str, items: dict[bytes, bytes]) -> Steps:
 
 def remove_names(call: CommandCall, kind: str, names: list[bytes]) -> Steps:
     """Remove fields or members of the key. Return how many existed when they were read."""
-    database, key = call.database, call.arguments[1]
+    database = call.database
+    key = call.arguments[1]
     wanted = list(dict.fromkeys(names))
     before = yield from read_names(database, kind, key, wanted)
     space = database.collections[kind]

@@ -62,7 +62,8 @@ def class_of(event: bytes) -> str:
 
 def parse_letters(text: str) -> str:
     """Return the chosen letters in Redis's order, with "A" spelled out. Raises ValueError."""
-    chosen, known = text.replace("A", _ALL_CLASSES), _ALL_CLASSES + "nKEm"
+    chosen = text.replace("A", _ALL_CLASSES)
+    known = _ALL_CLASSES + "nKEm"
     if set(chosen) - set(known):
         raise ValueError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
     return "".join(letter for letter in known if letter in chosen)

@@ -86,7 +86,8 @@ class Relay:
         self._outbox_bytes = 0
         #: The news in the outbox must reach all who had subscribed by this monotonic time.
         self._posted_s = 0.0
-        self._has_news, self._has_message = asyncio.Event(), asyncio.Event()
+        self._has_news = asyncio.Event()
+        self._has_message = asyncio.Event()
         self._sending = asyncio.Lock()
 
     async def stop(self) -> None:

@@ -79,7 +79,8 @@ class Tracking:
         """Report a change of `key` after this time, unless an earlier report is planned."""
         if not self.trackers:
             return
-        loop, planned = asyncio.get_running_loop(), self._timers.get(key)
+        loop = asyncio.get_running_loop()
+        planned = self._timers.get(key)
         if planned is not None and planned.when() <= loop.time() + after_s:
             return
         self._drop_timer(key)
