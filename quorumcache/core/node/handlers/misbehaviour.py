@@ -44,6 +44,21 @@ def has_granted(node: NodeState, stored: StoredEntry) -> bool:
     )
 
 
+def refusal_for_old_stamp(
+    node: NodeState, stored: StoredEntry, wanted: Promise, *, with_value: bool = False
+) -> m.Refusal | None:
+    """Apply prepare rule 2 to `wanted`, whose stamp is not above that of the current entry `stored`.
+
+    Return None if the node has granted this header before, and so may grant it again.
+    """
+    if stored.digest == wanted.header.digest:
+        if has_granted(node, stored):
+            return None
+    elif stored.stamp == wanted.header.stamp:
+        accuse_with_entry(node, stored, wanted)
+    return m.Refusal(wanted.position, m.STALE, 0, stored.entry(with_value=with_value))
+
+
 def refusal_for_same_stamp(node: NodeState, promised: Promise, wanted: Promise) -> m.Refusal | None:
     """Apply prepare rules 3 and 4 to `wanted`, which has the stamp of the open promise `promised`.
 
