@@ -102,7 +102,7 @@ def _repair_drops_what_a_peer_lacks(patches: Patches) -> None:
 )
 def _repair_trusts_its_peers_digests(patches: Patches) -> None:
     def mutant(self: AntiEntropy, request: m.ShardSums, reply: m.ShardSumsReply) -> None:
-        self._to_sum.clear()
+        self._round.to_sum.clear()
 
     patches.set(AntiEntropy, "_take_sums", mutant)
 

@@ -32,7 +32,7 @@ def test_a_distant_leaver_that_returns_between_two_passes_hands_over_its_write()
     while not recovery.finished and now_us < back_us + 60 * S:
         now_us += 1000
         if now_us == back_us:  # The link drops these requests when its session opens.
-            under_way = [each for each in under_way if each[1] != leaver or recovery.is_open(each[2].id)]
+            under_way = [each for each in under_way if each[1] != leaver or recovery.is_wanted(each[2].id)]
         for due_us, peer, request in under_way:
             if due_us == now_us:
                 recovery.receive(peer, move.report(peer, request, now_us, joiner.key), now_us)

@@ -56,7 +56,7 @@ class Questions:
         """Whether clients may wait for an open question."""
         return any(question.is_urgent for question, _ in self._open.values())
 
-    def is_open(self, request_id: int) -> bool:
+    def is_wanted(self, request_id: int) -> bool:
         """Return whether the question of a request has not ended."""
         return request_id in self._open
 

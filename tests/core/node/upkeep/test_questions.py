@@ -49,9 +49,9 @@ def test_only_first_and_timely_answers_count(peers: tuple[int, ...], late_us: in
 def test_a_peer_that_returns_gets_only_open_questions() -> None:
     questions = asking(group := missed_by_z(), "k")
     job, request = QuestionsJob(questions, [A, B, C], group.now_us), questions.outbox[0][1]
-    assert job.awaits(request.id)
+    assert job.is_wanted(request.id)
     questions.wake(group.now_us + 10 * S)
-    assert not job.awaits(request.id)
+    assert not job.is_wanted(request.id)
 
 
 def test_a_full_share_keeps_out_no_other_source_and_clients_go_first(monkeypatch: pytest.MonkeyPatch) -> None:
