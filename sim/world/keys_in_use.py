@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from quorumcache.core.node.store.slots import Slots, needs_reaping
+from quorumcache.core.node.store.removal.table import needs_reaping
+from quorumcache.core.node.store.slots import Slots
 
 #: A key with so many uses is in use. It has to stay while unused keys take one in `_COLD_PART` parts of the node.
 _USES_MIN: Final = 2

@@ -17,16 +17,16 @@ from quorumcache.core import messages
 from quorumcache.core.client import read, watch
 from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.exact import last_entries, queue
-from quorumcache.core.client.fields import difference, generations, last_reads, range_read
-from quorumcache.core.client.fields import full_read as full_read_fields
+from quorumcache.core.client.fields import difference, generations, last_reads, range_read, write_backs
 from quorumcache.core.client.transaction import steps, streaks
 from quorumcache.core.node import forwarding, held_watches, node
 from quorumcache.core.node.handlers import listing, reports
 from quorumcache.core.node.handlers.fields import rules as fields
 from quorumcache.core.node.lifecycle import lifecycle
-from quorumcache.core.node.store import bulk, eviction, feed, reap_queue, slots
+from quorumcache.core.node.store import bulk, eviction, feed, reap_queue
 from quorumcache.core.node.store.exact import instances, tombstone_batch
 from quorumcache.core.node.store.fields import large_checkpoints
+from quorumcache.core.node.store.removal import evictor
 from quorumcache.core.node.upkeep import anti_entropy, compaction, recovery, shard_reports
 from quorumcache.core.node.upkeep.exact import recovery as exact_recovery
 from quorumcache.core.types import digests
@@ -65,7 +65,7 @@ _TIGHT: Final[tuple[_Limit, ...]] = (
     (generations, "KNOWN_MAX", 1),
     (generations, "_VACANT_MAX", 1),
     (generations, "_WITH_BASE_MAX", 2),
-    (full_read_fields, "WRITE_BACK_MAX", 2),
+    (write_backs, "WRITE_BACK_MAX", 2),
     (ClientContext, "ahead_max", 1),
     (last_entries, "ENTRIES_MAX", 1),
     (queue, "_APART_MAX", 1),
@@ -83,7 +83,7 @@ _TIGHT: Final[tuple[_Limit, ...]] = (
     (reap_queue, "_SLACK", 1),
     (reap_queue, "CLEANED_EACH", 3),
     (bulk, "_EVICTED_PART", 2),
-    (slots, "_ROOM_KEYS", 1),
+    (evictor, "_ROOM_KEYS", 1),
     (tombstone_batch, "_BATCHED_MIN", 2),
     (compaction, "_WAKE_WORK_MAX", 1),
     (recovery, "ENTRIES_AT_ONCE", 2),
