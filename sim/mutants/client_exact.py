@@ -39,7 +39,8 @@ def _decided_by_2f(patches: Patches) -> None:
     @patches.around(ExactWrite, "_assess")
     @patches.around(ExactBatch, "_take_signed")
     def count_to_2f(method: Any, self: ExactWrite | ExactBatch, *arguments: Any) -> None:
-        self._tally.needed = 2 * self._context.configuration.f
+        tally = self._round.tally if isinstance(self, ExactWrite) else self._tally
+        tally.needed = 2 * self._context.configuration.f
         method(self, *arguments)
 
 
