@@ -19,7 +19,7 @@ from quorumcache.core.types.base import NAME_BYTES_MAX
 from quorumcache.driver.namespace.operations import MANY_MAX
 from quorumcache.driver.runtime import window
 from quorumcache.gateway import http
-from quorumcache.net import answers, link, server
+from quorumcache.net import answers, request_queue, server
 from quorumcache.testing.byzantine import LIES
 from quorumcache.wire import codec, frame
 from tests.support.cluster import configuration_of
@@ -192,7 +192,7 @@ def test_the_documented_limits_match_the_code() -> None:
         f"| keys in one call | {MANY_MAX:,} |",
         f"| {window.COUNT_MAX:,}, with {window.COST_BYTES_MAX >> 20} MiB of large values |",
         f"| frame | {codec.PAYLOAD_BYTES_MAX >> 20} MiB of payload, {codec.MESSAGES_PER_FRAME_MAX} messages |",
-        f"| {server.CREDIT_BYTES >> 20} MiB, and {link.BACKLOG_BYTES_MAX >> 20} MiB waiting at the client |",
+        f"| {server.CREDIT_BYTES >> 20} MiB, and {request_queue.BACKLOG_BYTES_MAX >> 20} MiB waiting at the client |",
         f"| sessions of a node | {server.SESSIONS_MAX:,}, of which ",
         f"| memory for entries | {limits.bytes_max >> 20} MiB a node",
         f"| memory for promises | {limits.promises_bytes_max >> 20} MiB a node",

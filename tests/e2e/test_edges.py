@@ -172,11 +172,11 @@ async def test_flooding_beyond_the_credit_waits_and_ends_well() -> None:
         async def one(number: int) -> None:
             nonlocal peak
             await client.set(f"k{number}", value)
-            peak = max(peak, *(link._under_way_bytes for link in client._engine.links.values()))
+            peak = max(peak, *(link._requests.under_way_bytes for link in client._engine.links.values()))
 
         await asyncio.gather(*(one(number) for number in range(100)))
         assert peak <= (16 << 20) + (5 << 20), "the bytes in flight exceeded the credit by more than one request"
         outcome = await client.read("k99")
         assert isinstance(outcome, Found)
         assert outcome.salted[16:] == value
-        assert all(not link._backlog for link in client._engine.links.values())
+        assert all(not link._requests.backlog for link in client._engine.links.values())

@@ -84,12 +84,12 @@ async def test_a_client_follows_no_redirect() -> None:
 async def test_waiting_requests_are_limited_even_if_a_silent_node_allows_more(monkeypatch: pytest.MonkeyPatch) -> None:
     """The client limits the requests that wait for a node, even if the node allows more."""
     monkeypatch.setattr("quorumcache.net.server.CREDIT_BYTES", 1 << 30)
-    monkeypatch.setattr("quorumcache.net.link.BACKLOG_BYTES_MAX", 100_000)
+    monkeypatch.setattr("quorumcache.net.request_queue.BACKLOG_BYTES_MAX", 100_000)
     async with LocalCluster(byzantine={3: "silent"}) as cluster:
         client = await cluster.client()
         for _ in range(20):
             await client.set("k", bytes(20_000))
-        assert client._engine.links[3]._under_way_bytes <= 100_000
+        assert client._engine.links[3]._requests.under_way_bytes <= 100_000
 
 
 async def test_a_node_that_ends_each_session_at_once_is_left_alone_for_longer(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -76,6 +76,6 @@ async def test_requests_that_nobody_waits_for_are_not_sent_after_an_outage(clust
     while link.up:  # noqa: ASYNC110 - there is no event for this
         await asyncio.sleep(0.01)
     await client.set("a", b"1")
-    assert link._backlog
+    assert link._requests.backlog
     link.forget()
-    assert not link._backlog
+    assert not link._requests.backlog

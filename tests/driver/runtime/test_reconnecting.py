@@ -32,7 +32,7 @@ async def test_a_request_that_nobody_waits_for_is_not_sent_after_a_reconnect() -
         await until(engine, 0, up=False)
         group = next(iter(cluster.configuration.groups))
         request = m.Scan(7, cluster.configuration.digest, group, b"default", b"", m.Position(0), 10)
-        link._under_way[request.id] = codec.encode(request)
+        link._requests.under_way[request.id] = codec.encode(request)
         await cluster.restart(0)
         await until(engine, 0, up=True)
         await client.set("k", b"v")
