@@ -134,7 +134,7 @@ async def test_the_line_for_a_lock_is_bounded_in_length_and_time(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("quorumcache.frameworks.claims.QUEUED_CALLERS_MAX", 1)
-    monkeypatch.setattr("quorumcache.frameworks.entries.TURN_CLAIM_TIMES_MAX", 0.001)
+    monkeypatch.setattr("quorumcache.frameworks.plain_changes.TURN_CLAIM_TIMES_MAX", 0.001)
     write = SlowWrite(client)
     await until(lambda: write.grants)
     calls = [write.entries.change(b"n", lambda value: b"refused", 600) for _ in range(2)]
