@@ -36,15 +36,6 @@ def bytes_text(count: float) -> str:
     return f"{count:.1f} GiB"
 
 
-def latency_text(seconds: float) -> str:
-    """Return a duration in microseconds, milliseconds or seconds, whichever suits it."""
-    if seconds < 0.001:
-        return f"{seconds * 1e6:.0f} us"
-    if seconds < 1:
-        return f"{seconds * 1e3:.1f} ms"
-    return f"{seconds:.1f} s"
-
-
 def count_text(count: float) -> str:
     """Return a number with commas between the thousands."""
     return f"{count:,.0f}"

@@ -272,45 +272,86 @@ def judge(
     now_us = statistics.median_low(clocks or [0])
     verified = _verified(configuration, reports, testimonies, now_us)
     cases = tuple(cases_in(configuration, verified, now_us, trusted_writers))
-    found = [problem for report in reports for problem in _own_problems(configuration, report)]
+    loss = loss_of(configuration, reports, now_us)
+    known = list(known)
+
+    problems = [problem for report in reports for problem in _own_problems(configuration, report)]
     # A node that is down or between two epochs fails its peers' checks too.
-    explained = {problem.node for problem in found}
+    explained = {problem.node for problem in problems}
+    problems += [problem for problem in _mute_nodes(configuration, reports) if problem.node not in explained]
+    problems += _lagging_nodes(configuration, reports)
+    problems += [Problem(case.node, "accused", case.summary) for case in cases if case.is_accused]
+    problems += list(_wrong_clocks(configuration, reports)) or _hidden_clocks(configuration, reports)
+    problems += _losses(configuration, reports)
+    problems += [problem for problem in known if problem.kind != "slow"]
+
+    notes = list(_incomplete_nodes(reports, loss))
+    notes += [note for report in reports for note in _own_notes(report)]
+    notes += _slow_nodes(configuration, reports, known)
+    notes += [Problem(case.node, "reported", case.summary) for case in cases if not case.is_accused]
+
+    return Health(
+        problems=_gravest_first(problems),
+        groups=_failures_left(configuration, problems),
+        notes=_without_effects_of_disks(notes, problems),
+        testimonies=verified,
+        cases=cases,
+        now_us=now_us,
+        survival=survival_of(configuration, reports),
+        loss=loss,
+    )
+
+
+def _mute_nodes(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:
     mute = _by_peers(configuration, reports, "peer_checks", "unanswered", MUTE_CHECKS_MIN)
     # A node that refuses its peers' connections gets no checks. Only the unanswered pings reveal it.
-    settled = [x for x in reports if number_of(x.status or {}, "uptime_s") >= MUTE_PINGS_MIN]
+    settled = [report for report in reports if number_of(report.status or {}, "uptime_s") >= MUTE_PINGS_MIN]
     mute |= _by_peers(configuration, settled, "peers", "unanswered", MUTE_PINGS_MIN)
-    slow = _by_peers(configuration, reports, "peer_checks", "answer_s", SLOW_ANSWER_S_MIN)
-    late = _by_peers(configuration, reports, "forward_lag", "oldest_s", FORWARD_LAG_S_MIN)
     for name, claims in mute.items():
-        if name not in explained:
-            found.append(Problem(name, "mute", f"it reports its status, but answers no reads from {len(claims)} nodes"))
-    for name, claims in late.items():
-        found.append(Problem(name, "lagging", f"it does not confirm the writes that {len(claims)} nodes forward to it"))
-    found += [Problem(case.node, "accused", case.summary) for case in cases if case.is_accused]
-    found += list(_wrong_clocks(configuration, reports)) or _hidden_clocks(configuration, reports)
-    known = list(known)
-    found += [*_losses(configuration, reports), *(x for x in known if x.kind != "slow")]
-    loss = loss_of(configuration, reports, now_us)
-    notes = [
-        Problem(x.node.name, "incomplete", "it lacks older entries, because too few nodes answered in its recovery")
-        for x in reports
-        if record_of(x.status or {}, "empty_start").get("gave_up") is True and not (loss and x.node.name in loss.nodes)
-    ]
-    notes += [note for report in reports for note in _own_notes(report)]
-    notes += [Problem(name, "slow", f"it needs {1000 * min(x):.0f} ms to answer a read") for name, x in slow.items()]
-    notes += [x for x in known if x.kind == "slow" and x.node not in slow]
-    notes += [Problem(case.node, "reported", case.summary) for case in cases if not case.is_accused]
-    # Requests also wait for a disk that hangs or is slow, and the remedies for load and network would mislead.
-    stalled = {problem.node for problem in found if problem.kind in ("stalled", "slow_disk")}
-    notes = [note for note in notes if note.node not in stalled or note.kind not in ("overloaded", "slow")]
+        yield Problem(name, "mute", f"it reports its status, but answers no reads from {len(claims)} nodes")
+
+
+def _lagging_nodes(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:
+    for name, claims in _by_peers(configuration, reports, "forward_lag", "oldest_s", FORWARD_LAG_S_MIN).items():
+        yield Problem(name, "lagging", f"it does not confirm the writes that {len(claims)} nodes forward to it")
+
+
+def _incomplete_nodes(reports: Sequence[NodeReport], loss: Loss | None) -> Iterator[Problem]:
+    """Yield the nodes whose recovery gave up, unless `loss` names them already."""
+    for report in reports:
+        name = report.node.name
+        has_given_up = record_of(report.status or {}, "empty_start").get("gave_up") is True
+        if has_given_up and not (loss and name in loss.nodes):
+            yield Problem(name, "incomplete", "it lacks older entries, because too few nodes answered in its recovery")
+
+
+def _slow_nodes(configuration: Configuration, reports: Sequence[NodeReport], known: list[Problem]) -> Iterator[Problem]:
+    """Yield the nodes that their peers find slow, and then the other slow ones in `known`."""
+    slow = _by_peers(configuration, reports, "peer_checks", "answer_s", SLOW_ANSWER_S_MIN)
+    for name, times_s in slow.items():
+        yield Problem(name, "slow", f"it needs {1000 * min(times_s):.0f} ms to answer a read")
+    yield from (problem for problem in known if problem.kind == "slow" and problem.node not in slow)
+
+
+def _without_effects_of_disks(notes: list[Problem], problems: list[Problem]) -> tuple[Problem, ...]:
+    """Leave out the slowness of nodes whose disk hangs or is slow. The remedies for load and network would mislead."""
+    stalled = {problem.node for problem in problems if problem.kind in ("stalled", "slow_disk")}
+    return tuple(note for note in notes if note.node not in stalled or note.kind not in ("overloaded", "slow"))
+
+
+def _gravest_first(problems: list[Problem]) -> tuple[Problem, ...]:
+    """Return the problems in the order of `REMEDIES`, with only the first of each kind for a node."""
     first: dict[tuple[str, Kind], Problem] = {}
-    for problem in sorted(found, key=lambda problem: list(REMEDIES).index(problem.kind)):
+    for problem in sorted(problems, key=lambda problem: list(REMEDIES).index(problem.kind)):
         first.setdefault((problem.node, problem.kind), problem)
-    failed = {problem.node for problem in found}
+    return tuple(first.values())
+
+
+def _failures_left(configuration: Configuration, problems: list[Problem]) -> dict[tuple[str, ...], int]:
+    """Return `Health.groups`."""
+    failed = {problem.node for problem in problems}
     groups = (tuple(configuration.nodes[i].name for i in group.members) for group in configuration.groups.values())
-    left = {names: configuration.f - len(failed.intersection(names)) for names in groups}
-    survival = survival_of(configuration, reports)
-    return Health(tuple(first.values()), left, tuple(notes), verified, cases, now_us, survival, loss)
+    return {names: configuration.f - len(failed.intersection(names)) for names in groups}
 
 
 def _verified(
