@@ -10,7 +10,7 @@ from quorumcache.redis_store.executor.job import DROPPED, CommandJob, TooLarge, 
 from quorumcache.redis_store.executor.turns import GatewayTurns
 from quorumcache.redis_store.executor.waiters import Waiters, WaitingJob
 from quorumcache.redis_store.keyspace.view import JOINED_BYTES_MAX, NotLoaded, View
-from quorumcache.redis_store.records import NO_RECORD, STRING, Record, kind_in
+from quorumcache.redis_store.records import NO_RECORD, STRING, kind_in, kind_of
 
 
 class Attempt:
@@ -51,7 +51,8 @@ class Attempt:
             else:
                 self.replies[job] = result
             if job is not jobs[-1] and (written := view.ready[ready_count:]):
-                view.passed_strings.update(slot for slot in written if _is_string(view.roots.get(slot, NO_RECORD)))
+                strings = (slot for slot in written if kind_of(view.roots.get(slot, NO_RECORD)) == STRING)
+                view.passed_strings.update(strings)
             if awaited or self.blocked:
                 self._serve()
 
@@ -99,7 +100,3 @@ class Attempt:
             waiter.claimed_by = self._claimed
             self._claimed.append(waiter)
         return waiter.claimed_by is self._claimed
-
-
-def _is_string(record: Record) -> bool:
-    return record.data is not None and kind_in(record.data) in (None, STRING)
