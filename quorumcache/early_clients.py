@@ -9,21 +9,15 @@ from __future__ import annotations
 import os
 import sys
 from importlib import import_module
-from typing import Any, Final
+from typing import Any
 
-#: Set under a test, also for its subprocesses: the directory of the test's cluster, or `NO_CLUSTER`.
-TEST_VARIABLE: Final = "QUORUMCACHE_TEST"
-#: Commands show this text in their errors.
-NO_CLUSTER: Final = "quorumcache-test-without-a-cluster-fixture"
-HIDE_OPTION: Final = "quorumcache_hide_shell"
-#: The tool that will give clients a cluster later: pytest or the simulator.
-allowed_by: str | None = None
+from quorumcache import under_test
+from quorumcache.under_test import HIDE_OPTION, NO_CLUSTER, TEST_VARIABLE
 
 
 def pytest_addoption(parser: Any) -> None:
     """Allow clients without a cluster, and declare the setting that hides the shell's cluster."""
-    global allowed_by
-    allowed_by = "pytest"
+    under_test.allowed_by = "pytest"
     parser.addini(HIDE_OPTION, "no client may use the cluster that the environment names", type="bool", default=None)
 
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from quorumcache import early_clients
+from quorumcache import under_test
 from quorumcache.client.connecting import VARIABLES, connection_for
 from quorumcache.client.sandbox import SANDBOXES, current_sandbox, without_cluster
 from quorumcache.driver.runtime.connection import Connection
@@ -23,7 +23,7 @@ from quorumcache.files.variables import variable
 #: A test sets this for its subprocesses. It has the shell's paths of clusters and agents, one on each line.
 HIDDEN_VARIABLE: Final = "QUORUMCACHE_HIDDEN_BY_TEST"
 #: Finds the paths that tests make. A real cluster's path may have the same prefix.
-_TESTS_PATH: Final = re.compile(rf"quorumcache-test-[0-9a-f]{{16}}\b|{early_clients.NO_CLUSTER}")
+_TESTS_PATH: Final = re.compile(rf"quorumcache-test-[0-9a-f]{{16}}\b|{under_test.NO_CLUSTER}")
 #: The connections that follow the environment, each with a function that reads it again.
 FOLLOWERS: Final[WeakKeyDictionary[Connection, Callable[[], Connection]]] = WeakKeyDictionary()
 _log: Final = logging.getLogger("quorumcache.client")
@@ -64,8 +64,8 @@ def connect(
     del key, data_keys  # Keep them out of the traceback.
     if not is_in_environment(place := cluster if agent is None else agent):
         return outside()
-    is_early = place is None and early_clients.allowed_by and not names_cluster()
-    if is_early and early_clients.allowed_by == "sim.check" and current_sandbox() is None:
+    is_early = place is None and under_test.allowed_by and not names_cluster()
+    if is_early and under_test.allowed_by == "sim.check" and current_sandbox() is None:
         _log.warning("%s is not set, so this client works only under sim.check", VARIABLES["cluster"])
     connection = again() if is_early or is_redirected(place) else outside()
     FOLLOWERS[connection], connection.restarts = again, {}

@@ -15,11 +15,11 @@ from quorumcache.driver.values.keyring import Keyring
 from quorumcache.driver.worker.address import AgentAddress
 from quorumcache.driver.worker.engine import WorkerEngine
 from quorumcache.driver.worker.view import AgentView
-from quorumcache.early_clients import HIDE_OPTION, NO_CLUSTER, TEST_VARIABLE
 from quorumcache.errors import Misuse, Unavailable
 from quorumcache.files.data_keys import DataKeys
 from quorumcache.files.founding import KEYS_DIRECTORY
 from quorumcache.files.key_files import read_key_file
+from quorumcache.under_test import HIDE_OPTION, NO_CLUSTER, TEST_VARIABLE
 from quorumcache.wire.keys import SigningKey
 
 #: Commands find it there. In a variable, it would also reach the commands that name another cluster.

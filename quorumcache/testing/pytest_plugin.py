@@ -19,9 +19,9 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.client.sync.client import SyncClient
-from quorumcache.early_clients import HIDE_OPTION
 from quorumcache.testing.local import LIAR_JUDGES, LocalCluster
 from quorumcache.testing.redirect import Redirect
+from quorumcache.under_test import HIDE_OPTION
 
 pytest_plugins: Final = ["quorumcache.early_clients"]
 _CLUSTERS: Final = ("quorumcache_sync_cluster", "quorumcache_cluster")

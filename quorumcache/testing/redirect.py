@@ -25,11 +25,11 @@ from quorumcache.client.outbox.couriers import Couriers
 from quorumcache.client.sandbox import DATA_KEYS, KEY_FILE, SANDBOXES, Sandbox
 from quorumcache.core.config import SignedConfiguration, to_toml
 from quorumcache.driver.runtime.connection import Connection
-from quorumcache.early_clients import NO_CLUSTER, TEST_VARIABLE
 from quorumcache.files.data_keys import write_data_keys
 from quorumcache.files.founding import CLUSTER_FILE, KEYS_DIRECTORY
 from quorumcache.files.key_files import write_key_file
 from quorumcache.files.variables import variable
+from quorumcache.under_test import NO_CLUSTER, TEST_VARIABLE
 from quorumcache.wire.keys import SigningKey
 
 #: How long the end of a test waits for a client in the event loop of another thread.

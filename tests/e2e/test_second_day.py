@@ -51,6 +51,6 @@ def test_a_client_without_a_cluster_names_the_ways_to_give_one(monkeypatch: pyte
     monkeypatch.delenv("QUORUMCACHE_CLUSTER", raising=False)
     with pytest.raises(Misuse, match=r"source mycluster/env\.sh"):
         SyncClient().get("key")  # Under pytest, a later test may still give the client a cluster.
-    monkeypatch.setattr("quorumcache.early_clients.allowed_by", None)
+    monkeypatch.setattr("quorumcache.under_test.allowed_by", None)
     with pytest.raises(Misuse, match=r"source mycluster/env\.sh"):
         SyncClient()

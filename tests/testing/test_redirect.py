@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import sim
-from quorumcache import Misuse, OutcomeUnknown, SyncClient, Unavailable, early_clients
+from quorumcache import Misuse, OutcomeUnknown, SyncClient, Unavailable, early_clients, under_test
 from quorumcache.client.environment import FOLLOWERS
 from quorumcache.core.config import to_toml
 from quorumcache.files.key_files import write_key_file
@@ -403,7 +403,7 @@ def test_an_idle_fork_delivers_the_temporary_outbox(no_shell):
 def test_a_program_that_only_imports_test_tools_hears_of_a_missing_cluster(
     no_shell, monkeypatch, caplog, has_simulator
 ):
-    monkeypatch.setattr(early_clients, "allowed_by", "sim.check" if has_simulator else None)
+    monkeypatch.setattr(under_test, "allowed_by", "sim.check" if has_simulator else None)
     with ThreadPoolExecutor() as outside_pytest:
         error = outside_pytest.submit(exec, "from quorumcache import Client; Client()", {}).exception()
     assert "only under sim.check" in caplog.text if has_simulator else isinstance(error, Misuse)
