@@ -10,6 +10,7 @@ from quorumcache import StoreFailed, WriteBehind, WriteThrough
 from quorumcache.core.client.pending_write import StampRange
 from quorumcache.driver.namespace.operations import Fill
 from tests.support.database_workers import FAR, Table, each_namespace, refuse, settle, with_workers
+from tests.support.slow_rows import calmly
 
 OUTAGE = "at 5 s cut n1 n2; at 60 s heal"
 each_kind = pytest.mark.parametrize("kind", [WriteBehind, WriteThrough])
@@ -215,3 +216,26 @@ def test_a_single_worker_reads_its_last_write(namespace, has_versions):
                 assert await a.get("k") == rows["k"].value == values[-1]
 
     with_workers(story, namespaces=[namespace], has_versions=has_versions, ttl=300)
+
+
+def test_a_retry_does_not_put_an_earlier_write_over_a_later_one(tmp_path):
+    async def program(cluster):
+        rows = {}
+        client = await cluster.client(serializer="json")
+        patient = client.namespace(attempts=10)
+        keys = [f"k{number}" for number in range(8)]
+
+        async def write_twice(key, time_s):
+            await until(time_s)
+            first = asyncio.create_task(worker.set(key, "first"))
+            await asyncio.sleep(0.6)
+            await asyncio.gather(first, worker.set(key, "last"))
+
+        async with WriteBehind(patient, Table(rows), queue=tmp_path / "queue", durability="process") as worker:
+            await asyncio.gather(*(write_twice(key, 4.4 + number / 10) for number, key in enumerate(keys)))
+            await settle(worker)
+            saved = {key: row.value for key, row in rows.items()}
+            assert await worker.get_many(keys) == saved == dict.fromkeys(keys, "last")
+            assert await client.get_many(keys) == saved
+
+    calmly(program, round_trip_ms=1, timeline="at 3 s kill n0 n1; at 5 s heal")
