@@ -33,6 +33,12 @@ def round_trips(latencies: Any) -> list[float | None]:
         "id,from,to,RTT (s)\n1,a,b,0.0125\n2,a,c,0.030\n3,b,c,0.02\n",
         "here,there,avgDelayNs\na,b,12500000\na,c,3e7\nb,c,2e7\n",
         "Ping [µs],b,c\na,12500,30000\nb,-,20000\n",
+        "delay (s),b,c\na,0.0125,0.03\nb,,0.02\n",
+        "time_us,b,c\na,12500,30000\nb,,20000\n",
+        "US latency,b,c\na,12.5,30\nb,,20\n",
+        "Ada's latency,b,c\na,12.5,30\nb,,20\n",
+        "S/D,b,c\na,12.5,30\nb,,20\n",
+        "FROM,TO,LATENCY_US\na,b,12500\na,c,30000\nb,c,20000\n",
         "Source,b,c\na,12.5,30\nb,,20\n",
     ],
 )
