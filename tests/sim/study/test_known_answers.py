@@ -201,6 +201,20 @@ def test_four_loads_in_twenty_calls_are_sixteen_hits():
     assert sim.run(program=program, faults=0).summary()["hit"] == 0.8
 
 
+def test_a_name_that_its_map_lacks_is_a_miss():
+    async def program(cluster):
+        user = (await cluster.client()).map_("user")
+        await user.set_many({"name": b"Ada", "removed": b""})
+        await user.remove("removed")
+        for name in ("name", "removed", "never"):
+            await user.get(name)
+        return await user.size()
+
+    run = sim.run(program=program, faults=0)
+    assert list(run.ops.query("kind == 'read'").outcome) == ["ok", "miss", "miss", "ok"]
+    assert cells(run, "value hit") == [1, 0.5]
+
+
 def test_a_read_of_the_library_has_a_row_only_if_the_call_fails_with_it():
     async def program(cluster):
         cache = await cluster.client()
