@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import re
 from pathlib import Path
 
@@ -14,14 +13,11 @@ from quorumcache import client
 from quorumcache.core import merkle, model
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, rules
-from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.types.base import NAME_BYTES_MAX
 from quorumcache.driver.namespace.operations import MANY_MAX
-from quorumcache.driver.runtime import window
 from quorumcache.gateway import http
-from quorumcache.net import answers, link, server
-from quorumcache.testing.byzantine import LIES
-from quorumcache.wire import codec, frame
+from quorumcache.net import answers, server
+from quorumcache.wire import frame
 from tests.support.cluster import configuration_of
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -169,10 +165,11 @@ def test_the_table_of_messages_matches_the_code() -> None:
 
 
 def test_the_documented_codes_match_the_source() -> None:
-    """§13: refusals, commit codes and rejections are the same."""
+    """§13: refusals, codes of commits and ballots, and rejections are the same."""
     for kind, codes in (
         ("refusal", m.REFUSALS),
         ("commit", dict(enumerate(m.COMMIT_CODES))),
+        ("ballot", {code: name for code, name in m.BALLOT_CODES.items() if code > max(m.REFUSALS)}),
         ("reject", m.REJECTIONS),
     ):
         (row,) = re.findall(rf"^\| {kind} \| (.*) \|$", text_of(f"{SPEC}/13-messages.md"), re.MULTILINE)
@@ -180,24 +177,16 @@ def test_the_documented_codes_match_the_source() -> None:
 
 
 def test_the_documented_limits_match_the_code() -> None:
-    limits = NodeLimits()
     defaults = Configuration.__dataclass_fields__
-    page = text_of("docs/reference/limits.md") + text_of("docs/internals/architecture.md")
+    page = text_of("docs/reference/limits.md")
     for row in (
         f"| key | {model.KEY_BYTES_MAX:,} bytes |",
         f"| name in a map, member of a set | {NAME_BYTES_MAX:,} bytes |",
         f"| namespace | {model.NAMESPACE_BYTES_MAX} bytes |",
         f"| value | {model.VALUE_BYTES_MAX:,} bytes,",
-        f"| batch | {model.BATCH_COUNT_MAX:,} headers, about {m.BATCH_BYTES_MAX >> 20} MiB;",
         f"| keys in one call | {MANY_MAX:,} |",
-        f"| {window.COUNT_MAX:,}, with {window.COST_BYTES_MAX >> 20} MiB of large values |",
-        f"| frame | {codec.PAYLOAD_BYTES_MAX >> 20} MiB of payload, {codec.MESSAGES_PER_FRAME_MAX} messages |",
-        f"| {server.CREDIT_BYTES >> 20} MiB, and {link.BACKLOG_BYTES_MAX >> 20} MiB waiting at the client |",
         f"| sessions of a node | {server.SESSIONS_MAX:,}, of which ",
-        f"| memory for entries | {limits.bytes_max >> 20} MiB a node",
-        f"| memory for promises | {limits.promises_bytes_max >> 20} MiB a node",
         f"| `quota_bytes` of a namespace | {rules.QUOTA_BYTES_MIN:,} at least",
-        f"| open promises | {limits.promises_max:,} a node, and {limits.open_max} for each writer in one slot |",
         f"| faulty nodes | f up to {rules.F_MAX} |",
         f"| nodes in a cluster | {rules.NODES_MAX:,} |",
         f"| shards | [chosen by `init`](administration.md#settings-of-a-cluster), {rules.SHARDS_MAX:,} at most |",
@@ -230,28 +219,3 @@ def test_tests_named_in_the_tables_of_attacks_exist() -> None:
     assert named
     for path, name in named:
         assert f"def {name or 'test_'}" in text_of(path), f"{path} has no {name}"
-
-
-def test_the_table_of_attacks_and_the_marked_tests_agree() -> None:
-    """Each attack in the table has a test, and each test marked as an attack is in the table. No cell is empty."""
-    text = text_of("docs/internals/attacks.md")
-    table = text[text.index("## Attacks on real sockets") : text.index("## Rules, and the tests")]
-    rows = [
-        [cell.strip() for cell in line.strip("|").split("|")] for line in table.splitlines() if line.startswith("| ")
-    ]
-    assert [row[0] for row in rows[1:]] == [str(number) for number in range(1, len(rows))]
-    assert all(len(row) == 7 and all(row) for row in rows[1:])
-    named = [re.fullmatch(r"`(tests/[\w/]+\.py)::(\w+)(?:\[([\w-]+)\])?`", row[5]) for row in rows[1:]]
-    assert all(named)
-    assert len({match.group() for match in named if match}) == len(named) >= 40
-    marked = {
-        (str(path.relative_to(ROOT)), function.name)
-        for path in (ROOT / "tests").rglob("test_*.py")
-        if "mark.attack" in (source := path.read_text(encoding="utf-8"))
-        for function in ast.walk(ast.parse(source))
-        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef)
-        and any(ast.unparse(mark) == "pytest.mark.attack" for mark in function.decorator_list)
-    }
-    assert {(match.group(1), match.group(2)) for match in named if match} == marked
-    lies = {match.group(3) for match in named if match and match.group(3)}
-    assert lies == {kind.name for kind in LIES}

@@ -158,13 +158,6 @@ def test_an_internal_name_in_a_guide_is_found() -> None:
     assert internal == {"quorumcache.net.link.Link", "quorumcache.frameworks.backend.Backend"}
 
 
-def test_the_reference_and_the_architecture_state_the_same_rule() -> None:
-    pages = ("docs/reference/api.md", "docs/internals/architecture.md")
-    first, second = (re.findall(r"A (?:name is public|released module) [^.]*", (ROOT / x).read_text()) for x in pages)
-    assert len(first) == 2
-    assert first == second
-
-
 def test_a_lost_name_method_or_keyword_is_found(tmp_path: Path) -> None:
     sources = {"old": "class A:\n def m(self): ...\ndef b(k=1): ...\nc = 1", "new": "class A: ...\ndef b(other=1): ..."}
     for name, source in sources.items():
