@@ -181,7 +181,7 @@ def test_the_documented_limits_match_the_code() -> None:
     page = text_of("docs/reference/limits.md")
     for row in (
         f"| key | {model.KEY_BYTES_MAX:,} bytes |",
-        f"| name in a map, member of a set | {NAME_BYTES_MAX:,} bytes |",
+        f"| field of a map, member of a set | {NAME_BYTES_MAX:,} bytes |",
         f"| namespace | {model.NAMESPACE_BYTES_MAX} bytes |",
         f"| value | {model.VALUE_BYTES_MAX:,} bytes,",
         f"| keys in one call | {MANY_MAX:,} |",
