@@ -9,14 +9,15 @@ from pathlib import Path
 import pytest
 
 from sim.__main__ import main
+from tests.support.manual import examples_of
 from tests.support.user_program import run_program
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 
 
 def run_page(name: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, object]:
-    """Run the examples of a page as the script `example` in `folder`, and return its global values."""
-    examples = re.findall(r"(?ms)^```python\n(.*?)^```$", (DOCS / name).read_text(encoding="utf-8"))
+    """Run the examples of a page or a section as the script `example` in `folder`, and return its global values."""
+    examples = examples_of(name)
     script = folder / "example"
     script.write_text("\n".join(examples), encoding="utf-8")
     monkeypatch.chdir(folder)
@@ -63,14 +64,14 @@ def test_sizing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.thorough
 def test_description(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert run_page("reference/simulator-description.md", tmp_path, monkeypatch)["run"].value == 3
+    assert run_page("reference/simulator.md: Describe a run", tmp_path, monkeypatch)["run"].value == 3
 
 
 @pytest.mark.thorough
 def test_replay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    run_page("reference/simulator-replay.md", tmp_path, monkeypatch)
+    run_page("reference/simulator.md: Replay", tmp_path, monkeypatch)
     assert main(["replay", "table.csv"]) == 0
-    assert capsys.readouterr().out in (DOCS / "reference/simulator-replay.md").read_text(encoding="utf-8")
+    assert capsys.readouterr().out in (DOCS / "reference/simulator.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.thorough

@@ -15,8 +15,8 @@ from sim.study.stepper import steps
 from sim.study.stepper.contents import Contents
 from sim.study.stepper.page import html_of
 from sim.study.stepper.steps import Step, story_of
+from tests.support.manual import examples_of
 
-DOCS = Path(__file__).resolve().parents[3] / "docs"
 LYING = sim.SimConfig(
     operations=30,
     keys=1,
@@ -103,10 +103,9 @@ def test_runs_with_each_kind_of_key_and_attack_have_a_page(feature: str) -> None
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("page", ["reference/simulator-figures.md", "simulator/notebooks.md"])
+@pytest.mark.parametrize("page", ["reference/simulator.md: Figures", "simulator/notebooks.md"])
 def test_the_examples_of_the_manual_run(page: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    examples = re.findall(r"(?ms)^```python\n(.*?)^```$", (DOCS / page).read_text(encoding="utf-8"))
-    assert examples
+    examples = examples_of(page)
     monkeypatch.chdir(tmp_path)
     for example in examples:
         exec(example, {})
