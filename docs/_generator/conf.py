@@ -58,8 +58,10 @@ def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
         source[0] += "".join(_toctree(pages, caption) for caption, pages in parts().items())
     elif page.parent == ROOT and name.startswith("README"):
         app.env.metadata[name].update(orphan="", nosearch="")
+    elif name == "CONTRIBUTING":
+        app.env.metadata[name].update(orphan="")
     elif page.name == "README.md":
-        # The specification and the decisions have their own indexes, outside the manual's navigation.
+        # The internals, the specification and the decisions have their own indexes, outside the manual's navigation.
         app.env.metadata[name].update(orphan="")
         source[0] += _toctree(sorted({*page.parent.glob("*.md")} - {page}))
 

@@ -36,6 +36,8 @@ BY_HEADING = [
     *(DOCS / name for name in ("python/verify.md", "python/watching.md", "reference/api.md")),
 ]
 START = "start"
+#: The first line of the README's example that starts its own cluster.
+FAULTS_BEGIN = "from quorumcache.testing import LocalCluster"
 TYPES = {"counters": "counter", "sets": "set", "maps": "map", "siblings": "siblings", "exact": "exact"}
 #: A call in an example, and the comment after it.
 _CALL = re.compile(r"^( *)(\S.*?)  # (.*[^.\n])$", re.MULTILINE)
@@ -147,12 +149,19 @@ def test_the_examples_of_other_pages_run_with_the_manuals_client(name: str, dire
 @pytest.mark.parametrize("name", ["README.md", "README.zh-CN.md"])
 def test_the_readme_prints_its_comments(name: str, directory: Path, monkeypatch, capsys) -> None:
     monkeypatch.setenv("QUORUMCACHE_CLUSTER", str(directory / "mycluster"))
-    code = _code_of(DOCS.parent / name)
+    code, _, _ = _code_of(DOCS.parent / name).partition(FAULTS_BEGIN)
     for _ in range(100 if name == "README.md" else 2):  # A key has room for 64 values of one writer.
         scope: dict[str, Any] = {"__name__": "__main__"}
         exec(code, scope)
         scope["cache"].close()
         assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
+
+
+def test_the_readmes_inject_faults_and_print_their_comments(capsys) -> None:
+    codes = {_code_of(page).partition(FAULTS_BEGIN)[2].strip() for page in DOCS.parent.glob("README*.md")}
+    (code,) = codes
+    exec(f"{FAULTS_BEGIN}\n{code}", {})
+    assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", code) != []
 
 
 def test_the_examples_of_the_outbox_run(directory: Path, monkeypatch) -> None:
