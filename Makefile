@@ -96,7 +96,7 @@ test-programs: $(READY)  ## Run Celery, BullMQ and other Redis libraries against
 test-like-redis: $(READY)  ## Compare the gateway's replies to random commands with those of redis-server.
 	$(PY) -m pytest -q -rs tests/gateway/redis/test_differential*.py $(ARGS)
 
-attack: $(READY)  ## Try all attacks of docs/internals/attacks.md against real sockets, slow ones too.
+attack: $(READY)  ## Try all attacks against real sockets, slow ones too (docs/internals/attacks.md).
 	$(PY) -m pytest -q -m attack $(ARGS)
 
 fuzz: $(READY)  ## Fuzz the code that parses messages and files, with atheris: make fuzz SECONDS=600 for longer.

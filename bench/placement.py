@@ -2,7 +2,8 @@
 
     python -m bench placement [--f F] [--zones Z] [--clusters C] [--json PATH]
 
-docs/internals/placement.md explains the columns. Each result is the mean of C clusters with different keys.
+docs/internals/decisions/0028-rendezvous-placement.md explains the columns.
+Each result is the mean of C clusters with different keys.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-// Checks a history of the simulator with Porcupine. simulator-replay.md shows how to run it.
+// Checks a history of the simulator with Porcupine. simulator.md shows how to run it.
 package main
 
 import (

@@ -1,6 +1,6 @@
 """A sample program for each library runs against the gateway, and checks its results.
 
-See docs/reference/redis-libraries.md.
+See docs/reference/redis-gateway.md.
 """
 
 from __future__ import annotations

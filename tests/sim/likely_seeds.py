@@ -103,7 +103,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         pool.shutdown(cancel_futures=True)
     if "ways" in parts:
         missing += _renew_ways()
-    print(f"no seed for {', '.join(missing)}. See docs/internals/mutants.md" if missing else "the seeds are up to date")
+    print(
+        f"no seed for {', '.join(missing)}. See docs/internals/simulator.md" if missing else "the seeds are up to date"
+    )
     return 1 if missing else 0
 
 

@@ -54,4 +54,4 @@ def grafana_queries() -> list[str]:
 
 def program(name: str) -> str:
     """Return the path of an outside program, or skip the test."""
-    return shutil.which(name) or pytest.skip(f"{name} is not installed: see docs/internals/deployment-checks.md")
+    return shutil.which(name) or pytest.skip(f"{name} is not installed: see docs/internals/tests.md")

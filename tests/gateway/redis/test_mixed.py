@@ -1,6 +1,6 @@
 """Mixed databases keep strings with compare-and-set, and hashes and sets by fields.
 
-See docs/reference/redis-databases.md.
+See docs/reference/redis-gateway.md.
 """
 
 from __future__ import annotations

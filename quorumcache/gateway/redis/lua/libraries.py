@@ -1,4 +1,4 @@
-"""Stores function libraries in the cluster, under hidden keys of an exact namespace (docs/reference/redis-scripts.md).
+"""Stores function libraries in the cluster, under hidden keys of an exact namespace (docs/reference/redis-gateway.md).
 
 Each library has a record, and one *index* names all libraries and their functions. A change commits both together.
 A call only looks at these records, without making them part of its commit. Otherwise each FCALL would be a transaction.

@@ -1,4 +1,4 @@
-"""Keeps the Lua scripts of a gateway by their SHA-1, for EVALSHA (docs/reference/redis-scripts.md)."""
+"""Keeps the Lua scripts of a gateway by their SHA-1, for EVALSHA (docs/reference/redis-gateway.md)."""
 
 from __future__ import annotations
 

@@ -258,7 +258,7 @@ def test_anti_entropy_skips_recovering_shards() -> None:
 
 @pytest.mark.parametrize(("count", "size", "bytes_per_s"), [(40, 100, 4 << 20), (60, 3000, 20_000), (200, 50, 50_000)])
 def test_a_node_that_was_away_is_complete_within_the_stated_time(count: int, size: int, bytes_per_s: int) -> None:
-    """A node that was away is complete in the time that docs/internals/recovery.md states, even if one peer is down."""
+    """A node that was away is complete in the time that §7 states, even if one peer is down."""
     cluster = cluster_of()
     client = cluster.client()
     cluster.down = {3}

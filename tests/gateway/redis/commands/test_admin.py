@@ -1,4 +1,4 @@
-"""Operators can watch, configure and close connections (docs/reference/redis-server.md)."""
+"""Operators can watch, configure and close connections (docs/reference/redis-gateway.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`cjson` in scripts gives the same results as in Redis 7.0 (docs/reference/redis-scripts.md)."""
+"""`cjson` in scripts gives the same results as in Redis 7.0 (docs/reference/redis-gateway.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""EVAL, EVALSHA and SCRIPT run scripts, and limit what Lua may do (docs/reference/redis-scripts.md)."""
+"""EVAL, EVALSHA and SCRIPT run scripts, and limit what Lua may do (docs/reference/redis-gateway.md)."""
 
 from __future__ import annotations
 

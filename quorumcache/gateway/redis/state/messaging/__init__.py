@@ -1,4 +1,4 @@
 """Messages other than replies: published messages, keyspace events and invalidations.
 
-See docs/reference/redis-messages.md.
+See docs/reference/redis-gateway.md.
 """

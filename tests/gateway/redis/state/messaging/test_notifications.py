@@ -1,4 +1,4 @@
-"""Messages, keyspace events and invalidations reach the clients of all gateways (docs/reference/redis-messages.md)."""
+"""Messages, keyspace events and invalidations reach the clients of all gateways (docs/reference/redis-gateway.md)."""
 
 from __future__ import annotations
 
