@@ -157,6 +157,7 @@ def test_the_readme_prints_its_comments(name: str, directory: Path, monkeypatch,
         assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
 
 
+@pytest.mark.thorough
 def test_the_readmes_inject_faults_and_print_their_comments(capsys) -> None:
     codes = {_code_of(page).partition(FAULTS_BEGIN)[2].strip() for page in DOCS.parent.glob("README*.md")}
     (code,) = codes
