@@ -282,3 +282,33 @@ def test_a_sweep_has_the_settings_the_result_and_the_busy_shares():
         assert row.code in row.recipe
     assert table.timeline[1] == grid["timeline"][1]
     assert (table.digest.nunique(), table.code.nunique()) == (2, 1)
+
+
+def hit_ratio_of_ten(call):
+    def program(cluster):
+        cache = cluster.sync_client()
+        for number in range(10):
+            call(cache, number)
+            time.sleep(0.1)
+
+    row = sim.run(program=program, faults=0).summary()
+    assert row["error"] == ""
+    return row["hit"]
+
+
+@pytest.mark.parametrize("options", [{"lock": "exact"}, {"tags": ["tag"]}], ids=["lock", "tags"])
+def test_two_loads_in_ten_calls_are_eight_hits(options):
+    assert hit_ratio_of_ten(lambda cache, n: cache.get_or_set(f"k{n % 2}", lambda: b"v", ttl=100, **options)) == 0.8
+
+
+def test_the_write_of_a_large_value_is_no_hit():
+    assert hit_ratio_of_ten(lambda cache, n: cache.get("absent") if n else cache.set("large", bytes(1_100_000))) == 0
+
+
+def test_an_invalidated_result_is_no_hit_even_beside_a_new_token():
+    def call(cache, number):
+        if number in (4, 8):
+            cache.invalidate_tags("tag")
+        cache.get_or_set(f"k{number % 2}", lambda: b"v", ttl=100, tags=["tag"])
+
+    assert hit_ratio_of_ten(call) == 0.4  # Both keys are loaded three times.
