@@ -150,7 +150,9 @@ class Claim:
         looks_free = type(held) is Missed or (type(held) is Found and is_free(held.header, held.salted))
         if held is not None and looks_free and self.may_swap():
             return await self._swap(header_of(held), stamp)
-        was_tried, self.was_tried, self.checked = self.was_tried, True, None
+        was_tried = self.was_tried
+        self.was_tried = True
+        self.checked = None
         return self._is_taken(await space.compare_and_set(self.slot, Creating(if_free)), was_tried)
 
     async def take_after_own_write(self) -> bool:

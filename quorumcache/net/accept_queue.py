@@ -94,7 +94,8 @@ class AcceptQueue:
             self._begin_next()
 
     def _begin_next(self) -> None:
-        waiting, self._next_start = self._waiting, None
+        waiting = self._waiting
+        self._next_start = None
         while waiting and self._is_stale(*waiting[0]):
             waiting.popleft()[0].close()
         while waiting and self._is_stale(*waiting[-1]):

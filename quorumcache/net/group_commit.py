@@ -55,7 +55,10 @@ class GroupCommit:
         if self._timer is None:
             return
         self._timer.cancel()
-        members, self._members, self._size_bytes, self._timer = self._members, [], 0, None
+        members = self._members
+        self._members = []
+        self._size_bytes = 0
+        self._timer = None
         for answered, written in members:
             if not written.cancelled():
                 written.set_result(result_for(answered))

@@ -58,7 +58,8 @@ class Pings:
             if now_s - self._since_s < 1.0:
                 cut(websocket)
                 raise Unreadable(f"more than {PINGS_MAX} pings in a second")
-            self._count, self._since_s = 1, now_s
+            self._count = 1
+            self._since_s = now_s
         if message.type is aiohttp.WSMsgType.PING:
             await websocket.pong(message.data)
         return True

@@ -83,7 +83,8 @@ class NodePin(aiohttp.Fingerprint):
 
         Sessions have their own closing handshake, and a server that is not the node could delay the client.
         """
-        transport, self._transport = self._transport, None
+        transport = self._transport
+        self._transport = None
         if transport is not None:
             transport.abort()
 

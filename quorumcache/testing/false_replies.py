@@ -51,7 +51,8 @@ class FalseStore:
         slots.current = cast(Any, ChainMap(shown, cast(Any, slots.current)))
         slots.keys = cast(Any, ChainMap(self._keys, slots.keys))
         slots.values = None  # No false value is on disk.
-        double.slots, double.request_counts = slots, {}
+        double.slots = slots
+        double.request_counts = {}
         return double.handle(request, honest.clock_us)
 
 

@@ -69,7 +69,8 @@ class LoaderRun:
 
     def detach(self, timeout_s: float | None, *, takes_place: bool = True) -> None:
         """Make this a background run, whose loader may take `timeout_s`."""
-        self._is_background, self._timeout_s = True, timeout_s
+        self._is_background = True
+        self._timeout_s = timeout_s
         if takes_place:
             self._limit.background.add(self)
             self.call.task.add_done_callback(self._free_place)

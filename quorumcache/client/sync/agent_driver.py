@@ -173,7 +173,8 @@ class AgentDriver:
         return self._agent_socket
 
     def _hang_up(self) -> None:
-        agent_socket, self._agent_socket = self._agent_socket, None
+        agent_socket = self._agent_socket
+        self._agent_socket = None
         if agent_socket is not None:
             agent_socket.close()
 

@@ -108,7 +108,8 @@ class LoopThread:
     def start_afresh(self) -> None:
         """Take calls again after `end`, because a test begins or ends."""
         if self._is_ending:
-            self._is_ending, self._by_process = False, {}
+            self._is_ending = False
+            self._by_process = {}
         if (sandbox := current_sandbox()) is not None:
             sandbox.kept.append(self)
         self._nodes_loop = None if sandbox is None else sandbox.nodes_loop
@@ -163,7 +164,8 @@ class LoopThread:
             loop, thread = own.loop, own.thread
             is_running = loop is not None and own.crash is None and not sys.is_finalizing()
             closing = self.submit(last()) if last is not None and is_running and not self._is_ending else None
-            is_first, self._is_ending = not self._is_ending, True
+            is_first = not self._is_ending
+            self._is_ending = True
         if loop is None or thread is None or not is_running:
             return
         try:

@@ -185,7 +185,8 @@ class Confirmation(Operation):
                 self._context.ranking.note_agreement(self._first_us - self.began_us, now_us - self.began_us)
         lacking = {copy for copy, count in self._denials.items() if count > spare}
         open_ = {copy for copy in lacking if self._denials[copy] + self._failed_count <= configuration.f}
-        ended, self._claims = self._claims, []
+        ended = self._claims
+        self._claims = []
         if open_:
             self._claims = [claim for claim in ended if not open_.isdisjoint(claim.wanted)]
             ended = [claim for claim in ended if open_.isdisjoint(claim.wanted)]
@@ -214,7 +215,8 @@ class Confirmation(Operation):
 
     def _meet_trouble(self, now_us: int) -> None:
         self._context.ranking.note_trouble()
-        reserve, self._reserve = self._reserve, ()
+        reserve = self._reserve
+        self._reserve = ()
         self._ask(reserve, now_us)
 
     # --- the end ---

@@ -150,7 +150,9 @@ class Copies:
             if before.digest == copy.digest and before.expires_at_us == copy.expires_at_us:
                 return
             self.drop(before)
-        copy.data, copy.size_bytes, copy.is_kept = data, size_bytes, True
+        copy.data = data
+        copy.size_bytes = size_bytes
+        copy.is_kept = True
         self._kept[slot] = copy
         self.bytes_used += size_bytes
         self._free_count = max(0, self._free_count - 1)
@@ -182,7 +184,8 @@ class Copies:
     def cursor_of(self, context: ClientContext, node: int) -> Cursor:
         """Return the cursor for a node. Cursors begin again with each coordinator: in the next epoch, after a fork."""
         if context is not self._context:
-            self._context, self._cursors = context, {}
+            self._context = context
+            self._cursors = {}
         return self._cursors.get(node) or self._cursors.setdefault(node, Cursor())
 
     def follow(
@@ -193,7 +196,8 @@ class Copies:
         if not cursor.is_continued_by(request, reply):
             cursor.copies.clear()
         cursor.news_count = reply.following - cursor.after if cursor.feed == reply.feed else 0
-        cursor.feed, cursor.after = reply.feed, reply.following
+        cursor.feed = reply.feed
+        cursor.after = reply.following
         changed = list(filter(None, map(self._kept.get, reply.changed))) if reply.changed else []
         cursor.copies.difference_update(changed)
         cursor.copies.update(filter(_is_kept, equal))

@@ -38,7 +38,9 @@ class HitReports:
 
     def take(self, now_us: int) -> Iterator[tuple[tuple[int, ...], list[bytes]]]:
         """Yield nodes, and the slots of one read for them. Exact keys are left out, because nodes evict none."""
-        waiting, self._slots, self._count = self._slots, {}, 0
+        waiting = self._slots
+        self._slots = {}
+        self._count = 0
         self.due_us = now_us + self._configuration.op_time_us // _WAIT_PART
         exact = tuple(self._configuration.exact_prefixes)
         for reserve, slots in waiting.items():

@@ -135,7 +135,8 @@ class WatchStream(Operation):
         context = self._context
         op_time_us = self._context.configuration.op_time_us
         silent = {node for node, (_, asked_us) in self._asked.items() if now_us > asked_us + m.HELD_US + op_time_us}
-        was_cut_off, self._is_cut_off = self._is_cut_off, False
+        was_cut_off = self._is_cut_off
+        self._is_cut_off = False
         for group in self._watching.groups:
             tally: Tally[None] = Tally(group.members, context.configuration.q)
             for node in group.members:
@@ -160,7 +161,8 @@ class WatchStream(Operation):
         return False
 
     def _end(self, outcome: Outcome) -> None:
-        tell, self._tell = self._tell, None
+        tell = self._tell
+        self._tell = None
         self.deadline_us = NEVER_US
         if tell is not None:
             tell(outcome)

@@ -44,7 +44,8 @@ class BallotSigner:
 
     def sign(self) -> None:
         """Sign all waiting replies. Later replies are signed at once again."""
-        waiting, self._waiting = self._waiting, None
+        waiting = self._waiting
+        self._waiting = None
         if not waiting:
             return
         messages = list(dict.fromkeys(message for _, message, _ in waiting))

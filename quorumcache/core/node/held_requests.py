@@ -73,9 +73,11 @@ class HeldRequests(Generic[A]):
         turns = self._turns
         if turns is None:
             return due
-        names, turns.news = turns.news, []
+        names = turns.news
+        turns.news = []
         if turns is not _turns_of(node):
-            names, self._turns = list(waiters), None
+            names = list(waiters)
+            self._turns = None
         ended = [waiters.pop(name) for name in names if name in waiters]
         while waiters and next(iter(waiters.values())).until_us <= now_us:
             ended.append(waiters.popitem(last=False)[1])

@@ -64,7 +64,8 @@ class HeldWatches(Generic[A]):
         place = asker, request.id
         self._remove(place)  # The client may have sent this request before.
         if not self._held:
-            self._feed, self._seen = feed, reply.following
+            self._feed = feed
+            self._seen = reply.following
         lengths = self._spaces.get(request.namespace, {})
         length = None if request.whole else len(request.prefix)
         if (

@@ -85,7 +85,9 @@ class Scope:
         try:
             yield
         finally:
-            self._is_closed, self._is_left, self.defers = True, True, False
+            self._is_closed = True
+            self._is_left = True
+            self.defers = False
             self.note_failures({})
             if not same:
                 self.memory.forget()  # That frees the values. Tasks that began in the block keep the scope.
@@ -94,7 +96,8 @@ class Scope:
 
     def close(self) -> list[Deferred]:
         """Defer no further writes. Return those to wait for before `raise_failure`."""
-        self._is_closed, self.defers = True, False
+        self._is_closed = True
+        self.defers = False
         if self._process == this_process():
             return self.memory.running()
         self._failed = {}  # They are the parent's.

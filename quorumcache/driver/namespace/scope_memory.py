@@ -101,7 +101,10 @@ class ScopeMemory:
         with self._lock:
             running = {slot: each for slot, each in self._deferred.items() if each.is_running}
             self.barrier_tick = next(self._ticks)
-            self._reads, self._written, self._deferred, self._bytes = {}, {}, running, 0
+            self._reads = {}
+            self._written = {}
+            self._deferred = running
+            self._bytes = 0
 
     def origin(self, operations: Operations) -> CallOrigin:
         """Return the origin of a read or write that begins now."""

@@ -89,7 +89,8 @@ class CallCounts:
 
     def report(self) -> None:
         """Make a report due, and ask the senders until one has taken it."""
-        self._keys_left, self._report_us = int(sum(self.totals.values()) * UNREPORTED_SHARE_MAX), 0
+        self._keys_left = int(sum(self.totals.values()) * UNREPORTED_SHARE_MAX)
+        self._report_us = 0
         for reference in self._senders:
             if not self._report_us and (sender := reference()) is not None:
                 sender()
@@ -108,7 +109,8 @@ class CallCounts:
     def _follow_fork(self) -> None:
         if self._process != this_process():  # A fork has copied the parent's counts.
             self._process, self._reported = this_process(), [Counter() for _ in self.tables]
-            self._keys_left, self._senders = 0, []
+            self._keys_left = 0
+            self._senders = []
             for table in self.tables:
                 table.clear()
 
@@ -144,7 +146,8 @@ class Statistics:
     def beside(self) -> Statistics:
         """Return the statistics for an engine in another thread. They add to the totals of these."""
         other = copy.copy(self)
-        other._samplers, other._timed = defaultdict(_Sampler), {}
+        other._samplers = defaultdict(_Sampler)
+        other._timed = {}
         return other
 
     @property
@@ -170,7 +173,8 @@ class Statistics:
         # Do not time operations that the core started by itself, because their outcomes never reach `ended`.
         if tokens and hasattr(tokens[0], "set_result") and type(tokens[0]) is not Probe:
             self._timed[tokens[0]] = (operation, slot, (sampler.skipped_count + count) * len(tokens), now_us)
-            sampler.next_us, sampler.skipped_count = now_us + SAMPLE_US_MIN, 0
+            sampler.next_us = now_us + SAMPLE_US_MIN
+            sampler.skipped_count = 0
         return now_us
 
     def begins(self, operation: str, slot: bytes, token: object) -> None:

@@ -50,10 +50,12 @@ class BlockingSocket:
 
     def send(self, data: bytes, until_us: float) -> None:
         """Send all of `data`."""
-        rest, self.has_sent = memoryview(data), False
+        rest = memoryview(data)
+        self.has_sent = False
         while rest:
             try:
-                rest, self.has_sent = rest[self._socket.send(rest, _NO_SIGNAL) :], True
+                rest = rest[self._socket.send(rest, _NO_SIGNAL) :]
+                self.has_sent = True
             except BlockingIOError:
                 self._poll.register(self._socket, select.POLLOUT)
                 if not self.wait(until_us):

@@ -131,7 +131,9 @@ class Interpreter:
         if line and len(self._deferred) < _DEFERRED_MAX and self._deferred_bytes <= _DEFERRED_BYTES_MAX:
             self._deferred.append((words, line))
             return []
-        deferred, self._deferred, self._deferred_bytes = self._deferred, [], 0
+        deferred = self._deferred
+        self._deferred = []
+        self._deferred_bytes = 0
         return [self._ask(Command(words, self._resp3, deferred=deferred))]
 
     def _defer(self, line: int, *arguments: Any) -> list[Any]:

@@ -54,7 +54,8 @@ class Applicant:
             return []
         search.sealed.clear()
         search.wake(now_us)
-        outbox, search.outbox = search.outbox, []
+        outbox = search.outbox
+        search.outbox = []
         return outbox
 
     def _take_steps(self, search: EpochSearch) -> None:

@@ -55,7 +55,8 @@ class EndedEpoch:
         """Free the shards that the node left. Call this only after the next epoch has begun."""
         self._is_forgotten = True
         slots = self.node.slots
-        slots.current, slots.keys = {}, {}
+        slots.current = {}
+        slots.keys = {}
         for shard in slots.shards:
             shard.slots = SlotIndex()
         slots.instances.leave(())

@@ -266,7 +266,8 @@ class Membership:
         self._ending.seal(signed)
         if not was_sealed:
             self._end()
-            self._tell_us, self._tell_at_us = TELL_US, now_us
+            self._tell_us = TELL_US
+            self._tell_at_us = now_us
             self.deadline_us = now_us
 
     def request_to_itself(self) -> m.SealEpoch | None:
@@ -309,7 +310,8 @@ class Membership:
         self._record.began(before, step)
         self._places[self._digest] = len(self.steps)
         self.steps.append(step)
-        self._looking, self._looks = None, 0
+        self._looking = None
+        self._looks = 0
         self._told.clear()
         self.outbox.clear()
         if after.node_by_key(self.node.key) is None:
@@ -324,7 +326,8 @@ class Membership:
         carried = self._carry(old, self.node, now_us)
         if self.ended is not None:
             self.ended.note_next_epoch(now_us)
-        self.configuration, self._digest = after, after.digest
+        self.configuration = after
+        self._digest = after.digest
         self._ending = self._ending_of(after)
         self.moved.append(Moved(before, step, carried))
         if self._lacks_history:
@@ -337,7 +340,8 @@ class Membership:
         if self.has_left or self._ending.is_sealed:
             return
         if self._looking is None:
-            self._looking, self._looks = self._following(now_us), 0
+            self._looking = self._following(now_us)
+            self._looks = 0
         self.deadline_us = min(self.deadline_us, self._looking.deadline_us)
 
     @property

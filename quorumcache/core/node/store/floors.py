@@ -199,7 +199,8 @@ class NodeFloors:
     def take_over(self, old: NodeFloors) -> None:
         """Continue with the horizon and the barriers of the previous epoch."""
         self.horizon_us = old.horizon_us
-        self.register_barrier_us, self.key_barrier_us = old.register_barrier_us, old.key_barrier_us
+        self.register_barrier_us = old.register_barrier_us
+        self.key_barrier_us = old.key_barrier_us
 
     def undo(self, journal: Journal) -> None:
         """Lower the floors that storage could not write. No peer has heard of them, and a restart would forget them."""

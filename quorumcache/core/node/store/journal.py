@@ -62,4 +62,5 @@ class Journal:
         self.instances.clear()
         self.floors.clear()
         self.released.clear()
-        self.reported_bytes, self.has_recovered = 0, False
+        self.reported_bytes = 0
+        self.has_recovered = False

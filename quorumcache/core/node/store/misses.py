@@ -48,11 +48,14 @@ class Misses:
             self._wanted[slot] = count + _COUNT_MAX * was_evicted  # The other keys may never have existed.
         self._begun_count += count == 1
         if self._begun_count * _CROWDED_PART >= self._size:
-            self._counts, self._begun_count = counts.translate(_HALVED), 0
+            self._counts = counts.translate(_HALVED)
+            self._begun_count = 0
 
     def take(self) -> list[bytes]:
         """Return the slots that became wanted since the last call, the most urgent first. They may be malformed."""
-        wanted, self._wanted, self._wanted_bytes = self._wanted, {}, 0
+        wanted = self._wanted
+        self._wanted = {}
+        self._wanted_bytes = 0
         return sorted(wanted, key=wanted.__getitem__, reverse=True)
 
     def rest(self, slot: bytes) -> None:

@@ -53,7 +53,8 @@ class ReapQueue:
             del uncleaned[-CLEANED_EACH:]
             self._count_max = len(heap) * 3 // 2 + _SLACK
         elif len(heap) >= self._count_max:
-            self._heap, self._uncleaned = [], heap
+            self._heap = []
+            self._uncleaned = heap
 
     def take_due(self, now_us: int) -> Plan | None:
         """Remove and return the earliest plan, if it is due before `now_us`."""

@@ -14,4 +14,5 @@ class Budget:
     def refill(self, now_us: int) -> None:
         """Add the bytes for the time since the last call."""
         earned = self.bytes_per_s * (now_us - self._refilled_us) / 1e6
-        self.left_bytes, self._refilled_us = min(float(self.bytes_per_s), self.left_bytes + earned), now_us
+        self.left_bytes = min(float(self.bytes_per_s), self.left_bytes + earned)
+        self._refilled_us = now_us

@@ -77,7 +77,8 @@ class UsedKeys:
             self._fetched_us = now_us
         most = len(slots.memory.places) + 1
         self._fetches_left = most if self.is_learning(now_us) else min(most, self._fetches_left + earned - spent)
-        self._evicted_count, self._fetched_count = slots.evicted_count, fetched_count
+        self._evicted_count = slots.evicted_count
+        self._fetched_count = fetched_count
 
     def _begin_waits(self, now_us: int) -> None:
         configuration = self._node.configuration

@@ -43,7 +43,9 @@ class Batches:
         if not self.is_empty or session.reply_mode != "on" or not session.is_ordinary or session.is_observed:
             return []
         if keys := self._requests.next_gets(session.calls_max):
-            session.active_s, session.only_publishes, session.is_skipped = time.monotonic(), False, False
+            session.active_s = time.monotonic()
+            session.only_publishes = False
+            session.is_skipped = False
             self._commands.append((COMMANDS[b"get"], [b"GET", keys[-1]]))  # The slow log shows the last command.
         return keys
 
@@ -85,7 +87,8 @@ class Batches:
         """Note that the batch has run. Return whether the client wants the replies."""
         session = self._session
         gateway = self._session.gateway
-        commands, self._commands = self._commands, []
+        commands = self._commands
+        self._commands = []
         took_s = 0.0 if self.may_block else time.monotonic() - session.active_s
         if session.ran:
             gateway.counts.note_calls(session.ran, None if self.may_block else took_s)
@@ -98,11 +101,13 @@ class Batches:
             gateway.notifications.tracking.remember(session.id, self._tracked)
             if session.queue is None and not (commands and commands[0][0].name == "client"):
                 tracker.has_exception = False
-        self.may_block, self._tracked = False, []
+        self.may_block = False
+        self._tracked = []
         return session.reply_mode == "on" and not session.is_skipped
 
     def _next(self, has_earlier: bool) -> list[bytes] | None:
-        request, self._ahead = self._ahead, None
+        request = self._ahead
+        self._ahead = None
         try:
             return request or self._requests.next()
         except ProtocolViolation as error:

@@ -92,7 +92,8 @@ class LuaProcess:
     def allow(self, seconds: float) -> None:
         """Start to count the time of a script. Raises WorkerLost."""
         self.is_idle = False
-        self._seconds, self._silent_s = seconds, 0.0
+        self._seconds = seconds
+        self._silent_s = 0.0
         self._began_s = self._used_s()
         self._check_at_s = time.monotonic() + _CHECK_S
 

@@ -176,7 +176,8 @@ class ScriptRunner:
         return self.process
 
     def _discard(self) -> None:
-        process, self.process = self.process, None
+        process = self.process
+        self.process = None
         if process is not None:
             process.kill()
 

@@ -103,7 +103,9 @@ class RequestParser:
         while True:
             if not self._left:
                 if self._at >= len(self._data):
-                    self._data, self._at, self._needed = b"", 0, 1
+                    self._data = b""
+                    self._at = 0
+                    self._needed = 1
                     self.is_empty = not self._chunks
                     return None
                 if small := self._small():
@@ -127,9 +129,12 @@ class RequestParser:
                     self._refusal = f"ERR a command has at most {ARGUMENTS_MAX} arguments here: split it"
             if not self._fill():
                 return None
-            arguments, self._arguments, self._size = self._arguments, [], 0
+            arguments = self._arguments
+            self._arguments = []
+            self._size = 0
             if self._refusal:
-                arguments, self._refusal = Oversized(self._refusal), ""
+                arguments = Oversized(self._refusal)
+                self._refusal = ""
             return arguments
 
     def next_gets(self, count_max: int) -> list[bytes]:
@@ -148,7 +153,9 @@ class RequestParser:
         if [_LENGTH_HEADERS[len(key)] for key in keys] != lines[3::5]:
             return []
         if run.end() == len(data):
-            self._data, self._at, self._needed = b"", 0, 1
+            self._data = b""
+            self._at = 0
+            self._needed = 1
             self.is_empty = not self._chunks
         elif len(keys) == count_max:
             self._at = run.end()
@@ -161,7 +168,8 @@ class RequestParser:
         if len(self._data) - self._at + self._waiting >= self._needed:
             rest = self._data[self._at :]
             self._data = b"".join((rest, *self._chunks)) if rest or len(self._chunks) > 1 else self._chunks[0]
-            self._at, self._waiting = 0, 0
+            self._at = 0
+            self._waiting = 0
             self._chunks.clear()
 
     def _small(self) -> list[bytes] | None:

@@ -28,7 +28,8 @@ class Isolation:
 
     def take_over(self, other: Isolation) -> None:
         """Continue with the times of the previous epoch."""
-        self._contact_us, self.returned_us = other._contact_us, other.returned_us
+        self._contact_us = other._contact_us
+        self.returned_us = other.returned_us
 
     def contact(self, at_us: int) -> None:
         """Note that 2f peers in each of the node's groups have answered at `at_us` or later."""

@@ -54,9 +54,12 @@ class TombstoneBatches:
 
     def take_over(self, old: TombstoneBatches, *, is_counted: bool) -> None:
         """Take the batches of `old`, which is given up. Without `is_counted`, the caller has to `count` them again."""
-        self.waiting, self._due = old.waiting, old._due
+        self.waiting = old.waiting
+        self._due = old._due
         if is_counted:
-            self._counts, self._paced_us, self.saved_bytes = old._counts, old._paced_us, old.saved_bytes
+            self._counts = old._counts
+            self._paced_us = old._paced_us
+            self.saved_bytes = old.saved_bytes
 
     def planned(self) -> set[bytes]:
         """Return the slots that `take_waiting` or `due` will still name."""

@@ -29,7 +29,8 @@ class BackgroundTasks:
 
     async def stop(self) -> None:
         """Stop all tasks."""
-        tasks, self.tasks = self.tasks.values(), {}
+        tasks = self.tasks.values()
+        self.tasks = {}
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

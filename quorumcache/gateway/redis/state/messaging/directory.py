@@ -74,7 +74,8 @@ class GatewayDirectory:
                 try:
                     with unrefused():  # One read at a time serves all publishers.
                         entries = self._others_in(await self._client.get(_DIRECTORY_KEY))
-                    self.others, self._failure = {name: interest for name, (_, interest) in entries.items()}, None
+                    self.others = {name: interest for name, (_, interest) in entries.items()}
+                    self._failure = None
                 except QuorumCacheError as error:
                     self._failure = error
                 self._read_s = began_s

@@ -154,7 +154,8 @@ class Notifications:
         await self.relay.stop()
 
     async def _end(self) -> None:
-        followers, self._followers = self._followers, []
+        followers = self._followers
+        self._followers = []
         await self._background.stop()
         for follower in followers:
             follower.watch.close()

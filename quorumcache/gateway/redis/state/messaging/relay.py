@@ -92,7 +92,8 @@ class Relay:
 
     async def stop(self) -> None:
         """Send the last messages and leave the directory, within a short time."""
-        was_on, self.is_on = self.is_on, False
+        was_on = self.is_on
+        self.is_on = False
         try:
             async with asyncio.timeout(_FAREWELL_S):
                 if self.directory.others or self._has_message.is_set():
@@ -186,7 +187,9 @@ class Relay:
 
     async def _send(self) -> None:
         async with self._sending:
-            outbox, self._outbox, self._outbox_bytes = self._outbox, [], 0
+            outbox = self._outbox
+            self._outbox = []
+            self._outbox_bytes = 0
             self._has_news.clear()
             self._has_message.clear()
             try:
