@@ -201,6 +201,14 @@ async def test_a_slow_read_is_not_kept_after_a_write_even_if_a_second_read_has_e
     assert await near.get("k") == b"new"
 
 
+async def test_get_many_counts_a_remembered_miss_as_get_does(client: Client) -> None:
+    await client.set("k", b"v")
+    near = NearCache(client, staleness=3600)
+    for _ in range(3):
+        assert await near.get_many(["k", "missing"]) == {"k": b"v"}
+    assert (near.counts["hits"], near.counts["misses"]) == (4, 2)
+
+
 async def test_one_read_of_a_key_at_a_time(client: Client) -> None:
     await client.set("k", b"v")
     before = client.counts.get("reads_fast", 0)
