@@ -209,6 +209,39 @@ async def test_get_many_counts_a_remembered_miss_as_get_does(client: Client) -> 
     assert (near.counts["hits"], near.counts["misses"]) == (4, 2)
 
 
+async def _begin_slow_read(
+    client: Client, near: NearCache, *, many: bool = False
+) -> tuple[asyncio.Task[object], asyncio.Event]:
+    """Begin a read of "k". Return it when the nodes have answered, with the event that lets it go on."""
+    name = "read_many" if many else "read"
+    read, answered, go = getattr(client._operations, name), asyncio.Event(), asyncio.Event()
+
+    async def slow_read(slots: object) -> object:
+        outcome = await read(slots)
+        answered.set()
+        await go.wait()
+        return outcome
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(client._operations, name, slow_read)
+        reading: asyncio.Task[object] = asyncio.create_task(near.get_many(["k"]) if many else near.get("k"))
+        await answered.wait()
+    return reading, go
+
+
+@pytest.mark.parametrize("many", [False, True])
+async def test_a_read_that_began_before_clear_is_not_kept(client: Client, many: bool) -> None:
+    near = NearCache(client, staleness=3600)
+    await client.set("k", b"old")
+    reading, go = await _begin_slow_read(client, near, many=many)
+    await client.set("k", b"new")
+    near.clear()
+    go.set()
+    await reading
+    assert [await near.get("k"), await near.get("k")] == [b"new", b"new"]
+    assert near.counts["hits"] == 1
+
+
 async def test_one_read_of_a_key_at_a_time(client: Client) -> None:
     await client.set("k", b"v")
     before = client.counts.get("reads_fast", 0)
