@@ -242,6 +242,23 @@ async def test_a_read_that_began_before_clear_is_not_kept(client: Client, many: 
     assert near.counts["hits"] == 1
 
 
+@pytest.mark.parametrize(("later_s", "expected"), [(0.5, b"old"), (1.5, b"new")])
+async def test_a_caller_shares_a_read_only_if_it_began_within_the_staleness(
+    client: Client, later_s: float, expected: bytes
+) -> None:
+    clock = Clock()
+    near = NearCache(client, staleness=1.0, clock=clock)
+    await client.set("k", b"old")
+    reading, go = await _begin_slow_read(client, near)
+    await client.set("k", b"new")
+    clock.now_s += later_s
+    asyncio.get_running_loop().call_soon(go.set)
+    assert await near.get("k") == expected
+    assert await reading == b"old"
+    assert await near.get("k") == expected
+    assert (near.counts["hits"], near.counts["misses"]) == (1, 2)
+
+
 async def test_one_read_of_a_key_at_a_time(client: Client) -> None:
     await client.set("k", b"v")
     before = client.counts.get("reads_fast", 0)
