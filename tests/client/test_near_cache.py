@@ -201,6 +201,64 @@ async def test_a_slow_read_is_not_kept_after_a_write_even_if_a_second_read_has_e
     assert await near.get("k") == b"new"
 
 
+async def test_get_many_counts_a_remembered_miss_as_get_does(client: Client) -> None:
+    await client.set("k", b"v")
+    near = NearCache(client, staleness=3600)
+    for _ in range(3):
+        assert await near.get_many(["k", "missing"]) == {"k": b"v"}
+    assert (near.counts["hits"], near.counts["misses"]) == (4, 2)
+
+
+async def _begin_slow_read(
+    client: Client, near: NearCache, *, many: bool = False
+) -> tuple[asyncio.Task[object], asyncio.Event]:
+    """Begin a read of "k". Return it when the nodes have answered, with the event that lets it go on."""
+    name = "read_many" if many else "read"
+    read, answered, go = getattr(client._operations, name), asyncio.Event(), asyncio.Event()
+
+    async def slow_read(slots: object) -> object:
+        outcome = await read(slots)
+        answered.set()
+        await go.wait()
+        return outcome
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(client._operations, name, slow_read)
+        reading: asyncio.Task[object] = asyncio.create_task(near.get_many(["k"]) if many else near.get("k"))
+        await answered.wait()
+    return reading, go
+
+
+@pytest.mark.parametrize("many", [False, True])
+async def test_a_read_that_began_before_clear_is_not_kept(client: Client, many: bool) -> None:
+    near = NearCache(client, staleness=3600)
+    await client.set("k", b"old")
+    reading, go = await _begin_slow_read(client, near, many=many)
+    await client.set("k", b"new")
+    near.clear()
+    go.set()
+    await reading
+    assert [await near.get("k"), await near.get("k")] == [b"new", b"new"]
+    assert near.counts["hits"] == 1
+
+
+@pytest.mark.parametrize(("later_s", "expected"), [(0.5, b"old"), (1.5, b"new")])
+async def test_a_caller_shares_a_read_only_if_it_began_within_the_staleness(
+    client: Client, later_s: float, expected: bytes
+) -> None:
+    clock = Clock()
+    near = NearCache(client, staleness=1.0, clock=clock)
+    await client.set("k", b"old")
+    reading, go = await _begin_slow_read(client, near)
+    await client.set("k", b"new")
+    clock.now_s += later_s
+    asyncio.get_running_loop().call_soon(go.set)
+    assert await near.get("k") == expected
+    assert await reading == b"old"
+    assert await near.get("k") == expected
+    assert (near.counts["hits"], near.counts["misses"]) == (1, 2)
+
+
 async def test_one_read_of_a_key_at_a_time(client: Client) -> None:
     await client.set("k", b"v")
     before = client.counts.get("reads_fast", 0)
