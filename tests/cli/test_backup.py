@@ -115,7 +115,7 @@ async def test_a_restore_keeps_newer_values_and_leaves_out_revoked_and_expired_o
 async def test_a_key_with_too_many_siblings_does_not_stop_a_restore(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("quorumcache.ops.restore.SIBLINGS_OF_WRITER_MAX", 1)
+    monkeypatch.setattr("quorumcache.ops.backup_file.SIBLINGS_OF_WRITER_MAX", 1)
     file, place = tmp_path / "backup", tmp_path / "c"
     async with (
         live(tmp_path, namespaces=(NamespaceInfo("default"), NamespaceInfo("s", "siblings")), is_new=True) as cluster,
