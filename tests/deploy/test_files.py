@@ -12,7 +12,6 @@ import pytest
 import typer.main
 import yaml
 
-from docs._generator import reference
 from quorumcache.agent.agent import Agent
 from quorumcache.cli.app import app
 from quorumcache.cli.certificates import ServedCertificate
@@ -42,7 +41,7 @@ async def test_queries_and_docs_name_the_metrics_that_are_served(tmp_path: Path)
     queries = " ".join([*grafana_queries(), *(rule["expr"] for rule in alert_rules())])
     assert set() < set(re.findall(r"(?<!:)quorumcache_(\w+?)(?:_bucket|_count)?\b", queries)) <= served
     assert set(re.findall(r"\w+:\w+:\w+", queries)) == {rule["record"] for rule in alert_rules() if "record" in rule}
-    assert set(re.findall(r"(?m)^\| `(\w+)", reference.pages()["metric-names.md"])) == served
+    assert set(re.findall(r"(?m)^\| `(\w+)", (DOCS / "reference/metric-names.md").read_text())) == served
 
 
 def test_each_alert_has_a_test_and_a_paragraph_with_a_command() -> None:
