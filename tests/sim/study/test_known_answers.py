@@ -312,3 +312,17 @@ def test_an_invalidated_result_is_no_hit_even_beside_a_new_token():
         cache.get_or_set(f"k{number % 2}", lambda: b"v", ttl=100, tags=["tag"])
 
     assert hit_ratio_of_ten(call) == 0.4  # Both keys are loaded three times.
+
+
+def test_a_scope_that_remembers_a_shared_token_turns_no_hit_into_a_miss():
+    def load_all(cache):
+        for key in "abcde":
+            cache.get_or_set(key, lambda: b"v", ttl=100, tags=["all", key])
+
+    def program(cluster):
+        load_all(cluster.sync_client())
+        time.sleep(1)
+        with (reader := cluster.sync_client()).scope():
+            load_all(reader)
+
+    assert sim.run(program=program, faults=0).summary()["hit"] == 0.5
