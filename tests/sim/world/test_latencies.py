@@ -36,6 +36,8 @@ def round_trips(latencies: Any) -> list[float | None]:
         "delay (s),b,c\na,0.0125,0.03\nb,,0.02\n",
         "time_us,b,c\na,12500,30000\nb,,20000\n",
         "US latency,b,c\na,12.5,30\nb,,20\n",
+        "US RTT,b,c\na,12.5,30\nb,,20\n",
+        "Latency between US regions,b,c\na,12.5,30\nb,,20\n",
         "Ada's latency,b,c\na,12.5,30\nb,,20\n",
         "S/D,b,c\na,12.5,30\nb,,20\n",
         "FROM,TO,LATENCY_US\na,b,12500\na,c,30000\nb,c,20000\n",
