@@ -70,6 +70,7 @@ async def test_no_call_outlasts_its_timeout():
         calls |= calls_of(django_over(plain), data={"k": 1})
         calls |= {
             "Client.transact": lambda: exact.transact(lambda t: t.set("k", b"1")),
+            "Client.invalidate_tags": lambda: plain.invalidate_tags("tag"),
             "Client.keys": lambda: anext(plain.keys()),
             "Lock.acquire": exact.lock("free", 600).acquire,
             "Lock.extend": lock.extend,

@@ -381,7 +381,7 @@ async def test_hung_threads_count_as_background_runs_and_do_not_delay_close(cach
 
     def hang():
         runs.append(1)
-        time.sleep(100)
+        time.sleep(20)
 
     def work():
         for wanted in (keys, keys[:1]):
@@ -389,7 +389,7 @@ async def test_hung_threads_count_as_background_runs_and_do_not_delay_close(cach
             assert {blocking.get_or_set(key, hang, timeout=1, background=True, **STALE) for key in wanted} == {"old"}
         assert (len(runs), blocking.counts["refreshes_skipped"]) == (BACKGROUND_RUNS_MAX, 3)
         assert blocking.get_or_set("missing", threading.get_ident, background=True) == threading.get_ident()
-        time.sleep(100)
+        time.sleep(20)
         blocking.get_or_set("k0", hang, background=True, **STALE)
         time.sleep(1)
         began_s = time.monotonic()

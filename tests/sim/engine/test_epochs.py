@@ -16,7 +16,7 @@ EXACT = SimConfig(also=("epochs", "exact"), operations=160)
 @pytest.fixture(scope="module")
 def engines() -> list[Engine]:
     found = []
-    for seed in range(4):
+    for seed in range(1, 5):
         engine = Engine(EPOCHS, seed, plan_of(EPOCHS, seed))
         engine.run()
         found.append(engine)
@@ -32,7 +32,7 @@ def test_nothing_is_violated_and_epochs_do_begin(engines: list[Engine]) -> None:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", range(4, 8))
+@pytest.mark.parametrize("seed", [0, 5, 6, 7])
 def test_further_seeds_pass(seed: int) -> None:
     assert not run(EPOCHS, seed).violations
 
