@@ -109,7 +109,7 @@ def test_the_readme_has_the_figures_of_the_page_on_performance() -> None:
         return [[float(cell) if cell[0].isdigit() else None for cell in row] for row in cells]
 
     def rounded(row: list[float | None]) -> list[float | None]:
-        return [figure and round(float(f"{figure:.2g}"), 1) for figure in row]
+        return [figure and (round(figure, 1) if figure < 1 else float(f"{figure:.2g}")) for figure in row]
 
     page = "docs/reference/performance.md"
     rates = [[memory, disk, redis, etcd] for memory, redis, _, disk, etcd in rows(page, "Beside Redis")]
