@@ -161,3 +161,16 @@ async def test_a_slow_start_does_not_use_up_the_wait_for_the_last_node(monkeypat
     async with LocalCluster(tls=False) as cluster:
         monkeypatch.setattr(Link, "_open", late)
         assert (await cluster.client()).unreachable == {}
+
+
+async def test_a_time_that_was_guessed_before_the_connection_does_not_stay_ahead(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time_ns", lambda: round((time.time() + 3600) * 1e9))
+        client = Client(cluster.signed, key=cluster.writers["default"])
+    guessed_us = client.time_us
+    async with client:
+        await client.set("a", b"1", ttl=60)
+        assert await client.get("a") == b"1"
+        assert client.time_us < guessed_us - 3000 * 10**6
