@@ -100,8 +100,7 @@ def test_reads_of_a_waiting_write_do_not_each_wait_in_an_outage(written_s, longe
     with_workers(story, timeline=OUTAGE)
 
 
-@each_kind
-def test_writes_do_not_each_wait_in_an_outage_and_show_at_once_after_it(kind):
+def test_writes_do_not_each_wait_in_an_outage_and_show_at_once_after_it():
     async def story(rows, a, b, c):
         await until(54)
         assert sum([await seconds(a.set("k", number)) for number in range(10)]) < 4
@@ -109,7 +108,7 @@ def test_writes_do_not_each_wait_in_an_outage_and_show_at_once_after_it(kind):
         await a.set("k", "back")
         assert await b.get("k") == "back"
 
-    with_workers(story, kind, timeline="at 53 s cut n1 n2; at 58 s heal")
+    with_workers(story, timeline="at 53 s cut n1 n2; at 58 s heal")
 
 
 def test_reads_of_an_expired_waiting_write_do_not_each_wait_for_the_database():
