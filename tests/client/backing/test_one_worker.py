@@ -111,6 +111,21 @@ def test_writes_do_not_each_wait_in_an_outage_and_show_at_once_after_it():
     with_workers(story, timeline="at 53 s cut n1 n2; at 58 s heal")
 
 
+def test_a_write_that_is_slower_than_the_short_wait_shows_again_after_an_outage():
+    async def story(rows, a, b, c):
+        await until(5)
+        number = 0
+        while asyncio.get_running_loop().time() < 15:
+            await a.set("k", number := number + 1)
+        for later in range(number + 1, number + 6):
+            await a.set("k", later)
+            assert await b.get("k") == later
+
+    far = [f"slow client 1 -> n{node} by 150 ms" for node in range(4)]
+    timeline = [*(f"at 0 s {x}" for x in far), "at 4 s cut n1 n2", "at 8 s heal", *(f"at 8.001 s {x}" for x in far)]
+    with_workers(story, timeline="; ".join([*timeline, "at 60 s heal"]))
+
+
 def test_reads_of_an_expired_waiting_write_do_not_each_wait_for_the_database():
     async def story(rows, a, b, c):
         await a.set("k", 1)
