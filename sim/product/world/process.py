@@ -124,6 +124,8 @@ class Process(asyncio.AbstractEventLoop):
     def end(self) -> None:
         """Report the errors that no task has awaited, and unwind all tasks. Call this after the run."""
         failed = [task for task in self._tasks if task.done() and task._log_traceback]
+        # If a kill comes between a task's end and its callbacks, its caller has had no chance to catch the error.
+        undelivered = [each for handle in self._ready if self.is_dead for each in handle._args or ()]
         report = self._on_error
         self._on_error, self._is_scheduled = lambda text, error: None, True
         outer = asyncio._get_running_loop()
@@ -133,7 +135,8 @@ class Process(asyncio.AbstractEventLoop):
                 callback()
             for _ in range(_CANCELLATIONS_MAX):
                 for task in list(self._tasks):
-                    task.cancel()
+                    if not task.done():  # `cancel` would mark the error of a finished task as seen.
+                        task.cancel()
                 for _ in range(len(self._ready)):
                     if not (handle := self._ready.popleft()).cancelled():
                         handle._run()
@@ -142,7 +145,9 @@ class Process(asyncio.AbstractEventLoop):
         finally:
             asyncio._set_running_loop(outer)
         for task in failed:  # `gather` takes a failed call only when its last task ends, so look again.
-            if task._log_traceback or not isinstance(task.exception(), QuorumCacheError):
+            is_awaited = not task._log_traceback
+            is_for_caller = isinstance(task.exception(), QuorumCacheError) or any(x is task for x in undelivered)
+            if not (is_awaited and is_for_caller):
                 report(f"{self.name}: a task has failed", task.exception())
 
     # --- the event loop ---

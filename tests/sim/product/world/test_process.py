@@ -1,6 +1,9 @@
 """A simulated process stops between two callbacks, while the clock goes on."""
 
 import asyncio
+from contextlib import suppress
+
+import pytest
 
 from sim.product.world.process import CALLBACK, Process
 from sim.world.clock import START_US, World
@@ -35,6 +38,26 @@ def test_a_killed_process_runs_no_finally_block() -> None:
     world.run_until(START_US + 10_000_000)
     assert seen == [1]
     process.end()
+
+
+@pytest.mark.parametrize("is_awaited", [True, False])
+def test_an_error_just_before_a_kill_is_a_crash_only_if_no_caller_waits_for_it(is_awaited: bool) -> None:
+    async def fail() -> None:
+        process.kill()
+        raise ValueError("not found")
+
+    async def call() -> None:
+        task = process.create_task(fail())
+        task.add_done_callback(set().discard)
+        with suppress(ValueError):
+            await (task if is_awaited else asyncio.sleep(1))
+
+    world, crashes = World(0), []
+    process = Process(world, "caller", 1, 0, lambda text, error: crashes.append(str(error)))
+    process.create_task(call())
+    world.run_until(START_US + 10_000_000)
+    process.end()
+    assert crashes == ([] if is_awaited else ["not found"])
 
 
 def test_a_set_of_tasks_has_the_same_order_in_each_run() -> None:
