@@ -209,6 +209,10 @@ class LoopThread:
         except asyncio.CancelledError:
             if not self._is_ending:
                 raise
+            task = asyncio.current_task()
+            assert task is not None
+            # A caller that has cancelled its call never takes this error, and asyncio would log that.
+            task.add_done_callback(asyncio.Task.exception)
             raise closed_meanwhile() from None
 
 
