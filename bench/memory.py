@@ -2,7 +2,7 @@
 
 For each size of values and of batches, a new cluster is filled. The table has the growth of the node processes'
 resident memory for each entry, and the growth that the nodes count.
-`--exact` fills an exact namespace instead of a plain one.
+`--exact` fills an exact namespace instead of a plain one. `--crdt` writes counters, or the members of sets.
 
 Three options measure something else:
 
@@ -11,7 +11,7 @@ Three options measure something else:
   recovery from other nodes.
 - `--parts`: the Python objects that a node keeps for an entry of 128 bytes, written in a batch of 64.
 
-    python -m bench memory [--sizes 16,128,...] [--batches 1,8,...] [--exact] [--mib N]
+    python -m bench memory [--sizes 16,128,...] [--batches 1,8,...] [--exact | --crdt counters|sets] [--mib N]
     python -m bench memory --churn MIB | --states N | --parts
 """
 
@@ -41,6 +41,8 @@ from quorumcache.wire.keys import SigningKey
 ENTRIES_ALONE_MAX: Final = 15_000
 WARM_ENTRIES: Final = 12_000
 NODE: Final = 3
+CRDTS: Final = ("counters", "sets")
+MEMBERS_PER_SET: Final = 500
 
 
 def resident_bytes(process: int) -> int:
@@ -60,10 +62,20 @@ async def accounted_bytes(signed: SignedConfiguration) -> list[int]:
     return sizes
 
 
+async def add_to_crdt(client: Client, prefix: str, number: int) -> None:
+    """Create a counter, or add a member to a set."""
+    if client.namespace_name == "counters":
+        await client.counter(f"{prefix}:{number:08}").add(1)
+    else:
+        await client.set_(f"{prefix}:{number // MEMBERS_PER_SET}").add(f"{prefix}:{number:08}")
+
+
 async def fill(client: Client, prefix: str, value: bytes, batch: int, entries: int) -> None:
     """Write this many entries, in batches of this size."""
     for at in range(0, entries, batch):
-        if batch == 1:
+        if client.namespace_name in CRDTS:
+            await asyncio.gather(*(add_to_crdt(client, prefix, at + i) for i in range(batch)))
+        elif batch == 1:
             await client.set(f"{prefix}:{at:08}", value)
         else:
             await client.set_many({f"{prefix}:{at + i:08}": value for i in range(batch)})
@@ -144,7 +156,7 @@ def churn(mib: int, *, tls: bool) -> dict[str, float]:
         print(
             f"room for {mib} MiB, {written >> 20} MiB written: resident memory grew by up to "
             f"{worst / (1 << 20):.1f} MiB while the accounting went from {warm / (1 << 20):.1f} to "
-            f"{told / (1 << 20):.1f} MiB"
+            f"{told / (1 << 20):.1f} MiB. The largest process had {max(most) >> 20} MiB"
         )
         return worst / (told - warm)
 
@@ -227,6 +239,7 @@ def main() -> None:
     parser.add_argument("--sizes", default="16,128,1024,8192,65536", metavar="BYTES")
     parser.add_argument("--batches", default="1,8,64,512", metavar="ENTRIES")
     parser.add_argument("--exact", action="store_true", help="fill an exact namespace, as the Redis gateway does")
+    parser.add_argument("--crdt", choices=CRDTS, help="fill this namespace. Its entries have no values")
     parser.add_argument("--mib", type=int, default=32, metavar="N", help="how much to write for each row of the table")
     parser.add_argument(
         "--churn", type=int, default=0, metavar="MIB", help="instead: measure eviction with this memory limit"
@@ -256,7 +269,8 @@ def main() -> None:
     else:
         sizes = [int(part) for part in options.sizes.split(",")]
         batches = [int(part) for part in options.batches.split(",")]
-        figures = table(sizes, batches, options.mib, "exact" if options.exact else "default", tls=options.tls)
+        namespace = options.crdt or ("exact" if options.exact else "default")
+        figures = table(sizes, batches, options.mib, namespace, tls=options.tls)
     write_json(options.json, figures)
 
 
