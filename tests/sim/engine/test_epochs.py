@@ -59,8 +59,8 @@ def test_checkers_find_joined_nodes_by_their_index(engines: list[Engine]) -> Non
 @pytest.mark.thorough
 def test_crypto_and_codec_change_nothing(engines: list[Engine]) -> None:
     """Runs with epochs are the same with real signatures, and if every message is encoded and decoded."""
-    for seed in (0, 3):
-        assert run(EPOCHS.but(crypto="real", wire=True), seed).digest == engines[seed].digest
+    for engine in (engines[0], engines[-1]):
+        assert run(EPOCHS.but(crypto="real", wire=True), engine.seed).digest == engine.digest
 
 
 def test_seeds_leave_out_features_that_conflict_with_epochs() -> None:

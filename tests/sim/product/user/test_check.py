@@ -205,7 +205,7 @@ def test_a_watch_and_a_short_lock_survive_idle_minutes() -> None:
             async with asyncio.timeout(2):
                 return type(await change).__name__
 
-    assert sim.check(program, [0], timeline=NO_FAULTS) == ["Change"]
+    assert sim.check(program, [0], timeline=NO_FAULTS) == ["WatchEvent"]
 
 
 async def test_the_seed_decides_random_numbers_also_inside_another_loop() -> None:
