@@ -13,7 +13,7 @@ import pytest
 
 from docs._generator.reference import BLOCKING, HANDED_OUT, PYTHON_PAGES, SHOWN_MEMBERS
 
-LAST_RELEASE = "b869e04e"
+LAST_RELEASE = "573a1648"
 ROOT = Path(__file__).parents[1]
 PACKAGES = ("quorumcache", "sim")
 PUBLIC_MODULES = (*PACKAGES, "quorumcache.client", "quorumcache.testing")
