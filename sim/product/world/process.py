@@ -125,7 +125,8 @@ class Process(asyncio.AbstractEventLoop):
         """Report the errors that no task has awaited, and unwind all tasks. Call this after the run."""
         failed = [task for task in self._tasks if task.done() and task._log_traceback]
         # If a kill comes between a task's end and its callbacks, its caller has had no chance to catch the error.
-        undelivered = [each for handle in self._ready if self.is_dead for each in handle._args or ()]
+        never_run = self._ready if self.is_dead else ()
+        undelivered = [each for handle in never_run for each in handle._args or ()]
         report = self._on_error
         self._on_error, self._is_scheduled = lambda text, error: None, True
         outer = asyncio._get_running_loop()

@@ -116,7 +116,8 @@ def test_a_write_that_is_slower_than_the_short_wait_shows_again_after_an_outage(
         await until(5)
         number = 0
         while asyncio.get_running_loop().time() < 15:
-            await a.set("k", number := number + 1)
+            number += 1
+            await a.set("k", number)
         for later in range(number + 1, number + 6):
             await a.set("k", later)
             assert await b.get("k") == later

@@ -11,7 +11,6 @@ import gc
 import os
 import pickle
 import threading
-import time
 from collections.abc import Callable
 
 import pytest
@@ -21,6 +20,7 @@ from quorumcache.driver.runtime import node_connection
 from quorumcache.errors import Misuse, Unavailable
 from quorumcache.net.link import Link
 from quorumcache.testing import LocalCluster
+from tests.support.wrong_clock import client_with_wrong_clock
 
 forks = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
 warns_of_forks = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
@@ -59,13 +59,9 @@ async def test_a_client_that_was_made_before_its_nodes_connects_at_its_first_cal
         await other.get("a")
 
 
-async def test_the_first_call_takes_its_expiry_from_the_cluster(
-    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_first_call_takes_its_expiry_from_the_cluster(cluster: LocalCluster) -> None:
     """The first call takes the expiry time from the cluster's clocks, because the machine's clock may be hours off."""
-    with monkeypatch.context() as patch:
-        patch.setattr(time, "time_ns", lambda: round((time.time() - 3600) * 1e9))
-        client = Client(cluster.signed, key=cluster.writers["default"])
+    client = client_with_wrong_clock(cluster, ahead_s=-3600)
     async with client.namespace(ttl=60):
         await client.set("a", b"1", ttl=60)
         assert 50 < (await client.ttl("a") or 0) <= 60
@@ -163,12 +159,8 @@ async def test_a_slow_start_does_not_use_up_the_wait_for_the_last_node(monkeypat
         assert (await cluster.client()).unreachable == {}
 
 
-async def test_a_time_that_was_guessed_before_the_connection_does_not_stay_ahead(
-    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr(time, "time_ns", lambda: round((time.time() + 3600) * 1e9))
-        client = Client(cluster.signed, key=cluster.writers["default"])
+async def test_a_time_that_was_guessed_before_the_connection_does_not_stay_ahead(cluster: LocalCluster) -> None:
+    client = client_with_wrong_clock(cluster, ahead_s=3600)
     guessed_us = client.time_us
     async with client:
         await client.set("a", b"1", ttl=60)
