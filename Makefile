@@ -102,7 +102,7 @@ attack: $(READY)  ## Try all attacks against real sockets, slow ones too (docs/i
 fuzz: $(READY)  ## Fuzz the code that parses messages and files, with atheris: make fuzz SECONDS=600 for longer.
 	$(PY) -m fuzz --seconds $(or $(SECONDS),60) $(ARGS)
 
-check: $(READY)  ## Format, lint, types, import directions, structure, wording. Changes nothing.
+check: $(READY)  ## Format, lint, types, import directions, names of files. Changes nothing.
 	$(PY) -m ruff format --check .
 	$(PY) -m ruff check .
 	$(PY) -m mypy --strict quorumcache sim

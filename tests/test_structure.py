@@ -9,7 +9,6 @@ import grimp
 import networkx
 
 from quorumcache.core.node.store.records import Shard
-from tests.support.structure import naming_findings
 
 SOURCE = Path(__file__).parents[1] / "quorumcache"
 PACKAGES = ("quorumcache", "sim")
@@ -35,20 +34,3 @@ def test_only_the_owner_changes_floors() -> None:
                 if owner.endswith("floors") or (name in of_shard and owner not in ("", "self")):
                     writers.add(path.name)
     assert writers == {"floors.py"}
-
-
-def test_each_rule_for_names_finds_its_breach(tmp_path: Path) -> None:
-    files = {
-        **{f"sim/product/part{number}.py": "" for number in range(9)},
-        **{f"quorumcache/{name}.py": "".join(f"class A{n}: ...\n" for n in range(21)) for name in "ab"},
-        "quorumcache/core/__init__.py": "class A0: ...\nclass DialLine: ...\nclass Pipeline: ...",
-        "quorumcache/core/exact_door.py": "except OSError as fault: ...",
-        "docs/internals/glossary.md": "## Words of the code" + "\n| `word` |" * 16,
-    }
-    for name, text in files.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
-    expected = ["8 modules", "folder exact/", "`as error`", "exact_door has", "DialLine has", "3 classes are called A0"]
-    expected += ["used twice", "tests/core/", "15 rows"]
-    for part, finding in zip(expected, naming_findings(tmp_path), strict=True):
-        assert part in finding

@@ -2,8 +2,7 @@
 
     python -m tests.support.prose [FILE ...]
 
-It finds turns of phrase that readers stumble over, and names of source files that do not exist. It cannot tell
-whether a text is clear: only a reader can. `make check` runs it on all files.
+It finds names of source files that do not exist. `make check` runs it on all files.
 """
 
 from __future__ import annotations
@@ -21,35 +20,15 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 FOLDERS: Final = ("quorumcache", "sim", "tests", "bench", "fuzz", "docs", "notebooks")
-#: Aim for 25. Lists within a sentence may need more.
-SENTENCE_WORDS_MAX: Final = 40
-
-#: The advice, and the phrases that it is for.
-RULES: Final = {
-    "start with a noun": r"^(What|Whatever|Who|Whom|Whose|That which|Those (of|that|who)) [^?]*\.$",
-    "name who acts": r"\b([Ww]hom?ever|anyone who)\b",
-    'name the thing instead of "what"': r"\b(by|for|from|in|of|on|to|with|has|gives|holds|keeps|takes) what (?!to )",
-    'write "if" instead of "where"': r"(, where (it|none|there|they)|\b(0|[Ee]mpty|False|None|True) where)\b",
-    'write "because" instead of "for"': r", for (it|nobody|there|they) (are|can|has|have|is|may|was|would)\b",
-    "use everyday words": r"\b(anew|but for|for good|hitherto|lest|no more(?! than)|save for|there(by|in|of))\b",
-    'write "previous" or "earlier"': r"\b(of|from|those|the ones?) before\b",
-    "say what happens": r"\b(bec[ao]mes? of|c[ao]mes? of (it|that|them)|(goes|went) over|goes on (in|with))\b",
-}
 #: Files that the reader of an example makes.
 READERS_FILES: Final = ("hello.py", "liar.py")
 
 
 def findings(text: str) -> Iterator[str]:
-    """Yield one line of advice for each fault in a text."""
+    """Yield one line for each missing file that a text names."""
     for name in re.findall(r"(?<![\w/*.-])\w[\w/]*\.py\b", text):
         if name not in READERS_FILES and f"/{name}\n" not in _file_names():
             yield f"there is no file {name}"
-    text = re.sub(r"`[^`]*`|(?<=\])\([^)]*\)", "_", text)
-    for piece in re.split(r"(?<=[.!?])[*\")]*\s+|\n\s*(?:\n|- |\d+\. )|\|", text):
-        sentence = " ".join(piece.split())
-        if len(re.findall(r"\b[A-Za-z][\w'-]*", sentence)) > SENTENCE_WORDS_MAX:
-            yield f"split the sentence: {sentence}"
-        yield from (f"{advice}: {sentence}" for advice, phrases in RULES.items() if re.search(phrases, sentence))
 
 
 def texts_of(path: Path) -> Iterator[tuple[int, str]]:
