@@ -10,12 +10,12 @@ from typing import Final
 
 from quorumcache.client.large_values.layout import layout_of
 from quorumcache.core.config import Configuration
+from quorumcache.core.config.model import EXACT
 from quorumcache.core.model import slot_of, slot_parts
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX
 from quorumcache.driver.values.envelope import is_long_string
 from quorumcache.errors import InvalidValue
 from quorumcache.redis_store.errors import ErrorReply
-from quorumcache.redis_store.location import moves_to
 from quorumcache.redis_store.records import (
     BODY_AT,
     NUMBER_BYTES,
@@ -80,11 +80,17 @@ def has_pages(value: bytes) -> bool:
 
 def fields_slot(configuration: Configuration, slot: bytes, value: bytes) -> bytes | None:
     """Return the slot of the map or set that gateways move to the root `value` in `slot`, or None if there is none."""
+    return None if configuration.separate_maps else fields_slot_if_shared(configuration, slot, value)
+
+
+def fields_slot_if_shared(configuration: Configuration, slot: bytes, value: bytes) -> bytes | None:
+    """Do `fields_slot` as if maps and sets were shared with Redis."""
     head, (namespace, key, _) = head_of(value), slot_parts(slot)
     if head is None or head.kind not in _FIELDS_TYPES or not key[0]:
         return None
-    fields = next((info.name for info in configuration.namespaces if info.type == _FIELDS_TYPES[head.kind]), None)
-    return slot_of(fields.encode(), key) if fields and moves_to(configuration, fields) == namespace.decode() else None
+    first = configuration.first_of_type
+    fields = first.get(_FIELDS_TYPES[head.kind])
+    return slot_of(fields.encode(), key) if fields and first.get(EXACT) == namespace.decode() else None
 
 
 def page_slots(slot: bytes, value: bytes, content_of: Callable[[bytes], bytes | None]) -> list[bytes]:

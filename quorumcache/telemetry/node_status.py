@@ -110,6 +110,7 @@ RecordField: TypeAlias = Literal[
     "clients",
     "outdated",
     "earlier",
+    "not_upgraded",
     "refused",
     "broken",
     # In "empty_start".

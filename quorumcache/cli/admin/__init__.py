@@ -21,7 +21,16 @@ from quorumcache.cli.admin.namespaces import add_namespace, remove_namespace, se
 from quorumcache.cli.admin.parties import add_party, remove_party
 from quorumcache.cli.admin.plan import current, show_configuration, show_plan
 from quorumcache.cli.admin.revocation import keep_data
-from quorumcache.cli.admin.rights import add_right, limits_of, remove_right, set_limits, set_readers, set_writers
+from quorumcache.cli.admin.rights import (
+    add_right,
+    limits_of,
+    remove_right,
+    separate_maps,
+    set_limits,
+    set_readers,
+    set_writers,
+    share_maps,
+)
 from quorumcache.cli.admin.sign import sign as sign_command
 from quorumcache.cli.admin.spares import sign_spares
 from quorumcache.cli.admin.wait import wait as wait_command
@@ -382,7 +391,7 @@ _PANELS: Final[dict[str, tuple[Callable[..., None], ...]]] = {
     "Nodes": (add_node, replace_node, set_node, remove_node, settings.form_teams, sign_spares, wait_command),
     "Parties and administrators": (add_party, remove_party, add_admin, replace_admin, remove_admin),
     "Writers": (add_writer, rotate_key, retire_writer, keep_data, revoke_writer),
-    "Rights and limits": (add_right, remove_right, set_writers, set_readers, set_limits),
+    "Rights and limits": (add_right, remove_right, set_writers, set_readers, set_limits, separate_maps, share_maps),
     "Namespaces": (add_namespace, set_namespace, set_quota, remove_namespace),
     "The whole cluster": (settings.set_cluster, settings.accept_loss, settings.draft),
 }

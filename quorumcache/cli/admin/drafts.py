@@ -13,6 +13,7 @@ import typer
 from quorumcache.cli.admin.apply import apply, check_no_outage
 from quorumcache.cli.admin.plan import show_plan
 from quorumcache.cli.admin.revocation import show_losses
+from quorumcache.cli.admin.sharing import check_sharing, offer_separation
 from quorumcache.cli.admin.sign import add_signature
 from quorumcache.cli.output import console_of, escape
 from quorumcache.errors import ConfigurationError, Misuse
@@ -44,11 +45,13 @@ def draft_change(
     out: Path | None,
     apply_with: Path | None,
     key: Path | None = None,
+    *,
+    accept_hidden: bool = False,
 ) -> None:
     """Write the draft `after` to its file, unless the file already has that draft.
 
     If the file has another draft, raise ConfigurationError, because that one may carry signatures. Only a draft that
-    can never be completed is replaced. The writer's `key` is for counting what a revocation drops.
+    can never be completed is replaced. The writer's `key` is for counting the keys that the draft drops or hides.
     With the administrator's key `apply_with`, also sign and apply the draft. A user at a terminal is asked first.
     """
 
@@ -57,6 +60,7 @@ def draft_change(
     from quorumcache.files.signing import read_draft, write_draft
     from quorumcache.files.withdrawals import Withdrawals
 
+    after = offer_separation(config, after)
     withdrawals = Withdrawals(file, config)
     while withdrawals.is_withdrawn(after.digest):
         # Administrators who withdrew this draft can never sign it. Give it another digest by a harmless change:
@@ -66,6 +70,7 @@ def draft_change(
     check_distinct(after, config)
     if apply_with is not None:
         _check_one_step(config, after)
+    accept_hidden = check_sharing(file, config, after, key, accept_hidden=accept_hidden)
     target = file.with_name("next.toml") if out is None else out
     draft = SignedConfiguration(after)
     found = read_draft(target) if target.exists() else None
@@ -79,10 +84,13 @@ def draft_change(
             "draft, move its file away, or name another file with --out"
         )
     show_plan(draft, config, target, file)
-    show_losses(file, config, after, key)
+    asks = apply_with is not None and sys.stdin.isatty()
+    drops_keys = show_losses(file, config, after, key, may_stop=asks or apply_with is None)
     if apply_with is not None:
-        add_signature(draft, target, file, apply_with, None, asks=sys.stdin.isatty())
-        apply(target, file)
+        if asks and drops_keys and not typer.confirm("Drop these keys now? That cannot be undone"):
+            raise Misuse(f"nothing was signed or dropped. The draft is in {target}")
+        add_signature(draft, target, file, apply_with, None, asks=asks and not drops_keys)
+        apply(target, file, key=key, accept_hidden=accept_hidden)
         return
     command = shlex.join(["quorumcache", "admin", "sign", str(target), "--cluster", str(file)])
     console_of().print(f"\nNothing has changed yet. Next, each administrator: {escape(command)} --key ADMIN_KEY_FILE")

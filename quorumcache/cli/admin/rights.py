@@ -9,6 +9,7 @@ import typer
 
 from quorumcache.cli.admin.drafts import ApplyOption, OutOption, WriterArgument, draft_change
 from quorumcache.cli.admin.plan import current
+from quorumcache.cli.admin.sharing import AcceptHiddenOption, ListingKeyOption
 from quorumcache.cli.options import ClusterOption
 
 if TYPE_CHECKING:
@@ -146,6 +147,42 @@ def set_readers(
 
     file, config = current(cluster)
     draft_change(file, config, amend.set_readers(config, *readers_in(namespace)), out, apply_with)
+
+
+def separate_maps(
+    out: OutOption = None,
+    apply_with: ApplyOption = None,
+    cluster: ClusterOption = None,
+    key: ListingKeyOption = None,
+    accept_hidden: AcceptHiddenOption = False,
+) -> None:
+    """Draft that maps and sets are separate from Redis, so that only their own rights reach them.
+
+    Python then misses the keys that Redis clients have written, so the command lists these and asks first. Redis
+    clients miss the other maps and sets. Nodes and clients before version 0.9.0 stop working.
+
+    Example: [bold]quorumcache admin separate-maps --cluster my-cluster[/bold]
+    """
+    from quorumcache.core.config import amend
+
+    file, config = current(cluster)
+    after = amend.set_sharing(config, share_maps=False)
+    draft_change(file, config, after, out, apply_with, key, accept_hidden=accept_hidden)
+
+
+def share_maps(
+    out: OutOption = None, apply_with: ApplyOption = None, cluster: ClusterOption = None, key: ListingKeyOption = None
+) -> None:
+    """Draft that maps and sets are the hashes and sets of Redis. Rights in the exact namespace then reach them too.
+
+    The command fails while Python and Redis each have a map or set of one name.
+
+    Example: [bold]quorumcache admin share-maps --cluster my-cluster[/bold]
+    """
+    from quorumcache.core.config import amend
+
+    file, config = current(cluster)
+    draft_change(file, config, amend.set_sharing(config, share_maps=True), out, apply_with, key)
 
 
 def _each(

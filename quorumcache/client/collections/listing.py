@@ -23,21 +23,28 @@ async def scan(
     operations: Operations, prefix: Key, limit: int, cursor: str | None, *, to_delete: bool = False
 ) -> listing.Page:
     """Return one page of keys, as `Client.scan` describes."""
-    if (exact := root_namespace(operations, prefix_bytes(prefix))) is None:
-        return await listing.scan(operations, prefix, limit, cursor, to_delete=to_delete)
     keys: list[Key] = []
-    if not (isinstance(cursor, str) and cursor.startswith(_IN_ROOTS)):
+    if not (isinstance(cursor, str) and cursor.startswith(_IN_ROOTS) and _is_shareable(operations)):
         page = await listing.scan(operations, prefix, limit, cursor, to_delete=to_delete)
+        if root_namespace(operations, prefix_bytes(prefix)) is None:
+            return page
         keys = await _living(operations, page.keys, in_roots=False)
         cursor = page.cursor or _IN_ROOTS
         if page.cursor or len(keys) == limit:
             return listing.Page(keys, cursor)
+    if (exact := root_namespace(operations, prefix_bytes(prefix))) is None:
+        return listing.Page(keys, None)
     page = await listing.scan(
         operations.with_settings(name=exact), prefix, limit - len(keys), cursor[1:] or None, to_delete=to_delete
     )
     return listing.Page(
         keys + await _living(operations, page.keys, in_roots=True), page.cursor and _IN_ROOTS + page.cursor
     )
+
+
+def _is_shareable(operations: Operations) -> bool:
+    """Return whether the namespace may have moved keys, perhaps in an epoch that the client has yet to learn."""
+    return operations.namespace in operations.configuration.shareable_namespaces
 
 
 async def _living(operations: Operations, keys: list[Key], *, in_roots: bool) -> list[Key]:
@@ -49,7 +56,7 @@ class FieldPages(listing.Pages):
     """Goes through all pages of `scan`."""
 
     async def _page(self) -> listing.Page:
-        if root_namespace(self._operations, prefix_bytes(self._prefix)) is None:
+        if not _is_shareable(self._operations):
             return await super()._page()
         return await scan(self._operations, self._prefix, listing.LIMIT, self._cursor)
 
@@ -57,10 +64,12 @@ class FieldPages(listing.Pages):
 @as_barrier
 async def delete_listed(operations: Operations, prefix: Key, is_wanted: Callable[[bytes], object] = bool) -> int:
     """Delete the keys that begin with `prefix` and that `is_wanted` accepts. Return their number."""
-    if root_namespace(operations, start := prefix_bytes(prefix)) is None:
-        return await listing.delete_listed(operations, prefix, is_wanted)
-    cursor = None
     deleted = 0
+    if root_namespace(operations, start := prefix_bytes(prefix)) is None:
+        deleted = await listing.delete_listed(operations, prefix, is_wanted)
+        if root_namespace(operations, start) is None:  # The listing may have led to a later epoch.
+            return deleted
+    cursor = None
     while True:
         page = await scan(operations, start, listing.LIMIT, cursor, to_delete=True)
         deletions = [handle_of(operations, key).delete() for key in page.keys if is_wanted(prefix_bytes(key))]

@@ -42,6 +42,8 @@ def root_slot_of(operations: Operations, key: bytes) -> bytes | None:
 
 def is_root(operations: Operations, outcome: Outcome) -> bool:
     """Return whether the read of an exact slot found a root of the namespace's type. Raises the error of the read."""
+    if operations.configuration.separate_maps:
+        return False  # The read has led to a later epoch.
     if not isinstance(outcome, Found):
         operations.check_miss(outcome, strict=True)
         return False

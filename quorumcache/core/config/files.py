@@ -64,6 +64,7 @@ def from_document(document: dict[str, object]) -> Configuration:
         oldest_epoch=top.integer("oldest_epoch", 1),
         loss_accepted_epoch=top.integer("loss_accepted_epoch", 0),
         removal_epoch=top.integer("removal_epoch", 0),
+        separate_maps=None if top.get("separate_maps", None) is None else top.boolean("separate_maps", False),
         tls=top.boolean("tls", True),
         rights=tuple(_right(table) for table in top.tables("rights", RIGHTS_MAX, [])),
         admins=tuple(_hex(key, at) for key, at in top.texts("admins", ADMINS_MAX)),
@@ -120,6 +121,7 @@ COMMENTS = {
     "oldest_epoch": "certificates of earlier epochs no longer count",
     "loss_accepted_epoch": "the last epoch that quorumcache admin accept-loss drafted",
     "removal_epoch": "the last epoch that removed a namespace and kept the entries of the others",
+    "separate_maps": "true: Redis gateways and rights in the exact namespace do not reach maps and sets",
     "tls": "false: nothing is encrypted; for closed networks and benchmarks only",
     "admins_needed": "signatures needed: more than half of the administrators",
 }

@@ -55,6 +55,7 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
        the list, its entries would be valid again. It also keeps `leaves_tombstones`.
     5. A namespace keeps its type, mode and encryption while certificates of earlier epochs count. If one is removed
        meanwhile, `removal_epoch` names the successor. Otherwise that field stays.
+    6. The field `separate_maps` may change, but does not go away.
     """
     if successor.epoch != after.epoch + 1:
         raise fault(
@@ -78,6 +79,8 @@ def check_successor(successor: Configuration, after: Configuration) -> None:
     if successor.removal_epoch != (expected := removal_epoch_for(successor, after)):
         gone = min(removed_namespaces(successor, after), default=b"no namespace").decode()
         raise fault("removal_epoch", f"{gone} is gone, and it has to be {expected}")
+    if successor.separate_maps is None and after.separate_maps is not None:
+        raise fault("separate_maps", "cannot be removed. To share maps and sets again, set it to false")
     if successor.oldest_epoch == successor.epoch:
         # Earlier certificates no longer count, so rules 4 and 5 have no entry left to protect.
         return
@@ -254,6 +257,9 @@ def changes(successor: Configuration, after: Configuration) -> tuple[str, ...]:
             "are dropped if more than f other nodes have forgotten it. Later changes of them may be lost, so a counter "
             "may fall and a lock may get a second holder. Nodes take stranded keys from f+1 holders, with the same risk"
         )
+    if successor.separate_maps != after.separate_maps:
+        setting = "separate from" if successor.separate_maps else "shared with"
+        lines.append(f"maps and sets are {setting} Redis. Redis gateways without --database exit, and need a restart")
     if successor.protocol_min > after.protocol_min:
         lines.append(
             f"all nodes and clients have to speak protocol {successor.protocol_min}: see docs/operate/upgrade.md"

@@ -10,6 +10,7 @@ import asyncio
 import itertools
 import socket
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Final
@@ -50,6 +51,8 @@ class RedisGateway(SharedState):
         self._sockets = ExitStack()
         #: The TLS context for further connections. Replace it to show a renewed certificate.
         self.tls = settings.tls
+        #: Called while the databases are outdated. They then refuse commands, so replace the gateway.
+        self.on_outdated: Callable[[], None] = lambda: None
         self._accepting: list[asyncio.Task[None]] = []
         self._handshakes: set[asyncio.Task[None]] = set()
         self._sweeper: asyncio.TimerHandle | None = None
@@ -184,6 +187,8 @@ class RedisGateway(SharedState):
                 connection.refuse("ERR no authentication in time")
             elif 0 < self.idle_s < idle_s and not (session.subscriptions or session.is_monitor) and connection.is_idle:
                 connection.abort()
+        if self.databases[0].is_outdated:
+            self.on_outdated()
         self.counts.tick()
         if self.others is not None:
             self.others.publish(self.totals())

@@ -99,6 +99,7 @@ async def end_generation(database: Database, kind: str, key: bytes, generation: 
 
     A tombstone would remove any generation. So the key gets an expiry time in the past instead.
     """
+    database.check_current()
     space = database.collections[kind]
     write = space.write_request(database.base_slot(kind, key), PUT, b"", 1, details=OnlyIn(generation))
     raise_if_failed(await space.runner.one(write, is_write=True))
