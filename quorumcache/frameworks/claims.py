@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 
 from quorumcache.core.client.exact.draft import Creating, Replacement, Swap
 from quorumcache.core.client.outcome import Decided, Failed, Found, Missed, Outcome
-from quorumcache.core.config.rights import DELETE_ROLE, WRITE
+from quorumcache.core.config.rights import CLAIM_PREFIX, DELETE_ROLE, READ, WRITE
 from quorumcache.core.model import DELETE, PUT, SALT_BYTES, header_expires_at, header_stamp, stamp_of
 from quorumcache.driver.namespace.lease import header_of
 from quorumcache.driver.namespace.operations import Operations
@@ -43,7 +43,6 @@ QUEUED_CALLERS_MAX: Final = 4096
 SPENT_CLAIMS_S: Final = 0.25
 SPENT_CLAIMS_S_MAX: Final = 1.0
 #: Earlier versions keep locks under the same keys. Their values lack the mark, so they are never taken over.
-_CLAIM_PREFIX: Final = b"changing "
 _CLAIM_MARK: Final = b"a claim "
 _CLAIM_STAMP_AT: Final = len(_CLAIM_MARK) + 16
 #: Earlier versions take the rest of this for a part of the random number.
@@ -66,7 +65,7 @@ def may_claim(space: Operations) -> bool:
     """Return whether the client has the rights for claims in an exact namespace."""
     may = space.configuration.rights_table.may
     name = space.namespace.encode()
-    return all(may(space.writer or b"", role, name, _CLAIM_PREFIX) for role in (WRITE, DELETE_ROLE))
+    return all(may(space.writer or b"", role, name, CLAIM_PREFIX) for role in (READ, WRITE, DELETE_ROLE))
 
 
 class _Spent(NamedTuple):
@@ -241,7 +240,7 @@ class Claims:
 
         Raises QueueFull, or DeadlineExceeded after `wait_s`.
         """
-        slot = self._space.slot(name_for(_CLAIM_PREFIX, key_slot))
+        slot = self._space.slot(name_for(CLAIM_PREFIX, key_slot))
         queue = self._queues.setdefault(slot, _KeyQueue())
         if queue.count >= QUEUED_CALLERS_MAX:
             raise QueueFull(f"{queue.count} calls wait to change this key: keep busy keys in an exact namespace")

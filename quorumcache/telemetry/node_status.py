@@ -100,6 +100,7 @@ StatusField: TypeAlias = Literal[
     "refused",
     "denied",
     "denied_count",
+    "writer_uses",
 ]
 #: A node's status, or some of its fields.
 NodeStatus: TypeAlias = dict[StatusField, Any]

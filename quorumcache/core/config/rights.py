@@ -19,7 +19,16 @@ DELETE_ROLE: Final = "delete"
 #: The role that may read, write and delete, without the writer's limits.
 ADMIN: Final = "admin"
 RIGHT_ROLES: Final = (READ, WRITE, DELETE_ROLE, ADMIN)
-
+#: The beginnings of the keys that the library makes for itself. A denial names them, because no user has seen them.
+CLAIM_PREFIX: Final = b"changing "
+LOADER_LOCK_PREFIX: Final = b"making "
+BACKEND_LOCK_PREFIX: Final = b"lock "
+_HINTS: Final = {
+    CLAIM_PREFIX: f". A backend's claims need it for the prefix {CLAIM_PREFIX.decode()!r}",
+    LOADER_LOCK_PREFIX: f". A loader's lock needs it for the prefix {LOADER_LOCK_PREFIX.decode()!r}",
+    BACKEND_LOCK_PREFIX: f". A backend's locks need it for the prefix {BACKEND_LOCK_PREFIX.decode()!r}",
+    b"\0": ". Pages and a gateway's own keys need it for the whole namespace",
+}
 
 _NO_KEYS: Final[frozenset[bytes]] = frozenset()
 
@@ -132,7 +141,8 @@ class Rights:
         there = namespace.decode("ascii", "replace")[:64]
         has = [other for other in RIGHT_ROLES if self.may(key, other, namespace, name)]
         what = f" and has {', '.join(has)}" if has else ""
+        hint = next((hint for prefix, hint in _HINTS.items() if name.startswith(prefix)), "")
         return (
             f"{self.name_of(key)} has no right to {role} in namespace {there}"
-            f"{what}{' for this key' if (role, namespace) in self._parts else ''}"
+            f"{what}{' for this key' if (role, namespace) in self._parts else ''}{hint}"
         )[:200]

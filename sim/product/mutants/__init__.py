@@ -17,10 +17,11 @@ from sim.product.mutants import (
     loaders,
     outbox,
     revocation,
+    rights,
     scopes,
     verify,
 )
 
 PRODUCT_MUTANTS = mutants_in(
-    checkpoints, lasting, agents, database, day, load, loaders, outbox, revocation, scopes, verify, catalogue
+    checkpoints, lasting, agents, database, day, load, loaders, outbox, revocation, rights, scopes, verify, catalogue
 )

@@ -20,7 +20,7 @@ from types import ModuleType, SimpleNamespace
 from typing import Any, Final
 
 from quorumcache.core.node.store.exact import instances
-from quorumcache.net import background, peers, pings, testimonies
+from quorumcache.net import background, peers, pings, statuses, testimonies
 from quorumcache.ops import stored_keys
 from quorumcache.redis_store.executor import batch, commits, eviction, sweeper
 from quorumcache.redis_store.structures import tree
@@ -81,6 +81,7 @@ def replace_machine(patches: Patches, world: World, network: Network, draw: rand
         (random.Random, new_generator),
         (keys.verify, _LEDGER.verify),
         (peers.open_http, lambda: network),
+        (statuses.survey, network.survey),
         (pings.cut, lambda socket: socket.cut()),
         (testimonies.post_testimony, post_nothing),
     ]

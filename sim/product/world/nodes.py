@@ -29,6 +29,7 @@ from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.net.answers import REPLIES_BYTES_GOAL
 from quorumcache.net.pings import Pings
 from quorumcache.node.job_tasks import JobTasks
+from quorumcache.node.status import writer_uses
 from quorumcache.storage.directory import RUNNING, Directory
 from quorumcache.storage.progress import DatabaseProgress, why_behind
 from quorumcache.testing.byzantine import Behaviour
@@ -134,6 +135,7 @@ class NodeProgram:
         self._tasks = JobTasks(self.lifecycle, key, self._clock_us, self._store)
         address = self.node.configuration.nodes[self.node.index].address
         network.listeners[address] = process, lambda socket: process.create_task(self._serve(socket))
+        network.statuses[address] = lambda: {"writer_uses": writer_uses(self.node)}
         process.call_soon(self._tick)
 
     @property

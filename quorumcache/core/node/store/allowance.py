@@ -5,6 +5,7 @@ Both stored and promised entries count. config/parts.py defines the limits.
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterable
 from typing import Final
 
@@ -25,6 +26,8 @@ from quorumcache.core.node.store.records import Promise, StoredEntry
 from quorumcache.core.types.base import is_base_slot
 
 _SECOND_US: Final = 1_000_000
+#: The parts of a writer's use.
+USES: Final = ("bytes", "keys", "fields")
 
 
 class _Used:
@@ -63,6 +66,11 @@ class Allowances:
     def uses(self) -> dict[bytes, list[int]]:
         """Return for each writer the bytes, keys and fields of its entries, and then those of its promises."""
         return {writer: used.stored + used.open for writer, used in self._used.items()}
+
+    def largest_uses(self, count: int) -> dict[str, dict[str, int]]:
+        """Return the use of the `count` writers whose entries have the most bytes, by name."""
+        largest = heapq.nlargest(count, self._used.values(), key=lambda used: used.stored[0])
+        return {used.name: dict(zip(USES, used.stored, strict=True)) for used in largest}
 
     def held_by(self, writer: bytes, slot: bytes) -> list[tuple[int, int]]:
         """Return the use and the limit of the writer's bytes, and of its keys, if it has such a limit in `slot`."""

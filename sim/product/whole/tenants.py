@@ -1,0 +1,115 @@
+"""Two writers with different rights and limits share a cluster.
+
+The owner's maps and sets must show no change by the other writer, who has no right to them. The owner's counters must
+outlast a restore by that writer, whatever its limits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from quorumcache.client import Client
+from quorumcache.core.config import amend
+from quorumcache.errors import PermissionDenied
+from quorumcache.gateway.redis.settings import Settings
+from quorumcache.redis_store.database import DatabaseNames
+from sim.product.whole.records import Records
+from sim.product.world.backups import BackupFile
+from sim.product.world.cluster import Cluster
+from sim.product.world.gateways import Gateway, words
+from sim.product.world.programs import until_done
+
+_OWNER: Final = "app"
+_OTHER: Final = "leaked"
+_COMMANDS: Final = (
+    *(words("DEL", key) for key in ("prices", "shops")),
+    *(words("SET", key, "planted") for key in ("prices", "shops")),
+    *(words("HSET", key, "tea", 0) for key in ("prices", "new")),
+    words("SADD", "shops", "planted"),
+    words("PEXPIRE", "prices", 1),
+    words("RENAME", "new", "prices"),
+)
+#: The other writer chooses the namespaces of its gateway, so they need not fit the cluster's setting.
+_DATABASES: Final = (
+    DatabaseNames("exact"),
+    DatabaseNames("exact", "maps", "sets"),
+    DatabaseNames("exact", "maps", "sets", adopts=True),
+)
+_LIMITS: Final = ({"keys_max": 2}, {"fields_max": 3}, {"bytes_max": 900}, {"ttl_s_max": 60}, {"keys_max": 100})
+_VIEWS: Final = {f"views:{number}": 7 for number in range(5)}
+
+
+class Tenants:
+    """Uses a cluster of its own, because the users' model has maps that are shared with Redis."""
+
+    def __init__(self, records: Records) -> None:
+        self._records = records
+        self._stage = records.stage
+        self._draw = self._stage.world.random("tenants")
+        self._cluster = Cluster(self._stage, "tenants")
+
+    async def play(self) -> None:
+        """Check both promises on a healed stage, and end the cluster."""
+        stage = self._stage
+        process = stage.process("owner")
+        owner = await stage.run_in(process, self._fill)
+        await self._restrict()
+        await self._intrude()
+        await self._restore()
+        await stage.run_in(process, lambda: self._check(owner))
+        stage.clusters.remove(self._cluster)
+        for each in (process, *(node.process for node in self._cluster.nodes)):
+            each.kill()
+
+    async def _fill(self) -> Client:
+        owner = self._cluster.client(_OWNER)
+        await owner.map_("prices").set("tea", b"5")
+        await owner.set_("shops").add("north")
+        for key, count in _VIEWS.items():
+            await owner.counter(key).add(count)
+        return owner
+
+    async def _restrict(self) -> None:
+        change = self._cluster.change
+        await change(lambda last: amend.set_writers(last, "maps", [_OWNER]))
+        await change(lambda last: amend.set_writers(last, "sets", [_OWNER]))
+        if self._draw.random() < 0.3:
+            await change(lambda last: amend.set_readers(last, "maps", [_OWNER]))
+        await change(lambda last: amend.set_sharing(last, share_maps=False))
+
+    async def _intrude(self) -> None:
+        for names in self._draw.sample(_DATABASES, len(_DATABASES)):
+            gateway = Gateway(self._cluster, "intruder", _OTHER, Settings(databases={0: names}))
+            while gateway.server is None:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+            for command in self._draw.sample(_COMMANDS, 4):
+                self._stage.report.event(f"{command} in {names} gives {await gateway.call([command])}")
+            gateway.process.kill()
+
+    async def _restore(self) -> None:
+        cluster = self._cluster
+        file = BackupFile(cluster, ["counters"])
+
+        async def overwrite() -> None:
+            try:
+                await file.restore(cluster, _OTHER, overwrite=True)
+            except PermissionDenied as error:
+                self._records.expect(limits != _LIMITS[-1], f"a restore within its limits is refused: {error}")
+
+        limits = self._draw.choice(_LIMITS)
+        await cluster.change(lambda last: amend.set_limits(last, _OTHER, limits))
+        await until_done(self._stage, "backup", file.save)
+        await until_done(self._stage, "restore", overwrite)
+
+    async def _check(self, owner: Client) -> None:
+        """The owner's client has been idle since the first epoch."""
+        expect = self._records.expect
+        prices = await owner.map_("prices").items()
+        expect(prices == {"tea": b"5"}, f"a writer without the right has changed a map to {prices}")
+        shops = await owner.set_("shops").members()
+        expect(shops == {"north"}, f"a writer without the right has changed a set to {shops}")
+        keys = [key async for key in owner.namespace("maps").keys("")]
+        expect(keys == ["prices"], f"a writer without the right has changed the list of maps to {keys}")
+        views = await owner.counter_values(_VIEWS)
+        expect(views == _VIEWS, f"the restore of a writer with limits has left {views}")
