@@ -130,3 +130,17 @@ def test_the_user_learns_which_columns_are_used(tmp_path: Path, header: str, col
     path.write_text(f"{header}\n1,a,set\n")
     assert read_trace(path, columns=columns, tell=said.append) == [TraceRequest("a", operation=TraceOperation.SET)]
     assert said == [told]
+
+
+def test_a_line_of_cachelib_stands_for_op_count_requests(tmp_path):
+    (path := tmp_path / "trace").write_text("key,op,size,op_count\nz,GET,8,0\na,GET_LEASE,8,9\nb,SET_LEASE,8,\n")
+    assert read_trace(path) == [TraceRequest("a", 8)] * 9 + [TraceRequest("b", 8, TraceOperation.SET)]
+    assert len(read_trace(path, 4)) == 4
+    assert len(read_trace(path, columns="key,op,size,-")) == 3
+
+
+@pytest.mark.parametrize("count", ["-1", "many", "9" * 18])
+def test_an_impossible_op_count_names_its_line(tmp_path, count):
+    (path := tmp_path / "trace").write_text(f"key,op_count\na,{count}\n")
+    with pytest.raises(Misuse, match=r"line 2: .* requests"):
+        read_trace(path)

@@ -39,6 +39,18 @@ def round_trips(latencies: Any) -> list[float | None]:
         "US RTT,b,c\na,12.5,30\nb,,20\n",
         "Latency between US regions,b,c\na,12.5,30\nb,,20\n",
         "Ada's latency,b,c\na,12.5,30\nb,,20\n",
+        "Latency (AWS),b,c\na,12.5,30\nb,,20\n",
+        "RTT (p50),b,c\na,12.5,30\nb,,20\n",
+        "RTT (min),b,c\na,12.5,30\nb,,20\n",
+        "Latency (us-east-1),b,c\na,12.5,30\nb,,20\n",
+        "# ,b,c\na,12.5,30\nb,,20\n",
+        "# from,to,rtt_s\na,b,0.0125\na,c,0.03\nb,c,0.02\n",
+        "# May\n#here,there,delay (s)\n# a,d,1\na,b,0.0125\na,c,0.03\nb,c,0.02\n",
+        "# Ada, May, a ping every 5 s\na,b,12.5\na,c,30\nb,c,20\n",
+        "# from,to,rtt_s\nfrom,to,ms\na,b,12.5\na,c,30\nb,c,20\n",
+        "from,to,latency_measured\na,b,12.5\na,c,30\nb,c,20\n",
+        "# rtt_s,a,b,c\na,0,0.0125,0.03\nb,0.0125,0,0.02\n",
+        "from,to,rtt_ms,rtt_us\na,b,12.5,12500\na,c,30,3e4\nb,c,20,2e4\n",
         "S/D,b,c\na,12.5,30\nb,,20\n",
         "FROM,TO,LATENCY_US\na,b,12500\na,c,30000\nb,c,20000\n",
         "Source,b,c\na,12.5,30\nb,,20\n",
@@ -60,10 +72,10 @@ def test_the_column_of_times_is_not_guessed() -> None:
         round_trips(pd.DataFrame([("a", "b", 1, 2)], columns=["from", "to", "p50", "p99"]))
 
 
-@pytest.mark.parametrize("column", ["latency_ticks", "RTT (min)", "distance km"])
-def test_an_unknown_unit_is_refused(column: str) -> None:
-    with pytest.raises(sim.BadSetting, match="the unit of"):
-        round_trips(pd.DataFrame([("a", "b", 1)], columns=["from", "to", column]))
+@pytest.mark.parametrize("column", ["latency_ticks", "distance km"])
+def test_an_unknown_unit_gives_a_warning(column: str, caplog: pytest.LogCaptureFixture) -> None:
+    assert round_trips(pd.DataFrame([("a", "b", 1)], columns=["from", "to", column]))[0] == 1
+    assert "is read as milliseconds" in caplog.text
 
 
 def test_dicts_and_data_frames_give_the_same_table() -> None:
