@@ -20,6 +20,8 @@ EXIT_PEER: Final = 6
 EXIT_INVALID: Final = 7
 EXIT_OTHER: Final = 8
 EXIT_INTERRUPTED: Final = 130
+#: As a shell reports SIGPIPE.
+EXIT_CLOSED_PIPE: Final = 141
 
 EPILOG: Final = (
     "Exit codes: 0 done, 1 no such key, 2 misuse (change the call), 3 unavailable (nothing happened: try again), "

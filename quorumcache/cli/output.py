@@ -69,6 +69,10 @@ def console_of(*, wraps: bool = False) -> Console:
         def render_str(self, text: str, **options: Any) -> Text:
             return super().render_str(shown_lines(text), **options)
 
+        def on_broken_pipe(self) -> None:
+            self.quiet = True
+            raise BrokenPipeError  # Rich would exit with 1.
+
     return LiteralConsole(highlight=False, emoji=False, soft_wrap=not wraps)
 
 
