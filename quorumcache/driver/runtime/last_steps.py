@@ -58,6 +58,11 @@ class LastSteps:
         _follow_exit(os.getpid())
 
 
+def is_in_last_steps(task: asyncio.Task[Any]) -> bool:
+    """Return whether a normal exit would wait for `task`."""
+    return task in _threads and not task.done()
+
+
 @cache
 def _follow_exit(_pid: int) -> None:
     Finalize(None, _wait_for_other_threads, exitpriority=1)  # A child of `multiprocessing` would skip `atexit`.

@@ -88,6 +88,10 @@ class ProgramLoop(IdlingProcess):
         """The tasks and threads whose process has not been killed."""
         return [each for each, life in self._lives.items() if life is None or not life.is_dead]
 
+    def tasks_of(self, life: Life) -> list[asyncio.Task[Any]]:
+        """Return the tasks of one process, oldest first."""
+        return [task for task in self._tasks if self._lives.get(task) is life]
+
     def refuse(self, what: str, /, *_arguments: object, **_options: object) -> NoReturn:
         """Raise BadSetting, because the program needs `what`."""
         self.reject(f"sim.check cannot simulate {what}. Give the program a fake for it, or use a LocalCluster")
