@@ -16,6 +16,7 @@ from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
+import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -284,6 +285,25 @@ def test_a_default_that_cannot_be_part_of_a_key_is_allowed_unless_it_is_passed()
     distinct(key(load, 1), key(load, 2), key(load, 1, None))
     with pytest.raises(Misuse, match="the argument database of"):
         key(load, 1, missing)
+
+
+@pytest.mark.parametrize(
+    ("name", "default"),
+    [
+        *(("shop", x) for x in ("range(N)", "slice(N)", "Nj", "re.compile('N')", "np.float64(N)")),
+        *(("__main__", x) for x in ("np.full(9999, N)", "lambda: N", "[min, max][N]", "[object(), N]")),
+    ],
+)
+def test_another_default_gives_another_key(name: str, default: str) -> None:
+    texts = (f"import re\ndef load(x={default.replace('N', digit)}): ..." for digit in "001")
+    first, same, other = (key(module(name, text, np=np).load) for text in texts)
+    assert first == same != other
+
+
+@pytest.mark.parametrize("value", [7, 0.5, True, "text"])
+def test_a_scalar_of_numpy_has_the_key_of_its_value(value: Any) -> None:
+    one = module("shop").one
+    assert key(one, np.array([value])[0]) == key(one, value)
 
 
 # --- templates ---

@@ -151,7 +151,7 @@ def test_a_template_gives_the_text_of_an_f_string():
         cache, _ = await two_clients(cluster)
         row = Row(0)
         load = cache.cached(row.load, key="{number}", tags=["user:{number}"])
-        for value in (7, "a:b", None, UUID(int=1), date(2000, 1, 2)):
+        for value in (7, "a:b", "/users/{id}", None, UUID(int=1), date(2000, 1, 2)):
             row.loads = 0
             await load(value)
             await load(value)
@@ -168,10 +168,10 @@ def test_a_template_gives_the_text_of_an_f_string():
 def test_mistaken_tags_are_refused():
     async def program(cluster):
         cache, _ = await two_clients(cluster)
-        for tags in ("user:7", [7], [""], ["x" * 513], ["user:{id}"], list("abcdefghijklmnopq")):
+        for tags in ("user:7", [7], [""], ["x" * 513], list("abcdefghijklmnopq")):
             with pytest.raises(Misuse, match="tag"):
                 await numbered(cache, tags)()
-        for tag in (["user:7"], "user:{id}", 7):
+        for tag in (["user:7"], 7):
             with pytest.raises(Misuse, match="tag"):
                 await cache.invalidate_tags(tag)
         with pytest.raises(Misuse, match="the tag 'user:"):
