@@ -26,3 +26,25 @@ async def test_after_a_read_a_wrong_clock_changes_no_order(cluster, client, tmp_
 
     assert {key: row.value for key, row in rows.items()} == {"k": b"second", "l": b"third"}
     assert await client.get_many(["k", "l"]) == {"k": b"second", "l": b"third"}
+
+
+@pytest.mark.parametrize("ahead_s", [3600, -3600])
+async def test_write_through_loses_no_write_to_the_clock_of_a_new_client(cluster, client, ahead_s):
+    rows = {}
+    wrong_client = client_with_wrong_clock(cluster, ahead_s)
+    async with WriteThrough(client, Table(rows)) as right, WriteThrough(wrong_client, Table(rows)) as wrong:
+        for number, worker in enumerate([right, wrong, right, wrong, right, right, wrong, right]):
+            values = dict.fromkeys("klm" if worker is wrong else "mk", b"%d" % number)
+            await worker.set_many(values)
+            assert {key: rows[key].value for key in values} == values == await client.get_many(values)
+    await wrong_client.close()
+
+
+@pytest.mark.parametrize("ahead_s", [3600, -3600, 0])
+async def test_write_behind_warns_once_that_it_has_used_a_wrong_time(cluster, tmp_path, caplog, ahead_s):
+    client = client_with_wrong_clock(cluster, ahead_s)
+    async with new_worker(WriteBehind, client, {}, tmp_path / "queue") as worker:
+        await worker.set("k", b"first")
+        await worker.set("k", b"second")
+    await client.close()
+    assert caplog.text.count("write-behind used it") == bool(ahead_s)
