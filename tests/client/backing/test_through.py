@@ -309,7 +309,11 @@ async def test_a_slow_load_does_not_overwrite_a_write_even_if_a_second_load_has_
 
 
 async def test_a_write_is_removed_from_the_cache_if_the_database_has_a_newer_one(client: Client) -> None:
-    store = FakeStore()
+    class WithoutLoadVersions(FakeStore):
+        async def load_versions(self, keys):
+            return None
+
+    store = WithoutLoadVersions()
     store.rows = {b"k": (1 << 60, b"of another, whose clock is ahead")}
     async with WriteThrough(client, store) as cache:
         await cache.set("k", b"mine")

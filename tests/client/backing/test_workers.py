@@ -258,13 +258,15 @@ def test_dead_letters_of_one_key_are_retried_in_the_order_of_their_writes():
     with_workers(story)
 
 
-def test_write_through_replaces_only_the_rows_that_clock_skew_explains():
+def test_write_through_replaces_rows_however_far_ahead_they_are():
     async def story(rows, a, b, c):
         skew_us = a.plain.configuration.max_skew_us
         for key, ahead_us in (("near", skew_us), ("far", 100 * skew_us)):
             rows[key] = Change(key, "theirs", False, a.plain.time_us + ahead_us)
         await a.set_many({"near": "ours", "far": "ours"})
-        assert {key: row.value for key, row in rows.items()} == {"near": "ours", "far": "theirs"}
+        assert {key: row.value for key, row in rows.items()} == {"near": "ours", "far": "ours"}
+        await a.set("other", "ours")
+        assert rows["other"].version <= a.plain.time_us
 
     with_workers(story, WriteThrough)
 
