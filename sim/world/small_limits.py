@@ -105,6 +105,8 @@ def small_limits(features: Collection[str], draw: random.Random, *, is_half_full
     limits += [limit for limit in _TIGHT if "tight" in features and draw.random() < 0.5]
     if is_half_full or "tight" in features:
         limits.append((instances, "ROOMY_PERCENT", 0))
+    if "tight" in features:
+        limits.append((feed, "BLOCK_HEADERS", 4))
     if "wear" in features:
         limits.append((FieldType, "waste_min", 1))
     if "types" in features and ("far" in features or "ballast" in features):
