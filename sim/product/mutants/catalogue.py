@@ -30,6 +30,7 @@ from quorumcache.frameworks import claims
 from quorumcache.frameworks.entries import Entries
 from quorumcache.gateway.redis.commands import transactions
 from quorumcache.ops import backup, revocation, rewrite
+from quorumcache.ops.outlines import OutlineReader
 from quorumcache.ops.restore import Restorer, revoked_in
 from quorumcache.ops.revocation import Keeper
 from quorumcache.redis_store import location
@@ -420,3 +421,8 @@ def _orphaned_lock_taken(patches: Patches) -> None:
 @add("9, former keys 6: a reader waits for a forged field", workload="former")
 def _orphan_blocks_reads(patches: Patches) -> None:
     patches.set(FullKeyRead, "_doubt", lambda self, digest, node: None)
+
+
+@add("backups: one node's outline settles a key with fields", workload="backups", node_fault="lying")
+def _lone_outline_settles(patches: Patches) -> None:
+    patches.set(OutlineReader, "_is_settled", lambda self, question: bool(question.entries))
