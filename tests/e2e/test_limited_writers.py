@@ -185,3 +185,10 @@ async def test_a_gateway_at_its_limit_deletes_several_keys(tmp_path):
                 assert await connection.exists("a", "b") == 0
         finally:
             await gateway.stop()
+
+
+async def test_a_denial_names_the_tag_and_not_the_allowed_key(tmp_path):
+    async with tenants(tmp_path, default=OWNED | PRIVATE) as site:
+        await site.change(amend.add_right, RightInfo(("bob",), "default", ALL, "bob/"))
+        with pytest.raises(PermissionDenied, match=r"the tag 'prices' needs .* no right to read"):
+            await site.bob.get_or_set("bob/tea", lambda: b"5", 60, tags=["bob/all", "prices"])
