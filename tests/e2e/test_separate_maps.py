@@ -5,6 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import redis.asyncio as redis
 
 from quorumcache import ConfigurationError, ConfigurationMismatch, OutcomeUnknown
 from quorumcache.cli.admin import sharing
@@ -12,6 +13,8 @@ from quorumcache.core.config import RightInfo, amend, to_toml
 from quorumcache.core.config.files import parse_toml
 from quorumcache.core.config.succession import check_successor
 from quorumcache.files.founding import NAMESPACES, found_cluster, read_cluster_file
+from quorumcache.gateway.redis.server import RedisGateway
+from quorumcache.gateway.redis.settings import Settings
 from quorumcache.redis_store.database import DatabaseNames
 from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.executor import moves
@@ -131,6 +134,32 @@ async def test_idle_clients_find_moved_maps_after_sharing_begins(tmp_path):
         assert [key async for key in lister.namespace("maps").keys("")] == ["prices"]
         with pytest.raises(OutcomeUnknown, match="moved"):
             await writer.map_("prices").set("milk", b"2")
+
+
+@pytest.mark.parametrize(("share_maps", "command"), [(False, "flushdb"), (True, "dbsize"), (True, "set prices x")])
+async def test_an_idle_gateway_refuses_its_first_command_after_the_change(tmp_path, share_maps, command):
+    async with tenants(tmp_path, maps=OWNED if share_maps else {}) as site:
+        await site.alice.map_("prices").set_many(TEA)
+        gateway = RedisGateway(site.alice, Settings(host="127.0.0.1", port=0))
+        await gateway.start()
+        try:
+            await site.change(amend.set_sharing, share_maps=share_maps)
+            async with redis.Redis(host="127.0.0.1", port=gateway.port, retry=None) as connection:
+                with pytest.raises(redis.BusyLoadingError, match="has separated"):
+                    await connection.execute_command(*command.split())
+        finally:
+            await gateway.stop()
+        assert await site.bob.map_("prices").items() == TEA
+        assert not await site.bob.namespace("exact").exists("prices")
+
+
+async def test_a_separation_that_old_nodes_prevent_blocks_no_other_change(tmp_path, monkeypatch):
+    monkeypatch.setattr("quorumcache.ops.survey.older_than", lambda *_, **__: "n3")
+    async with tenants(tmp_path) as site:
+        code, output = await site.command("admin", "separate-maps", "--apply-with", site.admin_key)
+        assert code == 2
+        assert "Upgrade n3 first" in output
+        assert (await site.command("admin", "set-writers", "exact=alice", "--apply-with", site.admin_key))[0] == 0
 
 
 async def test_an_administrator_hears_of_the_risk_and_of_each_hidden_key(tmp_path):

@@ -148,6 +148,7 @@ async def flush(call: CommandCall) -> object:
         for database in _flushed(call):
             for part, prefix, kind, space in listings_of(database):
                 async for stored in stored_keys(space, prefix):
+                    part.check_current()  # The listing may have led to a later epoch.
                     keys = part.keys_among(stored)
                     has_begun |= bool(keys)
                     await _delete_all(call, part, kind, space, keys)
