@@ -96,6 +96,14 @@ def up(
     ] = True,
     with_agent: Annotated[bool, typer.Option("--agent/--no-agent", help="Serve worker processes too.")] = True,
     liar: Annotated[bool, typer.Option("--liar", help="Let the last node answer reads with forged values.")] = False,
+    writers: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME,...",
+            help="Names of the writers. Each gets its own key. Default: one writer, called default.",
+            show_default=False,
+        ),
+    ] = None,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C: at least 3f+1 node processes, on loopback.
 
@@ -107,9 +115,13 @@ def up(
     import tempfile
 
     from quorumcache.cli.event_loops import run_loop
+    from quorumcache.cli.options import names_in
     from quorumcache.errors import Misuse
     from quorumcache.storage import storage_of
 
+    names = names_in(writers)
+    if writers and not names:
+        raise Misuse("--writers needs at least one name, as in --writers ada,bob")
     storage = storage or ("memory" if directory is None else "sqlite")
     kept = ["--storage", storage, "--durability", durability]
     # Check these options here. Otherwise every node process would report the same mistake.
@@ -118,16 +130,16 @@ def up(
     wanted["agent"] = with_agent and sys.platform != "win32"
     servers = [name for name, is_wanted in wanted.items() if is_wanted]
     if directory is not None:
-        run_loop(_up(directory.resolve(), f, (nodes, zones), base_port, servers, tls, kept, liar, key_file))
+        run_loop(_up(directory.resolve(), f, (nodes, zones), base_port, servers, tls, kept, liar, names, key_file))
         return
     if key_file is not None:
         raise Misuse("--key needs --directory: without it, the cluster is new and has new keys")
     with tempfile.TemporaryDirectory(prefix="quorumcache-", ignore_cleanup_errors=True) as temporary:
-        run_loop(_up(Path(temporary).resolve(), f, (nodes, zones), base_port, servers, tls, kept, liar))
+        run_loop(_up(Path(temporary).resolve(), f, (nodes, zones), base_port, servers, tls, kept, liar, names))
 
 
 def _cluster_in(
-    directory: Path, f: int, size: tuple[int | None, int], base_port: int | None, tls: bool
+    directory: Path, f: int, size: tuple[int | None, int], base_port: int | None, tls: bool, writers: list[str]
 ) -> SignedConfiguration:
     """Return the cluster in a directory. If there is none, create one there."""
     from quorumcache.errors import Misuse
@@ -147,6 +159,7 @@ def _cluster_in(
             f=f,
             nodes=count,
             zones=size[1],
+            writers=writers or ["default"],
             addresses=[f"127.0.0.1:{port}" for port in ports],
             max_skew_us=MAX_SKEW_US,
             cluster_id="local",
@@ -171,6 +184,10 @@ def _cluster_in(
         say(f"The cluster in {directory} keeps its {len(signed.configuration.nodes)} nodes.", err=True)
     if signed.configuration.f != f:
         say(f"The cluster in {directory} keeps its f = {signed.configuration.f}.", err=True)
+    present = [each.name for each in signed.configuration.writers if each.status == "active"]
+    if writers and set(writers) != set(present):
+        say(f"The cluster in {directory} keeps its writers: {', '.join(present)}.", err=True)
+        say("To add one: quorumcache admin add-writer", err=True)
     return signed
 
 
@@ -211,6 +228,7 @@ async def _up(
     tls: bool,
     kept: list[str],
     liar: bool,
+    writers: list[str],
     key_file: Path | None = None,
 ) -> None:
     import asyncio
@@ -223,7 +241,7 @@ async def _up(
     from quorumcache.files.founding import cluster_file_of
 
     end = end_of_service(is_interactive=True)
-    signed = _cluster_in(directory, f, size, base_port, tls)
+    signed = _cluster_in(directory, f, size, base_port, tls, writers)
     for warning in warnings_of(signed.configuration):
         say(f"Warning: {warning}", fg="yellow", err=True)
     nodes = signed.configuration.nodes
@@ -405,5 +423,22 @@ def _explain(
     console.print("\nNext, in another terminal:")
     console.print(f"  source {shlex.quote(str(environment))}", markup=False)
     console.print("  quorumcache set hello world && quorumcache get hello")
+    _show_writers(cluster, writer, signed)
     console.print(f"\n[dim]Logs are in {escape(str(directory / 'logs'))}[/dim]")
     sys.stdout.flush()
+
+
+def _show_writers(cluster: Path, chosen: Path, signed: SignedConfiguration) -> None:
+    """Say how to write as each writer, if the directory has the keys of several."""
+    from quorumcache.cli.options import KEY_VARIABLE
+    from quorumcache.files.founding import writer_key_path
+
+    active = [each.name for each in signed.configuration.writers if each.status == "active"]
+    paths = {name: path for name in active if (path := writer_key_path(cluster.parent, name)).exists()}
+    if len(paths) < 2:
+        return
+    console = console_of()
+    console.print("\nTo choose a writer, run its line, or pass its file as --key or as key= in Python:")
+    for name, path in paths.items():
+        remark = f"{name}, as in {ENV_FILE}" if path == chosen else name
+        console.print(f"  export {KEY_VARIABLE}={shlex.quote(str(path))}  # {remark}", markup=False)

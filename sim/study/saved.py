@@ -24,7 +24,7 @@ SAVED_CHARS_MAX: Final = 1 << 29
 #: These columns hold text, even if it looks like a number.
 _TEXT_COLUMNS: Final = (
     *("recipe", "code", "digest", "violated", "version_python"),
-    *("namespace", "key", "field", "value", "stamp", "writer"),
+    *("namespace", "key", "field", "value", "stamp", "writer", "writer_name"),
 )
 _IN_REPORT: Final = re.compile(r'<template class="recipe">(.*?)</template>')
 #: A number with one of these marks before its decimals. The other mark, a space or an apostrophe may group its digits.

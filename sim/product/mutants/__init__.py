@@ -12,6 +12,7 @@ from sim.product.mutants import (
     catalogue,
     checkpoints,
     database,
+    explain,
     lasting,
     load,
     loaders,
@@ -23,5 +24,18 @@ from sim.product.mutants import (
 )
 
 PRODUCT_MUTANTS = mutants_in(
-    checkpoints, lasting, agents, database, day, load, loaders, outbox, revocation, rights, scopes, verify, catalogue
+    checkpoints,
+    lasting,
+    agents,
+    database,
+    day,
+    explain,
+    load,
+    loaders,
+    outbox,
+    revocation,
+    rights,
+    scopes,
+    verify,
+    catalogue,
 )

@@ -14,6 +14,7 @@ from sim.product.whole import (
     duties,
     edges,
     exact,
+    explanations,
     http,
     listings,
     loaders,
@@ -57,7 +58,7 @@ FEATURES: Final = {
     "redis": Feature(redis, ("exact", "exact", "exact", "exact", "default", *NAMED)),
     "http": Feature(http, ("default", "exact", "counters")),
 }
-_PARTS: Final = dict.fromkeys((*(each.part for each in FEATURES.values()), edges, duties, tags))
+_PARTS: Final = dict.fromkeys((*(each.part for each in FEATURES.values()), edges, duties, explanations, tags))
 ACTIONS: Final[dict[str, Action]] = {each.name: each for part in _PARTS for each in part.ACTIONS}
 #: Each argument of `--aim`, with the settings that it stands for.
 AIMS: Final[dict[str, dict[str, Any]]] = {

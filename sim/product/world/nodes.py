@@ -67,8 +67,19 @@ class Machine:
         self.was_wiped = False
         #: Whether a lack of room ever let the node forget exact entries without catching up.
         self.was_full = False
-        #: The node's present lie, or None.
-        self.behaviour: Behaviour | None = None
+        #: Whether the node was ever told to lie.
+        self.has_lied = False
+        self._behaviour: Behaviour | None = None
+
+    @property
+    def behaviour(self) -> Behaviour | None:
+        """The node's present lie, or None."""
+        return self._behaviour
+
+    @behaviour.setter
+    def behaviour(self, behaviour: Behaviour | None) -> None:
+        self._behaviour = behaviour
+        self.has_lied |= behaviour is not None
 
     def wipe(self) -> None:
         """Lose the stored entries. The key and its record stay."""

@@ -1,0 +1,14 @@
+"""Deliberate bugs (mutants) in `explain`, which the workload `whole` must detect."""
+
+from __future__ import annotations
+
+from quorumcache.core.poll import Judgement, KeyState, Poll, Voter
+from sim.mutants.base import Patches, add
+
+
+@add("explain calls each outvoted node a liar", workload="whole", action="explanations.explain", route="direct")
+def _explain_accuses_the_outvoted(patches: Patches) -> None:
+    def compared(self: Poll, voter: Voter, own: KeyState, leading: KeyState | None) -> tuple[Judgement, str]:
+        return "agrees" if own == leading else "lies", ""
+
+    patches.set(Poll, "_compared", compared)
