@@ -92,13 +92,24 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     namespaces = [NamespaceInfo(name, kind) for name, kind in TYPES.items()]
     private = NamespaceInfo("private", encryption="client")
     namespaces.append(NamespaceInfo("sessions", "exact"))
-    cluster = LocalCluster(tls=False, max_skew=0.02, op_time=30.0, grace=0.05, namespaces=[*namespaces, private])
+    cluster = LocalCluster(
+        writers=["default", "ada", "bob"],
+        tls=False,
+        max_skew=0.02,
+        op_time=30.0,
+        grace=0.05,
+        namespaces=[*namespaces, private],
+    )
     path = tmp_path_factory.mktemp("manual")
     keys = path / "mycluster" / "keys"
     keys.mkdir(parents=True)
     (path / "secure").symlink_to("mycluster")
     (path / "mycluster" / "cluster.toml").write_text(to_toml(cluster.signed), encoding="utf-8")
     write_key_file(keys / "writer-default.key", cluster.writers["default"], role="writer")
+    (path / "team" / "keys").mkdir(parents=True)
+    (path / "team" / "cluster.toml").write_text(to_toml(cluster.signed), encoding="utf-8")
+    for name in ("ada", "bob"):
+        write_key_file(path / f"team/keys/writer-{name}.key", cluster.writers[name], role="writer")
     write_data_keys(path / "data.keys", DataKeys.generate())
     thread = LoopThread()
     thread.submit(cluster.__aenter__()).result()
@@ -148,12 +159,13 @@ def test_the_examples_of_other_pages_run_with_the_manuals_client(name: str, dire
 
 @pytest.mark.parametrize("name", ["README.md", "README.zh-CN.md"])
 def test_the_readme_prints_its_comments(name: str, directory: Path, monkeypatch, capsys) -> None:
-    monkeypatch.setenv("QUORUMCACHE_CLUSTER", str(directory / "mycluster"))
+    monkeypatch.chdir(directory)
     code, _, _ = _code_of(DOCS.parent / name).partition(FAULTS_BEGIN)
     for _ in range(100 if name == "README.md" else 2):  # A key has room for 64 values of one writer.
         scope: dict[str, Any] = {"__name__": "__main__"}
         exec(code, scope)
-        scope["cache"].close()
+        scope["ada"].close()
+        scope["bob"].close()
         assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
 
 
@@ -163,6 +175,15 @@ def test_the_readmes_inject_faults_and_print_their_comments(capsys) -> None:
     (code,) = codes
     exec(f"{FAULTS_BEGIN}\n{code}", {})
     assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", code) != []
+
+
+def test_the_examples_with_several_writers_run(directory: Path, monkeypatch, capsys) -> None:
+    monkeypatch.chdir(directory)
+    page, scope = DOCS / "python/writers.md", dict[str, Any](check=_check)
+    for _ in range(2):
+        exec(compile(_with_checks(_code_of(page)), page, "exec"), scope)
+        with closing(scope["ada"]), closing(scope["bob"]):
+            assert capsys.readouterr().out.startswith("'colour' in namespace default: 'blue', signed by bob")
 
 
 def test_the_examples_of_the_outbox_run(directory: Path, monkeypatch) -> None:

@@ -121,7 +121,8 @@ def test_the_tutorial_works_as_printed(shell: subprocess.Popen[str], tmp_path: P
             if succeeded and (not shown or shows(shown, output)):
                 break
             # A busy machine may fail a command or delay a status. It never excuses a wrong value.
-            may_repeat = bool(shown) and (not succeeded or commands.startswith("quorumcache status"))
+            awaits_nodes = re.search("quorumcache (status|explain)", commands)
+            may_repeat = bool(shown) and (not succeeded or awaits_nodes)
             assert may_repeat, f"{commands}printed:\n{output}\nThe page shows:\n{shown}"
             assert time.monotonic() < end_s, f"{commands}still prints:\n{output}\nThe page shows:\n{shown}"
             time.sleep(1)

@@ -170,8 +170,9 @@ def revoke_writer(
 ) -> None:
     """Draft that a writer may no longer write, and that its entries are dropped. Cannot be undone.
 
-    Counters, sets, maps and siblings keep the data of other writers. If the nodes run, it says how many keys each
-    namespace will lose. For a key that leaked, first run rotate-key and keep-data. They save the data that you trust.
+    Every value that it signed last is dropped, with the changes of others that it merged or replaced. Counters, sets,
+    maps and siblings keep only the parts that others signed. If the nodes run, the command says how many keys each
+    namespace will lose. To save the data that you trust, first run rotate-key and keep-data.
 
     Example: [bold]quorumcache admin revoke-writer bob.1[/bold]
     """
