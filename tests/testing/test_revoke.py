@@ -8,8 +8,9 @@ from quorumcache import Misuse, PermissionDenied, SyncClient, Unavailable
 from quorumcache.testing import LocalCluster, local
 
 
-async def test_a_revocation_drops_only_the_values_that_the_writer_signed_last():
-    async with LocalCluster(writers=["ada", "eve"], tls=False) as cluster:
+@pytest.mark.parametrize("byzantine", [{}, dict.fromkeys(range(4), "honest")], ids=["plain", "as if live"])
+async def test_a_revocation_drops_only_the_values_that_the_writer_signed_last(byzantine):
+    async with LocalCluster(writers=["ada", "eve"], byzantine=byzantine, tls=False) as cluster:
         ada, eve = await cluster.client("ada"), await cluster.client("eve")
         await ada.set_many({"own": b"1", "touched": b"2"})
         await eve.touch("touched", 600)
