@@ -198,8 +198,10 @@ async def test_foreign_text_stays_text(monkeypatch):
         handle = (await cluster.client(serializer="str")).map_(text)
         await handle.set(text, text)
         found = await handle.explain()
-    assert "<img" not in found._repr_html_() and "&lt;img" in found._repr_html_()
-    assert "\x1b" not in str(found) and "\nn9" not in str(found)
+    assert "<img" not in found._repr_html_()
+    assert "&lt;img" in found._repr_html_()
+    assert "\x1b" not in str(found)
+    assert "\nn9" not in str(found)
 
 
 async def test_encryption_and_refusals(tmp_path):

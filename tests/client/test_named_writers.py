@@ -31,14 +31,16 @@ def test_a_read_names_its_writer_in_one_round_trip(namespace):
     result_of(program, round_trip_ms=10)
 
 
-def test_a_deferred_write_has_its_true_writer_and_time(sync_client):
-    with sync_client.scope(defer_writes=True):
-        sync_client.set("deferred", b"1")
-        found = sync_client.get("deferred", with_writer=True)
-    assert found == sync_client.get("deferred", with_writer=True)
-    assert found.writer == "default"
-    with pytest.raises(Misuse, match="either"):
-        sync_client.get("deferred", with_writer=True, with_proof=True)
+def test_a_deferred_write_has_its_true_writer_and_time():
+    with LocalCluster(writers=WRITERS, tls=False) as cluster:
+        bob = cluster.sync_client("bob")
+        with bob.scope(defer_writes=True):
+            bob.set("k", b"1")
+            found = bob.get("k", with_writer=True)
+        assert found == bob.get("k", with_writer=True)
+        assert found.writer == "bob"
+        with pytest.raises(Misuse, match="either"):
+            bob.get("k", with_writer=True, with_proof=True)
 
 
 async def test_a_read_names_its_writer_behind_an_agent():
