@@ -20,7 +20,7 @@ NAME: Final = "listing"
 _NAMESPACE: Final = b"sim"
 #: The key of the feature "leases". Its operations are not in the run's history.
 LEASED_SLOT: Final = slot_of(_NAMESPACE, b"leased")
-#: A listing may take one part for each key, and so many more.
+#: Each attempt of a listing may take one part for each key, and so many more.
 _SPARE_PARTS: Final = 200
 _MOVES_MAX: Final = 3
 #: How many keys each listing asks for at a time. High and low counts test different code. With a high count, the core
@@ -44,10 +44,13 @@ def _list_once(cluster: Cluster, client: ClientProcess, count: int) -> None:
     listed: list[bytes] = []
     starts = [m.Position(shards[0]) for shards in configuration.shards_of_groups.values()]
     moves = 0
-    parts_max = (1 + _MOVES_MAX) * len(cluster.slots) + _SPARE_PARTS
-    for _ in range(parts_max):
-        if not starts or cluster.world.stopped:
-            break
+    parts_max = len(cluster.slots) + _SPARE_PARTS
+    parts = 0
+    while starts and not cluster.world.stopped:
+        if parts == parts_max:
+            cluster.fail(NAME, f"a listing of {len(cluster.slots)} keys did not end after {parts_max} parts")
+            return
+        parts += 1
         outcomes: list[Outcome] = []
         client.core.scan(_NAMESPACE, b"", starts[0], count, client.token(outcomes.append))
         cluster.wait_for(partial(bool, outcomes))
@@ -55,6 +58,7 @@ def _list_once(cluster: Cluster, client: ClientProcess, count: int) -> None:
         if isinstance(outcome, Failed) and "list again" in outcome.detail and moves < _MOVES_MAX:
             # The client has moved to another epoch, so start again.
             moves += 1
+            parts = 0
             listed.clear()
             starts = [m.Position(shards[0]) for shards in configuration.shards_of_groups.values()]
             continue
@@ -71,8 +75,6 @@ def _list_once(cluster: Cluster, client: ClientProcess, count: int) -> None:
             del starts[0]
         else:
             starts[0] = outcome.stop
-    else:
-        cluster.fail(NAME, f"a listing of {len(cluster.slots)} keys did not end after {parts_max} parts")
     if cluster.world.stopped:
         return
     if len(set(listed)) < len(listed):

@@ -1,4 +1,4 @@
-"""The edges of the two excuses for a shared key over which the correct nodes are split (decision 0093)."""
+"""The edges of the excuses for a shared key over which the correct nodes are split (decision 0093)."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 from quorumcache.core.model import stamp_of
 from sim.checkers.blocked import FAILED_CREATION, LATE_BASE, excuse_if_split
 from sim.world.record import FAILED, MISS, OK, UNKNOWN
+from tests.support import craft
 from tests.support.sim_views import ALICE, EVE, SLOT, View
 
 S = 1_000_000
@@ -91,3 +92,29 @@ def test_a_creation_has_not_failed_if_a_client_used_it_in_time(end_us: int, text
     view = failed_creation()
     view.op("write", BEGUN_US, end_us, base=SLOT, generation=key_of().generation)
     assert excuse(view) == text
+
+
+def dropper(base_us: int = BEGUN_US, *, is_stranded: bool = True) -> Any:
+    dropped = node()
+    dropped.stored_keys.times = {SLOT: {base_us: False}}
+    dropped.node.slots.is_stranded = lambda slot: is_stranded
+    return dropped
+
+
+def test_a_dropped_base_has_to_be_late_stranded_and_of_a_lying_writer() -> None:
+    """The state of seed 702014695 in the scenario out_of_step."""
+    holder = node(key_of(S, newest_us=LATE_US + 1))
+
+    def excuse_for(*nodes: Any, lying_base_us: int = BEGUN_US, lies: bool = True) -> str:
+        view = view_of(*nodes, lies=lies)
+        view.evil_headers = {craft.craft(SLOT, lying_base_us).raw}
+        view.op("write", S, S + 1, base=SLOT, generation=key_of(S).generation)
+        return excuse(view, "touch", MISS)
+
+    assert excuse_for(holder, holder, dropper()) == LATE_BASE
+    assert not excuse_for(holder, holder, dropper(), lying_base_us=1)
+    assert not excuse_for(holder, holder, dropper(), lies=False)
+    assert not excuse_for(holder, holder, dropper(is_stranded=False))
+    assert not excuse_for(holder, holder, dropper(LATE_US), lying_base_us=LATE_US)
+    assert not excuse_for(holder, dropper(), dropper())
+    assert not excuse_for(holder, holder, node(lies=True))
