@@ -21,12 +21,23 @@ class SlowPeers(Generic[K]):
     A peer is ended when the server has waited `wait_s_max` seconds for it. If all peers together take more than
     `bytes_max`, the one with the longest wait ends earlier, but not before `GRACE_S`. Each peer counts as at least
     `least_bytes`, which limits the number of peers too.
+
+    If memory is not short and `has_advanced(peer)` at the end of a wait, the peer gets another wait.
     """
 
-    def __init__(self, bytes_max: int, wait_s_max: float, end: Callable[[K], None], *, least_bytes: int = 0) -> None:
+    def __init__(
+        self,
+        bytes_max: int,
+        wait_s_max: float,
+        end: Callable[[K], None],
+        *,
+        least_bytes: int = 0,
+        has_advanced: Callable[[K], bool] = lambda _: False,
+    ) -> None:
         self._bytes_max = bytes_max
         self._wait_s_max = wait_s_max
         self._end = end
+        self._has_advanced = has_advanced
         self._least_bytes = least_bytes
         #: Peer -> when the wait for it began, on the loop's clock, and its bytes. The longest wait comes first.
         self._peers: dict[K, tuple[float, int]] = {}
@@ -65,11 +76,15 @@ class SlowPeers(Generic[K]):
             self._timer.cancel()
             self._timer = None
         while self._peers:
-            peer, (began_s, _) = next(iter(self._peers.items()))
+            peer, (began_s, held_bytes) = next(iter(self._peers.items()))
             end_s = began_s + (GRACE_S if self.is_full else self._wait_s_max)
             if loop.time() < end_s:
                 self._timer = loop.call_at(end_s, self._check)
                 return
+            if not self.is_full and self._has_advanced(peer):
+                del self._peers[peer]
+                self._peers[peer] = loop.time(), held_bytes
+                continue
             self.remove(peer)
             self.ended_count += 1
             self._end(peer)

@@ -1,0 +1,33 @@
+"""Names a slow link in the failures that it has probably caused. The core sees only that answers are missing."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+
+from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Failed
+from quorumcache.core.config import Configuration
+from quorumcache.net.link import Link
+
+#: Readers of pages look for this text, because only a failure's text passes agents of all releases.
+SLOW_DOWNLOAD: Final = "A slow link is the likely cause: replies were still arriving"
+
+
+def with_slow_link(failed: Failed, value_bytes: int, links: Collection[Link], configuration: Configuration) -> Failed:
+    """Return `failed`, with a further sentence if long messages held up more than f of the `links`.
+
+    `value_bytes` is the size of the values that the operation had to send.
+    """
+    if failed.kind not in (UNKNOWN, UNAVAILABLE) or failed.is_out_of_reach:
+        return failed
+    f = configuration.f
+    limit = f"op_time ({configuration.op_time_us / 1e6:g} s)"
+    if value_bytes and sum(link.transfers.is_upload_slow for link in links) > f:
+        cause = f"A slow link is a likely cause: {value_bytes:,} bytes have to reach {2 * f + 1} nodes within {limit}"
+    elif sum(link.transfers.is_download_slow for link in links) > f:
+        cause = f"{SLOW_DOWNLOAD}, and a call has only {limit}"
+    else:
+        return failed
+    return msgspec.structs.replace(failed, detail=f"{failed.detail}. {cause}. Use smaller values, or a faster link")
