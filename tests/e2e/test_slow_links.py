@@ -14,7 +14,9 @@ from quorumcache.wire import codec
 from tests.support.slow_links import Wire, error_of, far_client, seconds_of, values_of
 
 
-@pytest.mark.parametrize(("count", "size_bytes"), [(1, 3_000_000), (300, 10_000)])
+@pytest.mark.parametrize(
+    ("count", "size_bytes"), [(1, 3_000_000), pytest.param(300, 10_000, marks=pytest.mark.thorough)]
+)
 async def test_a_bulk_write_takes_about_the_time_of_four_copies(count: int, size_bytes: int) -> None:
     values = values_of(count, size_bytes)
     async with far_client([Wire(10)] * 4) as client:

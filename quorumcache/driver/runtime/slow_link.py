@@ -20,13 +20,14 @@ def with_slow_link(failed: Failed, value_bytes: int, links: Collection[Link], co
 
     `value_bytes` is the size of the values that the operation had to send.
     """
-    if failed.kind not in (UNKNOWN, UNAVAILABLE) or failed.is_out_of_reach:
+    if failed.kind not in (UNKNOWN, UNAVAILABLE):
         return failed
     f = configuration.f
+    transfers = [link.transfers for link in links if not link.is_away]
     limit = f"op_time ({configuration.op_time_us / 1e6:g} s)"
-    if value_bytes and sum(link.transfers.is_upload_slow for link in links) > f:
+    if value_bytes and sum(each.is_upload_slow for each in transfers) > f:
         cause = f"A slow link is a likely cause: {value_bytes:,} bytes have to reach {2 * f + 1} nodes within {limit}"
-    elif sum(link.transfers.is_download_slow for link in links) > f:
+    elif sum(each.is_download_slow for each in transfers) > f:
         cause = f"{SLOW_DOWNLOAD}, and a call has only {limit}"
     else:
         return failed
