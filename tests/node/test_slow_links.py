@@ -52,6 +52,7 @@ async def _mbit_of(wire: Wire, seconds: float) -> float:
     return wire.down.carried_bytes * 8e-6 / seconds
 
 
+@pytest.mark.thorough
 async def test_checks_take_a_small_share_of_a_link() -> None:
     async with LocalCluster(storage="sqlite", tls=False) as cluster:
         await load(cluster, values_of(4, 100_000))
