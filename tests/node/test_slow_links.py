@@ -7,8 +7,11 @@ import logging
 
 import pytest
 
+from quorumcache.core.messages import Read
+from quorumcache.net import http_server
 from quorumcache.node import peer_checks
 from quorumcache.testing import LocalCluster
+from quorumcache.wire import codec
 from tests.support.slow_links import Wire, behind, load, values_of
 
 
@@ -86,3 +89,20 @@ async def test_a_liar_is_accused_within_30_s_although_all_values_are_large(lie: 
             while not (accused := (await cluster.status(0))["accused"]):  # noqa: ASYNC110 - only the status tells
                 await asyncio.sleep(1)
         assert accused == ["n1"]
+
+
+async def test_a_client_that_reads_nothing_loses_its_session(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http_server, "REPLIES_S_MAX", 0.2)
+    async with LocalCluster(f=0, tls=False) as cluster, await cluster.client() as client:
+        await client.set_many(values := values_of(4, 1_000_000))
+        (link,) = client._operations.connection.engine.links.values()
+        link._liveness.look = lambda **_: False  # Or the client itself would replace the session.
+        (transport := link._websocket._conn.transport).pause_reading()
+        slots = list(map(client._operations.slot, values))
+        for number in range(4):
+            request = Read((1 << 40) + number, cluster.configuration.digest, slots, 0, len(slots))
+            link.send(request.id, codec.encode(request))
+        assert cluster._nodes[0].node.server.sessions["open"] == 1
+        await asyncio.sleep(1)
+        assert cluster._nodes[0].node.server.sessions["open"] == 0
+        transport.abort()
