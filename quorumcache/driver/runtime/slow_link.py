@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Failed
 from quorumcache.core.config import Configuration
-from quorumcache.net.link import Link
+
+if TYPE_CHECKING:  # The worker of an agent must not load the network code.
+    from quorumcache.net.link import Link
 
 #: Readers of pages look for this text, because only a failure's text passes agents of all releases.
 SLOW_DOWNLOAD: Final = "A slow link is the likely cause: replies were still arriving"
