@@ -37,7 +37,7 @@ GUIDES = [
 ]
 #: Dotted words in guides that name no Python object: loggers, a file, a host, a command and a style of matplotlib.
 NOT_OBJECTS = {
-    *(f"quorumcache.{name}" for name in ("outbox", "peers", "slow", "json", "svc")),
+    *(f"quorumcache.{name}" for name in ("database", "outbox", "peers", "slow", "json", "svc")),
     *("sim.product", "sim.study.paper"),
 }
 #: The classes whose constructors users call.
