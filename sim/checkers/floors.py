@@ -40,7 +40,9 @@ class Floors(Checker):
             self._restarts[process.number] = process.life
             self._start_us[process.number] = clock_us + 2 * skew_us
             # The counts of evicted and reaped entries survive a change of epoch. Count only those from here on.
-            self._gone[process.number] = process.node.slots.evicted_count + process.node.slots.reaped_count
+            self._gone[process.number] = (
+                process.node.slots.evictor.evicted_count + process.node.slots.reaper.reaped_count
+            )
         slots = process.node.slots
         floor_us = slots.shard(op.slot).floor_us
         most_us = max(clock_us - 2 * skew_us - 1, self._start_us.get(process.number, 0))
@@ -52,6 +54,6 @@ class Floors(Checker):
                 f"node {process.number} dropped an entry or promise younger than 2 max_skew: its floor minus its clock "
                 f"is {(floor_us - clock_us) / 1000:+.3f} ms, after {describe(op)}"
             )
-        gone = slots.evicted_count + slots.reaped_count - self._gone.get(process.number, 0)
+        gone = slots.evictor.evicted_count + slots.reaper.reaped_count - self._gone.get(process.number, 0)
         if gone and all(shard.recovering for shard in slots.shards):
             self.fail(f"node {process.number} evicted or reaped while all its shards recover, {describe(op)}")

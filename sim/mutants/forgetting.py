@@ -15,6 +15,7 @@ from quorumcache.core.node.handlers.reports import time_at
 from quorumcache.core.node.store.exact.instances import Instances
 from quorumcache.core.node.store.exact.isolation import Isolation
 from quorumcache.core.node.store.memory import Memory
+from quorumcache.core.node.store.removal.reaper import Reaper
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import anti_entropy
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
@@ -40,7 +41,7 @@ def _catches_up_with_recovering_peer(patches: Patches) -> None:
 
 @add("7, floor 6: a node that needs room reaps before it evicts a live key")
 def _evicts_before_reaping(patches: Patches) -> None:
-    patches.set(Slots, "_reap_early", lambda self, pool, now_us, keep: False)
+    patches.set(Reaper, "reap_early", lambda self, pool, now_us, keep: False)
 
 
 @add("8, rule 5: a node leaves a young entry to its writer if it keeps an older one")
@@ -107,12 +108,12 @@ def _rival_promise_dropped_early(patches: Patches) -> None:
 
 @add("8, rule 11: a later entry keeps a key that was given up")
 def _written_leftover_reaped(patches: Patches) -> None:
-    patches.set(Slots, "_lives_on", lambda self, slot, due_us: False)
+    patches.set(Reaper, "_lives_on", lambda self, slot, due_us: False)
 
 
 @add("7, floor 6: the floor of a deleted key covers the fields that raced with the deletion")
 def _racing_field_above_floor(patches: Patches) -> None:
-    patches.set(Slots, "_last_us", Slots.newest_us)
+    patches.set(Reaper, "_last_us", lambda self, slot: self.table.newest_us(slot))
 
 
 @add("8, rule 12: a comparison does not count if a stranded key finds no room")

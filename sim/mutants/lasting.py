@@ -12,6 +12,8 @@ from quorumcache.core.node.handlers.fields import rules as fields
 from quorumcache.core.node.handlers.reports import time_at
 from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.records import Shard
+from quorumcache.core.node.store.removal.evictor import Evictor
+from quorumcache.core.node.store.removal.reaper import Reaper
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import adoption, catch_up, leftovers
 from quorumcache.core.node.upkeep.leftovers import Leftovers
@@ -24,7 +26,7 @@ from sim.world import disk
 
 @add("7, floor 6: a node reaps only what it has caught up on", scenario="reaped_while_behind")
 def _reaps_before_catching_up(patches: Patches) -> None:
-    patches.set(Slots, "_has_caught_up", lambda self, slot, due_us: True)
+    patches.set(Reaper, "_has_caught_up", lambda self, slot, due_us: True)
     # The key's own floor (floor 9) would hide the harm.
     patches.set(NodeFloors, "raise_key", lambda self, shard, slot, time_us: self.raise_plain(shard, time_us))
 
@@ -68,12 +70,12 @@ def _lack_is_evidence(patches: Patches) -> None:
 
 @add("8, rule 11: a node with room needs the evidence of f+1 peers", scenario="lacked_and_denied")
 def _one_peer_is_evidence(patches: Patches) -> None:
-    patches.set(Slots, "has_evicted_since", lambda self, slot, time_us: True)
+    patches.set(Evictor, "has_evicted_since", lambda self, slot, time_us: True)
 
 
 @add("8, rule 11: a node gives up a key that f+1 peers have dropped", scenario="deleted_while_away")
 def _leftovers_stay(patches: Patches) -> None:
-    patches.set(Slots, "give_up", lambda self, slot: None)
+    patches.set(Reaper, "give_up", lambda self, slot: None)
 
 
 @add("4, read 3: a node that only lacks a shown key does not vouch for a miss", scenario="lacked_and_denied")

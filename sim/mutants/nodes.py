@@ -14,6 +14,7 @@ from quorumcache.core.node.store.eviction import Policy
 from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.store.records import Promise, StoredEntry
+from quorumcache.core.node.store.removal.reaper import Reaper
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs import certificate
 from quorumcache.core.proofs.certificate import Verifier, grant_string, intent_string
@@ -65,7 +66,7 @@ def _no_floor_on_expiry(patches: Patches) -> None:
 
 @add("7: nodes evict only old entries", fast=True)
 def _evict_young(patches: Patches) -> None:
-    patches.set(Slots, "_may_evict", lambda self, slot, now_us: not self.shard(slot).recovering)
+    patches.set(Reaper, "may_evict", lambda self, slot, now_us: not self.table.shard(slot).recovering)
 
 
 @add("7, floor 4: a node evicts cold keys first", features=("evict",), keys=12)
@@ -78,7 +79,7 @@ def _popular_key_evicted(patches: Patches) -> None:
 
 @add("7: a recovering shard evicts nothing", features_add=("evict", "wipe"), keys=4, shards=1)
 def _evict_while_recovering(patches: Patches) -> None:
-    patches.set(Slots, "_may_evict", lambda self, slot, now_us: self.current[slot].time_us < now_us - self.age_us)
+    patches.set(Reaper, "may_evict", lambda self, slot, now_us: self.table.current[slot].time_us < now_us - self.age_us)
 
 
 @add("3: dropping a promise raises the floor", schemes=("reuse",), byzantine_writers=2, keys=4, operations=40)

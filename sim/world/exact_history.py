@@ -6,7 +6,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_slot, header_stamp, header_writer, stamp_parts
 from quorumcache.core.node.store.records import StoredEntry
-from quorumcache.core.node.store.removal.table import needs_reaping
+from quorumcache.core.node.store.table import needs_reaping
 from sim.world.nodes import NodeProcess
 from sim.world.record import OK, Op
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from quorumcache.core.node.store.removal.table import needs_reaping
 from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.table import needs_reaping
 
 #: A key with so many uses is in use. It has to stay while unused keys take one in `_COLD_PART` parts of the node.
 _USES_MIN: Final = 2
@@ -39,4 +39,4 @@ def _is_candidate(slots: Slots, key: bytes, now_us: int) -> bool:
     stored = slots.current.get(key)
     if stored is None or slots.instances.of(key) or key in slots.memory.pool_of(key).overdue:
         return False
-    return not needs_reaping(stored.header) and slots.newest_us(key) < now_us - slots.age_us
+    return not needs_reaping(stored.header) and slots.newest_us(key) < now_us - slots.reaper.age_us

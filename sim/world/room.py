@@ -9,6 +9,8 @@ from unittest.mock import patch
 from quorumcache.core.node.handlers.reports import time_at
 from quorumcache.core.node.lifecycle import membership
 from quorumcache.core.node.store.exact.instances import Instances
+from quorumcache.core.node.store.removal.evictor import Evictor
+from quorumcache.core.node.store.removal.reaper import Reaper
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.upkeep import epoch_state
 from sim.world.clock import World
@@ -16,7 +18,7 @@ from sim.world.keys_in_use import noting_wrong_evictions
 from sim.world.nodes import NodeProcess
 from sim.world.reformed import is_honest
 
-_MakeRoom = Callable[[Slots, bytes, int, int], bool]
+_MakeRoom = Callable[[Evictor, bytes, int, int], bool]
 #: A shard, and the first bytes of the slots of a namespace. An eviction excuses nothing outside its area.
 _Area = tuple[int, bytes]
 
@@ -55,25 +57,27 @@ class Room:
     @contextmanager
     def watched(self) -> Iterator[None]:
         """Watch the core until the block ends. No message shows these events."""
-        give_up = Slots.give_up
+        give_up = Reaper.give_up
         has_caught_up = Instances.has_caught_up
-        free_memory = Slots.make_room
+        free_memory = Evictor.make_room
         carry = vars(membership)["carry"]
         make_fit = epoch_state._make_fit
 
-        def choosing(slots: Slots, slot: bytes, cost: int, now_us: int) -> bool:
+        def choosing(evictor: Evictor, slot: bytes, cost: int, now_us: int) -> bool:
+            slots = _store_of(evictor)
             wrong = [] if any(each is slots for each in self._of_liars()) else self.wrongly_evicted
             with noting_wrong_evictions(wrong, slots, slot, cost, now_us):
-                return free_memory(slots, slot, cost, now_us)
+                return free_memory(evictor, slot, cost, now_us)
 
         def watching(make_room: _MakeRoom) -> _MakeRoom:
-            def making_room(slots: Slots, slot: bytes, cost: int, now_us: int) -> bool:
+            def making_room(evictor: Evictor, slot: bytes, cost: int, now_us: int) -> bool:
+                slots = _store_of(evictor)
                 if slots.frozen or any(each is slots for each in self._of_liars()):
-                    return make_room(slots, slot, cost, now_us)
+                    return make_room(evictor, slot, cost, now_us)
                 # A full quota must not harm other namespaces, so it excuses nothing in the rest of the shard.
                 has_quota = 0 < slots.memory.pool_of(slot).bytes_max < slots.memory.bytes_max
                 with nullcontext() if has_quota else self.noting_drops(slots):
-                    if not (has_room := make_room(slots, slot, cost, now_us)):
+                    if not (has_room := make_room(evictor, slot, cost, now_us)):
                         self._refuse(slots, slot)
                 return has_room
 
@@ -89,11 +93,12 @@ class Room:
             with nullcontext() if is_liar else patch.object(epoch_state, "_make_fit", making_fit):
                 return carry(old, new, key, *rest)
 
-        def giving_up(slots: Slots, slot: bytes) -> None:
+        def giving_up(reaper: Reaper, slot: bytes) -> None:
+            slots = _store_of(reaper)
             time_us = time_at(slots, slot)
             if slots.memory.pool_of(slot).evicted_us > time_us and all(x is not slots for x in self._of_liars()):
                 self._lose(slot, time_us)  # §8, rule 11: this is an eviction too.
-            give_up(slots, slot)
+            give_up(reaper, slot)
 
         def catching_up(instances: Instances, slot: bytes, now_us: int) -> bool:
             result = has_caught_up(instances, slot, now_us)
@@ -102,9 +107,9 @@ class Room:
             return result
 
         with (
-            patch.multiple(Slots, make_room=watching(choosing), make_stored_room=watching(Slots.make_stored_room)),
+            patch.multiple(Evictor, make_room=watching(choosing), make_stored_room=watching(Evictor.make_stored_room)),
             patch.object(membership, "carry", carrying),
-            patch.object(Slots, "give_up", giving_up),
+            patch.object(Reaper, "give_up", giving_up),
             patch.object(Instances, "has_caught_up", catching_up),
         ):
             yield
@@ -146,3 +151,8 @@ class Room:
 
     def _shard_of(self, slot: bytes) -> int:
         return self._nodes[0].configuration.shard_of(slot)
+
+
+def _store_of(part: Evictor | Reaper) -> Slots:
+    assert isinstance(part.table, Slots)
+    return part.table

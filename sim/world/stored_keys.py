@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.core.node.handlers.reports import time_at
-from quorumcache.core.node.store.removal.table import needs_reaping
 from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.table import needs_reaping
 
 #: For each key. An older time counts as never stored.
 _TIMES_MAX: Final = 256

@@ -132,7 +132,7 @@ async def test_a_rebooted_node_is_ready_only_after_catching_up_although_a_quota_
         await cluster.restart(3)
         node = cluster.node(3)
         slots = node.node.slots
-        assert slots.make_room(slot_of(b"small", b"new"), 100_000, node.clock_us() + 2 * slots.age_us)
+        assert slots.evictor.make_room(slot_of(b"small", b"new"), 100_000, node.clock_us() + 2 * slots.reaper.age_us)
         status = await cluster.status(3)
         assert (status["evicted"], status["shards_behind"]) == (1, 1)
         assert await wait_until_ready(cluster.configuration, timeout_s=90) == {}

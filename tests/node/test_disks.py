@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from quorumcache.client import Client
-from quorumcache.core.node.store.slots import Slots
+from quorumcache.core.node.store.removal.reaper import Reaper
 from quorumcache.dashboard.figures import SampleHistory
 from quorumcache.dashboard.page import render
 from quorumcache.errors import Misuse, OutcomeUnknown, Unavailable
@@ -145,7 +145,7 @@ async def test_a_disk_that_entries_filled_is_free_again_when_they_expire(
             await client.set(f"k{number}", bytes(100_000), ttl=600)
 
     monkeypatch.setattr(shutil, "disk_usage", usage)
-    monkeypatch.setattr(Slots, "_has_caught_up", lambda *_: False)  # It has no room for the entries that it missed.
+    monkeypatch.setattr(Reaper, "_has_caught_up", lambda *_: False)  # It has no room for the entries that it missed.
     machine = Machine(tmp_path)
     node = await machine.start()
     try:

@@ -251,8 +251,8 @@ def floored(floor_us: int, *, restarts: int = 0, evicted: int = 0, recovering: b
     slots = SimpleNamespace(
         shard=lambda slot: shard,
         shards=[shard],
-        evicted_count=evicted,
-        reaped_count=0,
+        evictor=SimpleNamespace(evicted_count=evicted),
+        reaper=SimpleNamespace(reaped_count=0),
         instances=SimpleNamespace(prefixes=()),
     )
     return SimpleNamespace(number=0, is_byzantine=False, down=False, life=restarts, node=SimpleNamespace(slots=slots))
@@ -326,6 +326,7 @@ def keyed_view(bases: list[bytes], liars: int = 1) -> View:
             number=i,
             is_byzantine=i >= 4 - liars,
             down=False,
+            stored_keys=SimpleNamespace(times={}),
             node=SimpleNamespace(
                 slots=SimpleNamespace(
                     keys={

@@ -10,6 +10,7 @@ from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.store.floors import NodeFloors
 from quorumcache.core.node.store.memory import Memory
 from quorumcache.core.node.store.promises import Promises
+from quorumcache.core.node.store.removal.reaper import Reaper
 from quorumcache.core.node.store.slots import Slots
 
 
@@ -21,7 +22,7 @@ def nothing(*_: object) -> None:
     ("owner", "method", "slip", "features", "rule"),
     [
         (Slots, "raise_floor_of", nothing, ("evict",), "a floor covers each dropped entry"),
-        (Slots, "schedule_reap", nothing, ("delete",), "will be reaped"),
+        (Reaper, "schedule", nothing, ("delete",), "will be reaped"),
         (NodeFloors, "raise_promises", nothing, ("evict",), "the floor of promises covers|stays refused"),
         (NodeFloors, "_note", nothing, ("evict",), "the disk has the floors"),
         (Memory, "release", nothing, (), "a batch counts|the bytes that it holds"),

@@ -19,6 +19,8 @@ from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final
 
 import quorumcache.core.node
+from quorumcache.core.node.store.removal.evictor import Evictor
+from quorumcache.core.node.store.removal.reaper import Reaper
 from quorumcache.core.node.store.slots import Slots
 from sim.mutants.base import Patches
 from sim.progress import Tell
@@ -33,8 +35,13 @@ OUT_OF_REACH: Final = {
 }
 _SEEDS_MAX: Final = 400
 _PACKAGE: Final = f"{quorumcache.core.node.__name__}."
-#: The names that variables and attributes of the type `Slots` have.
-_NAMES_OF_SLOTS: Final = ("slots", "_slots", "old", "new")
+#: The store and its parts, by the names that variables and attributes have for them.
+_PARTS: Final = {
+    **dict.fromkeys(("slots", "_slots", "old", "new", "table"), Slots),
+    "reaper": Reaper,
+    "_reaper": Reaper,
+    "evictor": Evictor,
+}
 _CHANGING_METHODS: Final = ("__setitem__", "__delitem__", "pop", "update")
 
 
@@ -42,7 +49,7 @@ _CHANGING_METHODS: Final = ("__setitem__", "__delitem__", "pop", "update")
 def all_ways() -> dict[CodeType, str]:
     """Return the name of each way, by its code."""
     callees: dict[FunctionType, list[object]] = {}
-    ways: set[Any] = {Slots.give_up}  # It only plans the removal of a key, but its callers have decided that.
+    ways: set[Any] = {Reaper.give_up}  # It only plans the removal of a key, but its callers have decided that.
     for module, owner, definition in _definitions():
         if isinstance(function := getattr(owner, definition.name), FunctionType):
             parts = [x for step in definition.body if not isinstance(step, ast.FunctionDef) for x in ast.walk(step)]
@@ -50,11 +57,11 @@ def all_ways() -> dict[CodeType, str]:
             if any(map(_changes_current, parts)):
                 ways.add(function)
     # Eviction is one way for all callers that need room. The call of a generator does nothing yet.
-    ends = {Slots.make_room, Slots.make_stored_room, *filter(inspect.isgeneratorfunction, callees)}
+    ends = {Evictor.make_room, Evictor.make_stored_room, *filter(inspect.isgeneratorfunction, callees)}
     while callers := {each for each, called in callees.items() if ways.intersection(called) - ends} - ways:
         ways |= callers
     return {
-        way.__code__: f"{way.__module__.removeprefix(_PACKAGE)}.{way.__qualname__}" for way in ways - {Slots.give_up}
+        way.__code__: f"{way.__module__.removeprefix(_PACKAGE)}.{way.__qualname__}" for way in ways - {Reaper.give_up}
     }
 
 
@@ -83,10 +90,10 @@ def _changes_current(part: ast.AST) -> bool:
 
 
 def _callee(called: ast.expr, module: ModuleType, owner: Any) -> object:
-    """Return the called object if it belongs to a module, to `self` or to `Slots`. Otherwise, return None."""
+    """Return the called object if it belongs to a module, to `self` or to the store. Otherwise, return None."""
     if not isinstance(called, ast.Attribute):
         return getattr(module, ast.unparse(called), None)
-    holders = {**vars(module), "self": owner, **dict.fromkeys(_NAMES_OF_SLOTS, Slots)}
+    holders = {**vars(module), "self": owner, **_PARTS}
     return getattr(holders.get(_last_name(called.value)), called.attr, None)
 
 
@@ -115,7 +122,7 @@ def ways_of(seed: int) -> set[str]:
 
     patches = Patches()
     patches.wrap(Slots, "__init__", watching)
-    patches.wrap(Slots, "give_up", noting)
+    patches.wrap(Reaper, "give_up", noting)
     try:
         violations = run(SimConfig(), seed).violations
     finally:

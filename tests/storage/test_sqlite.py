@@ -149,7 +149,7 @@ def test_batched_tombstones_keep_their_rows_and_are_batched_again_after_a_restar
     again, storage = cluster.start(0, floor_us=0).slots, SqliteStorage(tmp_path)
     assert storage.open(identity, again)
     storage.close()
-    again.batch_tombstones(cluster.now_us, 100)
+    again.reaper.batch_tombstones(cluster.now_us, 100)
     assert {slot: held.entry() for slot, held in again} == {slot: held.entry() for slot, held in node.slots}
     assert len(again.current) == 6
     assert again.memory.bytes_used <= node.slots.memory.bytes_used

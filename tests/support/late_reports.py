@@ -194,7 +194,7 @@ class Late(Move):
         else:
             slots = draw.choice(list(new.nodes.values())).slots
         for place in list(slots.memory.places):
-            if slots._may_evict(place, new.now_us) and draw.random() < 0.7:
+            if slots.reaper.may_evict(place, new.now_us) and draw.random() < 0.7:
                 slots.drop(place, evicted=True)
 
 

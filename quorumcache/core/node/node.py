@@ -77,7 +77,7 @@ class Node(NodeState):
         if self.slots.promised_ends and self.configuration.f:
             for slot in self.slots.overdue_ends(now_us, TICK_WORK_MAX):
                 self.suspects.add("end", slot)
-        self.slots.reap(now_us, TICK_WORK_MAX)
+        self.slots.reaper.reap(now_us, TICK_WORK_MAX)
         if self.slots.values is not None:
             self.slots.values.cool_excess()
         self.slots.instances.tick(now_us, TICK_WORK_MAX)

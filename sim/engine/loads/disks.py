@@ -33,5 +33,5 @@ class DiskLoad(Load):
         node.thaw()
         if self._is_full and node.membership is not None and node.membership.is_serving:
             with cluster.room.noting_drops(node.node.slots):
-                node.node.slots.reap_for_room(node.clock.read_us(), _REAPED_MAX)
+                node.node.slots.reaper.reap_for_room(node.clock.read_us(), _REAPED_MAX)
             node.store()

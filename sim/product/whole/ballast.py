@@ -47,7 +47,7 @@ class Ballast:
         await self._stage.run_in(self._stage.process("churner"), work)
 
     def _has_room(self) -> bool:
-        return not all(node.node.slots.evicted_count for node in self.cluster.nodes)
+        return not all(node.node.slots.evictor.evicted_count for node in self.cluster.nodes)
 
     async def _write_while(self, is_wanted: Callable[[], bool], pause_s: float) -> None:
         """Write below the client's paging, because the run may have lowered the size of a page."""

@@ -81,7 +81,7 @@ class _Site:
     @property
     def is_full(self) -> bool:
         """Whether pages have been evicted."""
-        return all(node.node.slots.evicted_count for node in self._cluster.nodes)
+        return all(node.node.slots.evictor.evicted_count for node in self._cluster.nodes)
 
     async def add_pages(self, count: int) -> None:
         """Store pages. Most are popular for a moment, so that they compete with the sessions."""

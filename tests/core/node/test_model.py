@@ -152,10 +152,10 @@ class NodeAgainstModel(RuleBasedStateMachine):
         # During recovery, the node postpones reaping a tombstone by 2 `max_skew`. The model has no such delay, so
         # rebuild the node's queue of tombstones without it.
         slots = self.node.slots
-        slots._reap = ReapQueue()
+        slots.reaper._plans = ReapQueue()
         for each, stored in slots:
             if len(stored.salted) == 16:
-                slots.schedule_reap(each, stored, stored.time_us)
+                slots.reaper.schedule(each, stored, stored.time_us)
 
     @invariant()
     def they_hold_the_same(self) -> None:

@@ -81,7 +81,7 @@ def test_small_nodes_excuse_only_the_keys_that_they_have_evicted() -> None:
     slots.floors.raise_plain(slots.shards[0], time_us)
     assert not engine.excuse_for_loss(evicted, time_us)
     with engine.room.watched():
-        assert slots.make_room(kept, slots.memory.bytes_max - slots.memory.bytes_used + 1, engine.now_us)
+        assert slots.evictor.make_room(kept, slots.memory.bytes_max - slots.memory.bytes_used + 1, engine.now_us)
     assert "evicted" in engine.excuse_for_loss(evicted, time_us)
     assert not engine.excuse_for_loss(kept, time_us)
 

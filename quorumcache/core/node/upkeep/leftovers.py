@@ -51,7 +51,7 @@ class Leftovers(Question):
             if answer.entry is None and answer.floor_us < unknown_us:
                 self._floors_us[slot].append(answer.floor_us)
                 if slot in self.node.slots.current and self._is_dropped(slot, self._floors_us[slot]):
-                    self.node.slots.give_up(slot)
+                    self.node.slots.reaper.give_up(slot)
             elif answer.entry is not None and answer.entry.header[KIND_AT : KIND_AT + 1] == bytes([DELETE]):
                 self._take_deletion(slot, answer.entry, now_us)
 
@@ -66,4 +66,6 @@ class Leftovers(Question):
         f = self.node.configuration.f
         begun_us = time_at(slots, slot)
         latest_us = latest_at(slots, slot)
-        return is_dropped(floors_us, begun_us, latest_us, f, has_evicted=slots.has_evicted_since(slot, begun_us))
+        return is_dropped(
+            floors_us, begun_us, latest_us, f, has_evicted=slots.evictor.has_evicted_since(slot, begun_us)
+        )

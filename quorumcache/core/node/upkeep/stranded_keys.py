@@ -59,10 +59,10 @@ class StrandedKeys:
         slots = self._node.slots
         if not slots.is_stranded(item.slot):
             return
-        if slots.has_evicted_since(item.slot, slots.shard(item.slot).stranded[item.slot]):
+        if slots.evictor.has_evicted_since(item.slot, slots.shard(item.slot).stranded[item.slot]):
             self._release(item.slot)
         else:
-            self._strand(item.slot, min(item.time_us, now_us + slots.age_us))
+            self._strand(item.slot, min(item.time_us, now_us + slots.reaper.age_us))
 
     def _release(self, slot: bytes) -> None:
         """Stop following a key. A full node may do so at any time, as if it evicted the key."""
@@ -82,7 +82,7 @@ class StrandedKeys:
             begun_us = stamp_time(generation)
             is_beyond_floor = begun_us <= slots.floor_of(slot) < header.time_us
             may_count = is_beyond_floor and header.time_us > slots.shard(slot).caught_up_us
-            may_be_missed = may_count and not slots.has_evicted_since(slot, begun_us)
+            may_be_missed = may_count and not slots.evictor.has_evicted_since(slot, begun_us)
             if slots.is_stranded(slot) or may_be_missed:
                 return self._strand(slot, header.time_us)
         elif generation < key.generation and not key.is_deleted and slots.outlives(header.time_us, key.generation):
@@ -124,4 +124,4 @@ class StrandedKeys:
             elif (key := slots.keys.get(slot)) is not None and not key.is_given_up:
                 refusals = sum(each.late == key.digest() for each in by_peer.values())
                 if refusals >= slots.holders_needed(slot):
-                    slots.give_up(slot)
+                    slots.reaper.give_up(slot)

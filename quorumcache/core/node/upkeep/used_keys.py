@@ -45,7 +45,7 @@ class UsedKeys:
         #: The end of each slot's wait, the earliest first.
         self._waiting: deque[tuple[int, bytes]] = deque()
         self._fetches_left = float(len(node.slots.memory.places))
-        self._evicted_count = node.slots.evicted_count
+        self._evicted_count = node.slots.evictor.evicted_count
         self._fetched_count = 0
         self._rests_end_us = self._busy_us = self._fetched_us = 0
 
@@ -72,12 +72,12 @@ class UsedKeys:
     def _count_fetches(self, now_us: int) -> None:
         slots = self._node.slots
         fetched_count = self._missed.recovered_count
-        earned = (slots.evicted_count - self._evicted_count) * FETCHES_PER_EVICTION
+        earned = (slots.evictor.evicted_count - self._evicted_count) * FETCHES_PER_EVICTION
         if spent := fetched_count - self._fetched_count:
             self._fetched_us = now_us
         most = len(slots.memory.places) + 1
         self._fetches_left = most if self.is_learning(now_us) else min(most, self._fetches_left + earned - spent)
-        self._evicted_count = slots.evicted_count
+        self._evicted_count = slots.evictor.evicted_count
         self._fetched_count = fetched_count
 
     def _begin_waits(self, now_us: int) -> None:

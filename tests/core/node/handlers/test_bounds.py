@@ -104,9 +104,9 @@ def test_prepare_refuses_with_full_if_nothing_is_old_enough_to_evict() -> None:
     store(node, craft.craft("a", START_US, b"v" * 1000))
     assert code_of(node, craft.craft("b", START_US, b"v" * 1000)) == m.FULL
     assert code_of(node, craft.craft("c", START_US, b"v")) == 0, "a small entry must still fit"
-    late_us = START_US + node.slots.age_us + 1
+    late_us = START_US + node.slots.reaper.age_us + 1
     assert code_of(node, craft.craft("b", late_us, b"v" * 1000), now_us=late_us) == 0
-    assert node.slots.evicted_count == 1
+    assert node.slots.evictor.evicted_count == 1
     assert node.slots.shard(slot("a")).floor_us == START_US
 
 

@@ -83,7 +83,7 @@ def test_a_commit_is_answered_full_if_all_entries_are_too_young_to_evict() -> No
     node = node_of(bytes_max=4000)
     big = [craft.entry(node.configuration, craft.craft(k, START_US, b"v" * 1000)) for k in ("a", "b")]
     assert commit(node, *big) == bytes((m.OK, m.COMMIT_FULL))
-    late_us = START_US + node.slots.age_us + 1
+    late_us = START_US + node.slots.reaper.age_us + 1
     assert commit(node, big[1], now_us=late_us) == bytes((m.OK,))
     assert held(node) is None
     assert node.slots.shard(slot("a")).floor_us == START_US

@@ -125,7 +125,7 @@ def test_evict_only_what_is_old() -> None:
     assert alone.floor() == 0
     alone.now_us += SECOND_US
     assert alone.grants(new)
-    assert alone.node.slots.evicted_count > 0
+    assert alone.node.slots.evictor.evicted_count > 0
 
 
 def test_the_age_limit_for_eviction_is_exact_to_the_microsecond() -> None:
@@ -167,7 +167,7 @@ def test_memory_stays_within_its_bound(shards: int) -> None:
         assert slots.memory.bytes_used <= slots.memory.bytes_max
         assert slots.memory.bytes_used == cost(slots)
         assert sorted(slots.current) == sorted(s for shard in slots.shards for s in shard.slots)
-    assert slots.evicted_count > 20
+    assert slots.evictor.evicted_count > 20
 
 
 def test_an_oversized_entry_is_refused_without_evicting() -> None:
@@ -203,7 +203,7 @@ def test_reap_a_tombstone() -> None:
     assert alone.full().entry is not None
     later(alone, 1)
     assert (alone.full().entry, alone.floor()) == (None, START_US)
-    assert alone.node.slots.reaped_count == 1
+    assert alone.node.slots.reaper.reaped_count == 1
 
 
 def test_reap_an_expired_entry() -> None:
@@ -234,8 +234,8 @@ def test_overwritten_tombstones_do_not_pile_up() -> None:
         if i % 300 == 0:
             assert alone.commit(header) == ["OK"]
         stored = replace(alone.node.slots.current[slot("k")], digest=digest_of(header.headers[0]))
-        alone.node.slots.schedule_reap(slot("k"), stored, START_US + i - alone.node.slots.age_us)
-    assert len(alone.node.slots._reap) < 1100
+        alone.node.slots.reaper.schedule(slot("k"), stored, START_US + i - alone.node.slots.reaper.age_us)
+    assert len(alone.node.slots.reaper._plans) < 1100
 
 
 # --- starts ---

@@ -132,7 +132,7 @@ def test_the_fast_path_checks_a_header_against_the_floor_that_its_eviction_raise
     late = Draft(configuration, nonce=1).put("new", at_us=START_US + S - 1)
     assert node.node.slots.floors.max_us < START_US
     refusal = node.refusal(late)
-    assert node.node.slots.evicted_count == 1, "nothing was evicted, so this test shows nothing"
+    assert node.node.slots.evictor.evicted_count == 1, "nothing was evicted, so this test shows nothing"
     assert (refusal.code, refusal.time_us) == (m.BELOW_FLOOR, START_US + S)
 
 
@@ -155,6 +155,6 @@ def test_a_full_node_makes_room_for_a_whole_batch(quota_bytes: int, monkeypatch:
             if number <= 115:
                 patch.setattr("quorumcache.core.node.handlers.commit.store", lambda *_: pytest.fail("stored by itself"))
             assert set(node.commit(draft)) == {"OK"}
-        assert (297_000 if slots.evicted_count else 0) < slots.memory.bytes_used <= 300_000
-        assert slots.evicted_count or number < 110
+        assert (297_000 if slots.evictor.evicted_count else 0) < slots.memory.bytes_used <= 300_000
+        assert slots.evictor.evicted_count or number < 110
     check_state(node.node)

@@ -90,5 +90,5 @@ def test_no_entry_is_added_or_dropped_while_storage_takes_no_writes(before: list
     stored = dict(slots.current)
     apply(slots, [step for step in after if step[0] == "store"])
     assert slots.current == stored
-    assert not slots.reap(100 * SECOND_US, 100)
+    assert not slots.reaper.reap(100 * SECOND_US, 100)
     assert not slots.drop_old_promises(1000 * SECOND_US, 100)

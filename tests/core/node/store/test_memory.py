@@ -233,7 +233,7 @@ def test_expiry_notes_of_overwritten_entries_are_bounded() -> None:
         key = f"k{i % 10}"
         crafted = craft.craft(key, START_US + i, expires_at_us=START_US + 10**9)
         slots.store(slot_of(b"test", key.encode()), stored_entry_of(crafted, batch), START_US + i)
-    assert len(slots._reap) < 10 * 3 // 2 + 2 * 1024
+    assert len(slots.reaper._plans) < 10 * 3 // 2 + 2 * 1024
 
 
 def test_a_tick_reaps_a_bounded_part_of_what_is_due() -> None:
@@ -243,9 +243,9 @@ def test_a_tick_reaps_a_bounded_part_of_what_is_due() -> None:
         crafted = craft.craft(f"k{i % 500}", START_US + i, expires_at_us=START_US + 10)
         slots.store(slot_of(b"test", b"k%d" % (i % 500)), stored_entry_of(crafted), START_US + i)
     later_us = START_US + 10**9
-    assert slots.reap(later_us, 16) <= 16
-    assert len(slots._reap) >= 1000 - 4 * 16
-    while slots.reap(later_us, 16) or slots._reap:
+    assert slots.reaper.reap(later_us, 16) <= 16
+    assert len(slots.reaper._plans) >= 1000 - 4 * 16
+    while slots.reaper.reap(later_us, 16) or slots.reaper._plans:
         pass
     assert not slots.current
     assert slots.memory.bytes_used == 0

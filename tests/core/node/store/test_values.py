@@ -79,7 +79,7 @@ def test_values_leave_memory_and_no_entry_is_evicted_while_the_disk_has_room() -
         kept.write()
         kept.check()
     assert len(kept.slots.current) == 20
-    assert kept.slots.evicted_count == 0
+    assert kept.slots.evictor.evicted_count == 0
     assert kept.slots.memory.bytes_used <= QUOTA
     assert 0 < kept.values.hot_count < 8
 
@@ -99,7 +99,7 @@ def test_entries_are_evicted_if_even_headers_do_not_fit() -> None:
     for number in range(200):
         assert kept.put(f"k{number}", START_US + number * 4_000_000, 100)
         kept.write()
-    assert kept.slots.evicted_count > 0
+    assert kept.slots.evictor.evicted_count > 0
     assert kept.slots.memory.bytes_used <= QUOTA
     kept.check()
 
@@ -110,7 +110,7 @@ def test_the_disk_has_a_bound_too() -> None:
         assert kept.put(f"k{number}", START_US + number * 4_000_000, 8000)
         kept.write()
     assert 80_000 < kept.values.stored_bytes <= 100_000
-    assert kept.slots.evicted_count > 80
+    assert kept.slots.evictor.evicted_count > 80
     # Young entries are not evicted for the limit of the disk.
     full = Kept(1 << 30, stored_bytes_max=100_000)
     assert sum(full.put(f"k{number}", START_US + number, 8000) for number in range(100)) < 13
@@ -152,7 +152,7 @@ def test_a_namespace_at_its_quota_lets_go_of_its_own_values() -> None:
     for number in range(20):
         assert kept.put(f"k{number}", START_US + number, 8000, b"small")
         kept.write()
-    assert kept.slots.evicted_count == 0
+    assert kept.slots.evictor.evicted_count == 0
     assert next(stored for _, stored in kept.slots if name_of(stored) == b"other").salted
     kept.check()
 

@@ -75,8 +75,8 @@ def test_a_full_node_reaps_early_instead_of_evicting() -> None:
         assert isinstance(finish(group.writer, group.writer.delete(f"k{number}")), Written)
         group.live(1)
     slots = group.nodes[0].slots
-    assert slots.reaped_count > 0
-    assert slots.evicted_count == 0
+    assert slots.reaper.reaped_count > 0
+    assert slots.evictor.evicted_count == 0
 
 
 @pytest.mark.parametrize("dead", [set(), {0}], ids=["all up", "one dead"])

@@ -175,7 +175,7 @@ def test_a_smaller_node_drops_what_it_has_no_room_for() -> None:
     memory = moved.node.slots.memory
     assert 0 < carried.kept < 20
     assert carried.kept + carried.gone == 20
-    assert moved.node.slots.evicted_count == carried.gone
+    assert moved.node.slots.evictor.evicted_count == carried.gone
     assert memory.pools[0].evicted_us >= START_US
     assert memory.bytes_used <= memory.bytes_max
     for i in range(20):

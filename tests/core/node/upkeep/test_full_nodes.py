@@ -50,7 +50,7 @@ class Full(Group):
         self.now_us += 3 * S
         slots = self.nodes[node].slots
         slots.drop(key, evicted=True)
-        slots.note_eviction(slots.memory.pool_of(key), self.now_us)
+        slots.evictor.note_eviction(slots.memory.pool_of(key), self.now_us)
 
     def use(self, *keys: bytes, node: int = C) -> None:
         self.answer(node, m.Read(1, self.configuration.digest, list(keys)))
@@ -119,7 +119,7 @@ def test_pages_do_not_push_out_a_set_that_nobody_reads(quota_bytes: int) -> None
         group.add_pages(1)
         for node in [*range(4)] * 2:  # Beyond the share of merged data, pages in use would win.
             group.use(slot(f"page{number}"), node=node)
-    assert group.slots.evicted_count
+    assert group.slots.evictor.evicted_count
     assert [value_of(group.writer, "set", f"k{number}") for number in range(10)] == [{b"a"}] * 10
 
 
@@ -153,7 +153,7 @@ def test_sets_in_use_stay_beyond_half_of_a_node(reads: int) -> None:
         group.add_pages(1)
         for _ in range(reads):
             group.use(slot(f"page{number}"))
-    assert group.slots.evicted_count > 60
+    assert group.slots.evictor.evicted_count > 60
     assert set(keys) <= set(group.slots.current)
 
 
@@ -166,7 +166,7 @@ def test_a_void_plan_to_reap_costs_no_set_in_use() -> None:
         group.use(*keys)
         overdue[keys[0]] = Plan(0, keys[0], b"the digest of an earlier entry")
         group.add_pages(1)
-    assert group.slots.evicted_count > 20
+    assert group.slots.evictor.evicted_count > 20
     assert set(keys) <= set(group.slots.current)
 
 
@@ -259,7 +259,7 @@ def test_a_node_that_is_too_small_stops_fetching() -> None:
     for _ in range(16):
         group.use(*[slot(f"page{number}") for number in range(20)] * 2)
         group.live(12)
-        counts.append(group.slots.evicted_count)
+        counts.append(group.slots.evictor.evicted_count)
     assert counts[0] > 13
     assert counts[-1] == counts[-6]
 
@@ -358,7 +358,7 @@ def test_a_value_that_cannot_fit_beside_merged_data_evicts_nothing() -> None:
         finish(group.writer, put(group.writer, "set", b"a", key=f"k{number}"))
     group.add_pages(12)
     assert not isinstance(group.writer.set("large", bytes(80_000)), Written)
-    assert not group.slots.evicted_count
+    assert not group.slots.evictor.evicted_count
 
 
 def test_merged_data_does_not_pay_for_the_pages_that_are_written_with_it() -> None:

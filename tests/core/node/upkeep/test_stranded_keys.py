@@ -250,7 +250,7 @@ def test_a_key_that_was_given_up_stays_if_it_is_written_again() -> None:
     group = Group()
     finish(group.writer, put(group.writer, "set", b"first"))
     for node in group.nodes.values():
-        node.slots.give_up(KEY)
+        node.slots.reaper.give_up(KEY)
     group.live(1)
     _acknowledge(group)
     group.live(30)

@@ -36,7 +36,7 @@ def of_shards(node: NodeState, instances: Instances, numbers: list[int], now_us:
     current = node.slots.current
     limits_us = dict.fromkeys(instances.unsure, 0)
     for slot, instance in instances.items():
-        if instance.open_from_us and (slot not in current or node.slots.will_reap(current[slot].header)):
+        if instance.open_from_us and (slot not in current or node.slots.reaper.will_reap(current[slot].header)):
             number = configuration.shard_of(slot)
             below_us = instance.open_from_us - 1
             limits_us[number] = min(below_us, limits_us.get(number, below_us))

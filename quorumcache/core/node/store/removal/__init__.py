@@ -1,1 +1,1 @@
-"""How entries leave a node. `Slots` builds on these three layers: table.py, reaper.py and evictor.py."""
+"""Decides which entries leave a node: the reaper removes those that have ended, and the evictor makes room."""

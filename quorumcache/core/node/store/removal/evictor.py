@@ -6,12 +6,12 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from quorumcache.core.config import Configuration
 from quorumcache.core.node.store.memory import (
     Pool,
 )
 from quorumcache.core.node.store.records import Shard
 from quorumcache.core.node.store.removal.reaper import Reaper
+from quorumcache.core.node.store.table import EntryTable
 
 #: Eviction looks at this many keys that must stay before it gives up, and then pauses for this time.
 _EVICT_LOOKS_MAX: Final = 64
@@ -20,35 +20,41 @@ _EVICT_PAUSE_US: Final = 10_000
 _ROOM_KEYS: Final = 16
 
 
-class Evictor(Reaper):
+class Evictor:
     """Evicts live keys, if neither the disk nor an early reaping makes room."""
 
-    def __init__(self, configuration: Configuration, *, floor_us: int, recovering: bool, **bounds: int) -> None:
-        super().__init__(configuration, floor_us=floor_us, recovering=recovering, **bounds)
+    def __init__(self, table: EntryTable, reaper: Reaper) -> None:
+        self.table = table
+        self._reaper = reaper
         #: Set while a recovery gets too few reports. It ends the recovery of a shard, and returns whether it could.
         self.end_recovery: Callable[[Shard], bool] | None = None
         self.evicted_count = 0
         self.merged_evicted_count = 0
+
+    def take_over(self, old: Evictor) -> None:
+        """Continue the counts of `old`."""
+        self.evicted_count = old.evicted_count
+        self.merged_evicted_count = old.merged_evicted_count
 
     def make_room(self, slot: bytes, cost: int, now_us: int) -> bool:
         """Evict until the slot can grow by `cost` bytes. Return False if that is not possible.
 
         Only entries older than 2 max_skew are evicted, none of a recovering shard, and not the slot itself.
         """
-        memory = self.memory
-        if self.journal is not None:
-            cost -= self.journal.reported_bytes
-        if self.frozen or not memory.could_fit(slot, cost):
+        memory = self.table.memory
+        if self.table.journal is not None:
+            cost -= self.table.journal.reported_bytes
+        if self.table.frozen or not memory.could_fit(slot, cost):
             return False
-        values = self.values
+        values = self.table.values
         while not memory.fits(slot, cost):
-            if self.departure is not None:
-                self.hand_over(_ROOM_KEYS)
+            if self.table.departure is not None:
+                self.table.hand_over(_ROOM_KEYS)
                 continue
             if values is not None and any(map(values.cool_one, memory.pools_to_cool(slot, cost))):
                 continue  # The value moved from memory to disk.
             is_too_large = 2 * cost > memory.bytes_max and cost > memory.unmerged_bytes_max
-            if is_too_large and self.type_of(slot) is None:
+            if is_too_large and self.table.type_of(slot) is None:
                 return False  # It would evict all plain values in vain.
             if not self._evict_coldest(slot, cost, now_us):
                 return False
@@ -56,14 +62,14 @@ class Evictor(Reaper):
 
     def make_stored_room(self, slot: bytes, size: int, now_us: int) -> bool:
         """Do the same as `make_room` for the bytes that storage keeps."""
-        values = self.values
+        values = self.table.values
         assert values is not None
         while not values.fits(size):
-            if self.departure is not None:
-                self.hand_over(_ROOM_KEYS)
+            if self.table.departure is not None:
+                self.table.hand_over(_ROOM_KEYS)
                 continue
-            merged_bytes = values.merged_bytes + (0 if self.type_of(slot) is None else size)
-            excess = merged_bytes - int(values.stored_bytes_max * self.memory.merged_share)
+            merged_bytes = values.merged_bytes + (0 if self.table.type_of(slot) is None else size)
+            excess = merged_bytes - int(values.stored_bytes_max * self.table.memory.merged_share)
             if excess <= 0 and values.merged_bytes + size > values.stored_bytes_max:
                 return False
             if not self._evict_coldest(slot, 0, now_us, excess):
@@ -72,36 +78,38 @@ class Evictor(Reaper):
 
     def _evict_coldest(self, slot: bytes, cost: int, now_us: int, stored_excess: int | None = None) -> bool:
         """Remove one key to make room for `slot`. Beyond its share, merged data competes by its use."""
-        memory = self.memory
-        values = self.values
+        memory = self.table.memory
+        values = self.table.values
         sizes = None
         pools = memory.pools_to_evict(slot, cost, merged_excess=stored_excess)
         if pools and pools[0].is_merged and not memory.pool_of(slot).exceeds_quota(cost):
-            if self._reap_early(pools[0], now_us, slot) or self._reap_early(memory.pools[0], now_us, slot):
+            if self._reaper.reap_early(pools[0], now_us, slot) or self._reaper.reap_early(
+                memory.pools[0], now_us, slot
+            ):
                 return True
             if stored_excess is not None and values is not None:
                 sizes = values.stored_bytes - values.exact_bytes - values.merged_bytes, values.merged_bytes
-            pools = memory.by_use(pools, lambda key: key != slot and self._may_evict(key, now_us), sizes)
+            pools = memory.by_use(pools, lambda key: key != slot and self._reaper.may_evict(key, now_us), sizes)
         for pool in pools:  # noqa: SIM110 - a generator is slower, and each write of a full node comes here
             if self._evict_one(pool, now_us, slot):
                 return True
         return False
 
     def _evict_one(self, pool: Pool, now_us: int, keep: bytes) -> bool:
-        if pool.overdue and self._reap_early(pool, now_us, keep):
+        if pool.overdue and self._reaper.reap_early(pool, now_us, keep):
             return True
         if now_us < pool.look_again_us:
             return False
         for looks, victim in enumerate(pool.policy.victims(), 1):
-            if victim != keep and self._may_evict(victim, now_us):
-                self.drop(victim, evicted=True)
+            if victim != keep and self._reaper.may_evict(victim, now_us):
+                self.table.drop(victim, evicted=True)
                 self.note_eviction(pool, now_us)
                 return True
             if looks == _EVICT_LOOKS_MAX:
                 break
-        if self.end_recovery is not None and not self.memory.is_bound_by_quota(pool):
+        if self.end_recovery is not None and not self.table.memory.is_bound_by_quota(pool):
             # Recovering shards have filled the node, so it has no room for their lost entries anyway.
-            shards = map(self.shard, islice(pool.policy.victims(), _EVICT_LOOKS_MAX))
+            shards = map(self.table.shard, islice(pool.policy.victims(), _EVICT_LOOKS_MAX))
             if any(map(self.end_recovery, shards)):
                 return True  # The caller tries again.
         # The search found nothing. Without a pause, each header of a batch would repeat it.
@@ -116,4 +124,4 @@ class Evictor(Reaper):
 
     def has_evicted_since(self, slot: bytes, time_us: int) -> bool:
         """Return whether the node has evicted any key of the pool of `slot` after `time_us`."""
-        return self.memory.pool_of(slot).evicted_us > time_us
+        return self.table.memory.pool_of(slot).evicted_us > time_us

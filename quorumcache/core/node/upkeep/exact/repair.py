@@ -172,7 +172,7 @@ class ExactRepair:
 
     def _compare(self, shard: int, stored: StoredEntry, listed_us: int) -> None:
         """End the agreement before the peer's later entry, or before a deletion or expiry that the peer has missed."""
-        peer_lacks_end = listed_us < stored.time_us and self._node.slots.will_reap(stored.header)
+        peer_lacks_end = listed_us < stored.time_us and self._node.slots.reaper.will_reap(stored.header)
         if listed_us > stored.time_us or peer_lacks_end:
             self._differ(shard, header_slot(stored.header), max(listed_us, stored.time_us))
 

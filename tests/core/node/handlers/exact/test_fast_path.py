@@ -82,13 +82,18 @@ def state_after(node: Node, request: m.Request, trouble: int, now_us: int) -> li
     if trouble == 5:
         slots.floors.raise_promises(slots.shards[0], now_us)
     if trouble == 6:
-        slots.batch_tombstones(now_us, 10)
+        slots.reaper.batch_tombstones(now_us, 10)
     return [
         node.handle(request, now_us, key_of("w2").public if trouble == 7 else None),
         (instances.items(), instances.turns._queues, some, journal.instances),
         ({slot: stored and stored.digest for slot, stored in journal.entries.items()}, len(journal.released)),
         [(stored.entry(), stored.path, stored.batch.stored_count) for stored in slots.current.values()],
-        (slots.shards[0].sum, list(slots.shards[0].slots), list(slots._reap), list(slots.tombstone_batches.waiting)),
+        (
+            slots.shards[0].sum,
+            list(slots.shards[0].slots),
+            list(slots.reaper._plans),
+            list(slots.tombstone_batches.waiting),
+        ),
         (slots.feed.since(slots.feed.tail), slots.feed.slots_head, slots.values and slots.values.stored_bytes),
         (slots.memory.bytes_used, slots.memory.promises_bytes, slots.memory.pools[0].exact_bytes),
     ]

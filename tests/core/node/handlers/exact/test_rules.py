@@ -338,7 +338,7 @@ def test_nothing_is_evicted_from_an_exact_namespace() -> None:
     slots = cluster.nodes[0].slots
     cluster.now_us += 3600 * S
     free_bytes = slots.memory.bytes_max - slots.memory.bytes_used
-    assert not slots.make_room(lock_slot("another"), free_bytes + 1, cluster.now_us)
+    assert not slots.evictor.make_room(lock_slot("another"), free_bytes + 1, cluster.now_us)
     assert lock_slot() in slots.current
 
 

@@ -64,7 +64,7 @@ def fill_cache(group: Group) -> None:
     for number in range(24):
         group.writer.set(f"plain {group.now_us} {number}", bytes(10_000))
         group.live(1)
-    assert group.nodes[B].slots.evicted_count
+    assert group.nodes[B].slots.evictor.evicted_count
 
 
 @ENDS

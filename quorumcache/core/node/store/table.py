@@ -27,7 +27,7 @@ from quorumcache.core.node.store.values import HOT_OVERHEAD_BYTES, USES_OVERHEAD
 
 
 class EntryTable(Promises):
-    """Removes keys. Its subclasses decide which ones."""
+    """Removes keys. The reaper and the evictor decide which ones."""
 
     def __init__(self, configuration: Configuration, *, floor_us: int, recovering: bool, **bounds: int) -> None:
         super().__init__(configuration, floor_us=floor_us, recovering=recovering, **bounds)
@@ -152,7 +152,7 @@ class EntryTable(Promises):
             return
         is_hot = self.values is not None and self.values.may_leave(stored)
         value_cost = len(stored.salted) + HOT_OVERHEAD_BYTES if is_hot else 0
-        self.memory.charge_exact(slot, sign * (self._exact_cost(stored) - value_cost), sign * value_cost)
+        self.memory.charge_exact(slot, sign * (self.exact_cost(stored) - value_cost), sign * value_cost)
 
     def cost_of(self, stored: StoredEntry) -> int:
         """Return the cost of an entry apart from its batch, with its value if that is in memory.
@@ -160,7 +160,7 @@ class EntryTable(Promises):
         This repeats `memory.entry_cost` to save a call, because storing an entry needs it twice.
         """
         if stored.batch.origin.ballot:
-            return self._exact_cost(stored)
+            return self.exact_cost(stored)
         header = stored.header
         salted = stored.salted
         cost = ENTRY_OVERHEAD_BYTES + 2 * len(header) + len(salted)
@@ -170,7 +170,8 @@ class EntryTable(Promises):
             cost += REAP_OVERHEAD_BYTES
         return cost + HOT_OVERHEAD_BYTES if self.values is not None and self.values.may_leave(stored) else cost
 
-    def _exact_cost(self, stored: StoredEntry | BatchedTombstone) -> int:
+    def exact_cost(self, stored: StoredEntry | BatchedTombstone) -> int:
+        """Do the same as `cost_of` for an exact entry."""
         if isinstance(stored, BatchedTombstone):
             return BATCHED_BYTES
         header = stored.header
