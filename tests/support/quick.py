@@ -12,7 +12,6 @@ import pytest
 TESTS = Path(__file__).parents[1]
 #: A folder -> its quick files, without `test_` and `.py`. A star stands for all files.
 QUICK = {
-    ".": "errors public quick",
     "agent": "workers_of_agent",
     "benchmarks": "overload",
     "cli": "output suggestions",
@@ -51,6 +50,7 @@ QUICK = {
     "ops/transfer": "rdb_file",
     "redis_store/executor": "admission",
     "redis_store/structures": "*",
+    "repository": "errors public",
     "sim": "invariants world",
     "sim/checkers": "linearizability",
     "sim/product/checkers": "*",
@@ -58,6 +58,7 @@ QUICK = {
     "storage": "database distrust syncing",
     "telemetry": "*",
     "testing": "history timeline",
+    "tooling": "quick",
     "wire": "*",
 }
 PATTERNS = [f"{folder}/test_{name}.py" for folder, names in QUICK.items() for name in names.split()]

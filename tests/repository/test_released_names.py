@@ -14,7 +14,7 @@ import pytest
 from docs._generator.reference import BLOCKING, HANDED_OUT, PYTHON_PAGES, SHOWN_MEMBERS
 
 LAST_RELEASE = "573a1648"
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PACKAGES = ("quorumcache", "sim")
 PUBLIC_MODULES = (*PACKAGES, "quorumcache.client", "quorumcache.testing")
 DOCUMENTED = [x for _, things in PYTHON_PAGES.values() for x in things if callable(x)] + list(BLOCKING.values())

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-FOLDER = Path(__file__).parents[1] / "notebooks"
+FOLDER = Path(__file__).parents[2] / "notebooks"
 BYTES_MAX = 200_000
 #: JupyterLab shows so many characters beside its list of files.
 LINE_CHARS_MAX = 92

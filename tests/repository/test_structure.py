@@ -10,7 +10,7 @@ import networkx
 
 from quorumcache.core.node.store.records import Shard
 
-SOURCE = Path(__file__).parents[1] / "quorumcache"
+SOURCE = Path(__file__).parents[2] / "quorumcache"
 PACKAGES = ("quorumcache", "sim")
 
 

@@ -20,7 +20,7 @@ from quorumcache.net import answers, server
 from quorumcache.wire import frame
 from tests.support.cluster import configuration_of
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 SPEC = "docs/internals/spec"
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 _FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
