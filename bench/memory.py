@@ -238,8 +238,9 @@ def main() -> None:
     parser = arguments(__doc__ or "")
     parser.add_argument("--sizes", default="16,128,1024,8192,65536", metavar="BYTES")
     parser.add_argument("--batches", default="1,8,64,512", metavar="ENTRIES")
-    parser.add_argument("--exact", action="store_true", help="fill an exact namespace, as the Redis gateway does")
-    parser.add_argument("--crdt", choices=CRDTS, help="fill this namespace. Its entries have no values")
+    namespace = parser.add_mutually_exclusive_group()
+    namespace.add_argument("--exact", action="store_true", help="fill an exact namespace, as the Redis gateway does")
+    namespace.add_argument("--crdt", choices=CRDTS, help="fill this namespace. Its entries have no values")
     parser.add_argument("--mib", type=int, default=32, metavar="N", help="how much to write for each row of the table")
     parser.add_argument(
         "--churn", type=int, default=0, metavar="MIB", help="instead: measure eviction with this memory limit"
