@@ -206,14 +206,17 @@ class LoopThread:
     async def _explaining_close(self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
             return await coroutine
-        except asyncio.CancelledError:
-            if not self._is_ending:
+        except (Exception, asyncio.CancelledError) as error:
+            is_cancelled = isinstance(error, asyncio.CancelledError)
+            if is_cancelled and not self._is_ending:
                 raise
             task = asyncio.current_task()
             assert task is not None
-            # A caller that has cancelled its call never takes this error, and asyncio would log that.
+            # A caller that has cancelled its call never takes the error, and asyncio would log that.
             task.add_done_callback(asyncio.Task.exception)
-            raise closed_meanwhile() from None
+            if is_cancelled:
+                raise closed_meanwhile() from None
+            raise
 
 
 def thread_for(connection: Connection) -> LoopThread:

@@ -11,13 +11,16 @@ from quorumcache import Misuse
 from quorumcache.client.sync.loop_thread import LoopThread
 
 
-def test_the_end_logs_no_error_for_a_call_that_its_caller_has_cancelled(caplog):
+@pytest.mark.parametrize("fails_by_itself", [False, True])
+def test_the_end_logs_no_error_for_a_call_that_its_caller_has_cancelled(caplog, fails_by_itself):
     began = threading.Semaphore(0)
 
     async def call():
         with suppress(asyncio.CancelledError):
             began.release()
             await asyncio.Event().wait()
+        if fails_by_itself:
+            raise OSError("the call could not clean up")
         await asyncio.Event().wait()
 
     async def wait():
