@@ -388,7 +388,7 @@ def _writers(now: Iterable[WriterInfo], before: Iterable[WriterInfo]) -> list[st
         if was is not None and was.status != writer.status:
             lines.append(f"{name} {_STATUS_WORDS[writer.status]}")
         if writer.leaves_tombstones and (was is None or not was.leaves_tombstones):
-            lines.append(f"{name} leaves tombstones in exact keys, so all programs of 0.5.0 and earlier stop working")
+            lines.append(f"{name} leaves tombstones in exact keys, so programs that are too old for these stop working")
         elif was is not None and was.leaves_tombstones and not writer.leaves_tombstones:
             lines.append(f"{name} no longer leaves tombstones")
         lines += limit_changes(writer.name, writer.limits, limits.get(writer.name, Limits()))
