@@ -6,7 +6,6 @@ but no other node's or writer's.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import random
@@ -52,6 +51,8 @@ class Behaviour:
 
     name: ClassVar[str] = "honest"
     lie: ClassVar[str] = "none: it follows the protocol"
+    #: How late the result of `frame` leaves the node.
+    delay_s = 0.0
 
     def __init__(self, sign: Callable[[bytes], bytes]) -> None:
         self.told = 0
@@ -105,10 +106,10 @@ class Slow(Behaviour):
 
     name = "slow"
     lie = f"answers truthfully, {1000 * SLOW_S:.0f} ms late"
+    delay_s = SLOW_S
 
     async def frame(self, frame: bytes) -> bytes | None:
         self.told += 1
-        await asyncio.sleep(SLOW_S)
         return frame
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Callable
 from copy import copy
@@ -106,10 +105,10 @@ class ProgramLiar(Behaviour, FalseValues):
 
     async def frame(self, frame: bytes) -> bytes | None:
         due, self._due = self._due, []
-        if (late_us := max((late_us for _, late_us in due), default=0)) > 0:
-            await asyncio.sleep(late_us / 1e6)
+        self.delay_s = max((late_us for _, late_us in due), default=0) / 1e6
         if not due or self.telling in self._own:
             return frame
+        self.delay_s = self.behaviour(self.telling).delay_s
         if (sent := await self.behaviour(self.telling).frame(frame)) != frame:
             self.told += 1
             self.on_lie(due[0][0], "changed", None)

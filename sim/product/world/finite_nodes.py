@@ -20,6 +20,7 @@ from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.net import answers, fair_scheduler, server
 from quorumcache.net.held_answers import HeldAnswers
 from quorumcache.telemetry.node_status import NodeStatus
+from quorumcache.testing.late_frames import LateServer
 from quorumcache.version import PROTOCOL
 from quorumcache.wire.codec import Unreadable
 from sim.mutants.base import Patches
@@ -52,7 +53,9 @@ class FiniteNode(NodeProgram):
 
     def __init__(self, machine: Machine, process: FiniteProcess, network: Network, draw: random.Random) -> None:
         super().__init__(machine, process, network, draw, AntiEntropy)
-        self._server = server.NodeServer(self.node.configuration, machine.key, self, host="", port=0, wrap=self._frame)
+        self._server = LateServer(
+            self.node.configuration, machine.key, self, host="", port=0, wrap=self._frame, delay_s=self._delay_s
+        )
         #: The cost that each unfinished request has left.
         self._left_us: dict[SplitRequest, int] = {}
         process.create_task(self._server._backlog.run())

@@ -33,6 +33,7 @@ from quorumcache.node.status import writer_uses
 from quorumcache.storage.directory import RUNNING, Directory
 from quorumcache.storage.progress import DatabaseProgress, why_behind
 from quorumcache.testing.byzantine import Behaviour
+from quorumcache.testing.late_frames import LateFrames
 from quorumcache.wire import codec, handshake, keys
 from sim.product.plan import OP_TIME_US, step_of
 from sim.product.world.environment import FastKey
@@ -123,6 +124,7 @@ class NodeProgram:
         self.process = process
         self._draw = draw
         self._held: HeldRequests[_Session] = HeldRequests()
+        self._late_frames: dict[Socket, LateFrames] = {}
         key = machine.key
         now_us = self._clock_us()
         self.lifecycle = Lifecycle(
@@ -223,7 +225,12 @@ class NodeProgram:
             membership.node if membership.is_serving else None, self._clock_us()
         ):
             if (reply := self._handle(request, channel.client)) is not None:
-                socket.send(WSMsgType.BINARY, channel.sealer.seal(codec.join([codec.encode(reply)])))
+                frame = channel.sealer.seal(codec.join([codec.encode(reply)]))
+                if not self._late_frames[socket].hold(frame):
+                    socket.send(WSMsgType.BINARY, frame)
+
+    def _delay_s(self) -> float:
+        return 0 if self.machine.behaviour is None else self.machine.behaviour.delay_s
 
     def _handle(self, request: m.Request, client: bytes) -> m.Reply | None:
         behaviour = self.machine.behaviour
@@ -244,6 +251,7 @@ class NodeProgram:
         if (channel := await self._open(socket)) is None:
             socket.cut()
             return
+        frames = self._late_frames[socket] = LateFrames(socket.send_bytes, self._delay_s)
         while (message := await socket.receive()).type is not WSMsgType.CLOSED:
             if message.type is WSMsgType.PING:
                 await socket.pong(message.data)
@@ -254,7 +262,8 @@ class NodeProgram:
                     if frame is not None and self.machine.behaviour is not None:
                         frame = await self.machine.behaviour.frame(frame)
                     if frame is not None:
-                        await socket.send_bytes(frame)
+                        await frames.send(frame)
+        self._late_frames.pop(socket).stop()
         self._held.forget((socket, channel), self._clock_us())
 
     async def _synced(self) -> None:
