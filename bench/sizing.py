@@ -1,9 +1,10 @@
 """Holds the simulator's predictions with `costs` against real processes on this machine.
 
-None of these loads is used to fit the costs. Of several passes, each row shows the one that other programs have
-disturbed least. "others" is their share of the machine.
+None of these loads is used to fit the costs. A shared machine changes its speed, so each pass of each row measures the
+costs right before its load. A row shows the pass that other programs have disturbed least. "others" is their share of
+the machine.
 
-    python -m bench sizing [--reference] [--storage sqlite] [--passes 3] [--seconds 1]
+    python -m bench sizing [--reference] [--storage sqlite] [--passes 3] [--seconds 1] [--rows 9]
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ import asyncio
 import itertools
 import multiprocessing
 import os
-import sys
 import time
+from collections.abc import Callable
 from functools import partial
 from multiprocessing.pool import Pool
 from typing import Any, Final, NamedTuple
@@ -121,36 +122,42 @@ def predict(costs: Any, f: int, kind: str, shape: str) -> Measured:
     return Measured(0, rate, (run.processes["cpu_s"].sum() - start.processes["cpu_s"].sum()) * 1e6 / calls)
 
 
-def main() -> None:
+def beside_costs(load: Callable[[], Measured], options: argparse.Namespace) -> tuple[Measured, Any]:
+    """Return the result of `load`, and the costs of that moment."""
     import sim  # Not at the top, because each client process imports this module.
+    from sim.product.user.calibration import costs_in_passes
 
+    costs = sim.Costs.reference() if options.reference else costs_in_passes(options.storage, 1)
+    return load(), costs
+
+
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--reference", action="store_true", help="use the shipped costs, and measure none")
     parser.add_argument("--storage", choices=("memory", "sqlite"), default="memory", help="where nodes keep entries")
     parser.add_argument("--passes", type=int, default=3, help="how often each row is measured")
     parser.add_argument("--seconds", type=float, default=1, help="the length of each measurement")
+    parser.add_argument("--rows", type=int, default=len(ROWS), help="only the first rows for each size of cluster")
     options = parser.parse_args()
-    if options.passes < 1 or options.seconds <= 0:
-        parser.error("--passes and --seconds must be above 0")
-    print(costs := sim.Costs.reference() if options.reference else sim.measure_costs(options.storage))
+    if options.passes < 1 or options.rows < 1 or options.seconds <= 0:
+        parser.error("--passes, --rows and --seconds must be above 0")
     print("| nodes | calls | from | a second | predicted | ratio | CPU µs a call | predicted | ratio | others |")
     print("|---" * 3 + "|--:" * 7 + "|")
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload(["quorumcache.testing.local", "quorumcache.driver.runtime.node_connection"])
     with context.Manager() as manager, context.Pool(16) as pool:
         for f in (1, 2):
-            passes = []
             with LocalCluster(
                 f, processes=True, storage=options.storage, durability="power", op_time=START_S_MAX
             ) as cluster:
                 cluster.run(fill(cluster.run(cluster.client())))
-                for number in range(options.passes):
-                    print(f"{3 * f + 1} nodes, pass {number + 1} of {options.passes}", file=sys.stderr)
-                    passes.append([measure(cluster, pool, manager, *row, options.seconds) for row in ROWS])
-            for row, real in zip(ROWS, map(min, zip(*passes, strict=True)), strict=True):
-                pairs = zip(real[1:], predict(costs, f, *row)[1:], strict=True)
-                cells = [*row, *(f"{true:,.0f} | {guess:,.0f} | {guess / true:.2f}" for true, guess in pairs)]
-                print(f"| {3 * f + 1} | {' | '.join(cells)} | {100 * real.disturbance:.0f} % |", flush=True)
+                for row in ROWS[: options.rows]:
+                    load = partial(measure, cluster, pool, manager, *row, options.seconds)
+                    passes = [beside_costs(load, options) for _ in range(options.passes)]
+                    real, costs = min(passes, key=lambda each: each[0].disturbance)
+                    pairs = zip(real[1:], predict(costs, f, *row)[1:], strict=True)
+                    cells = [*row, *(f"{true:,.0f} | {guess:,.0f} | {guess / true:.2f}" for true, guess in pairs)]
+                    print(f"| {3 * f + 1} | {' | '.join(cells)} | {100 * real.disturbance:.0f} % |", flush=True)
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ import timeit
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from functools import cache, partial
 from typing import Final, Literal, NamedTuple
 
 import numpy as np
@@ -61,8 +61,13 @@ def measure_costs(storage: Literal["memory", "sqlite"] = "memory") -> Costs:
     """
     if storage not in ("memory", "sqlite"):
         raise BadSetting(f'storage = {storage!r:.40} is not allowed: give "memory" or "sqlite"')
+    return costs_in_passes(storage, _PASSES)
+
+
+def costs_in_passes(storage: str, passes: int) -> Costs:
+    """Do `measure_costs` with so many `passes` of five seconds."""
     with ThreadPoolExecutor(1) as pool:  # A notebook's own thread already has an event loop.
-        times_us = pool.submit(lambda: asyncio.run(_real_times_us(storage))).result()
+        times_us = pool.submit(lambda: asyncio.run(_real_times_us(storage, passes))).result()
     known = _signature_costs() | {"sync_us": _sync_us() if storage == "sqlite" else 0}
     return fit([work for load in _LOADS for work in _work_of(load)], times_us, known)
 
@@ -80,7 +85,7 @@ def fit(works: Sequence[Mapping[str, float]], times_us: Sequence[float], known: 
         del names[found.argmin()]
 
 
-async def _real_times_us(storage: str) -> list[float]:
+async def _real_times_us(storage: str, passes: int) -> list[float]:
     """Return the CPU time of a round of each load: first that of all nodes, and then that of the client."""
     samples: dict[_Load, list[list[float]]] = {load: [] for load in _LOADS}
     async with LocalCluster(processes=True, storage=storage, durability="power") as cluster:
@@ -90,15 +95,16 @@ async def _real_times_us(storage: str) -> list[float]:
         def clocks_s() -> tuple[float, float]:
             return sum(sum(node.cpu_times()[:2]) for node in nodes), time.thread_time()
 
-        for load in counted(_LOADS * _PASSES, len(_LOADS) * _PASSES, "loads"):
+        for load in counted(_LOADS * passes, len(_LOADS) * passes, "loads"):
             before, end_s, rounds = clocks_s(), time.monotonic() + _LOAD_S, 0
             while time.monotonic() < end_s or clocks_s()[0] == before[0]:
                 await load.play_round(client, rounds)
                 rounds += 1
             samples[load].append([(now - then) * 1e6 / rounds for now, then in zip(clocks_s(), before, strict=True)])
-    return [min(side) for passes in samples.values() for side in zip(*passes, strict=True)]
+    return [min(side) for times in samples.values() for side in zip(*times, strict=True)]
 
 
+@cache
 def _work_of(load: _Load) -> list[dict[str, float]]:
     """Return the work of a round: first that of all nodes, and then that of the client."""
 
