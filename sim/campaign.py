@@ -8,6 +8,7 @@ from functools import partial
 from typing import NamedTuple
 
 from sim.checkers.base import EXCUSES_SEPARATOR
+from sim.checkers.promises import by_promise
 from sim.jobs import mapped
 from sim.results import run
 from sim.settings import SimConfig
@@ -38,9 +39,14 @@ class Verdicts:
 
     def add(self, excuses: Mapping[str, str]) -> None:
         """Count one run, and each excuse that it used."""
-        for checker, excuse in excuses.items():
+        for checker, excuse in by_promise(excuses).items():
             self._counts[checker].update(excuse.split(EXCUSES_SEPARATOR))
             self._runs[checker] += 1
+
+    def headline(self) -> str:
+        """Return how many promises were checked, and how many of them with exceptions."""
+        excused_count = sum(counts.keys() != {""} for counts in self._counts.values())
+        return f"{len(self._counts)} promises checked, {excused_count} of them with exceptions in some runs"
 
     def lines(self) -> list[str]:
         """Return one line for the checkers that judged every run that they apply to, and one for each other checker."""

@@ -16,7 +16,17 @@ from sim.settings import SCRIPT_NEEDS, BadSetting, SimConfig
 _HERE: Final = Path(__file__).with_name("scenarios")
 _CHARS_MAX: Final = 1 << 20
 #: The scenarios that need no knowledge of the protocol, from the simplest on.
-FOR_USERS: Final = ("rack", "zones", "regions", "rolling_restart", "out_of_step", "full_disks", "exact", "transactions")
+FOR_USERS: Final = (
+    "first",
+    "rack",
+    "zones",
+    "regions",
+    "rolling_restart",
+    "out_of_step",
+    "full_disks",
+    "exact",
+    "transactions",
+)
 
 
 def names() -> list[str]:

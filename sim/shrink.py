@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from quorumcache.core.model import slot_parts
+from sim.checkers.promises import promise_of
 from sim.engine.plan import Plan
 from sim.results import Run, run
 from sim.settings import SimConfig
@@ -134,10 +135,10 @@ def transcript(found: Run, trace: Trace | None = None) -> str:
         f"features: {', '.join(plan.features) or 'none'}",
     ]
     for node, lies in zip(plan.byzantine, plan.lies, strict=True):
-        played = "plays its part in the drama, otherwise " if plan.drama else ""
+        played = "plays its part in the script, otherwise " if plan.drama else ""
         lines.append(f"node {node} is Byzantine: {played}{', '.join(lies) or 'answers honestly'}")
     if plan.drama:
-        lines.append(f"drama: {plan.drama}")
+        lines.append(f"script: {plan.drama}")
     for number, schemes in enumerate(plan.schemes):
         lines.append(f"Byzantine writer {number}: {', '.join(schemes) or 'does nothing'}")
     events: list[tuple[int, str]] = []
@@ -165,7 +166,8 @@ def transcript(found: Run, trace: Trace | None = None) -> str:
         events = events[-room:]
     lines += [f"{(time_us - found.start_us) / 1000:10.3f} ms  {text}" for time_us, text in events]
     if violation is not None:
-        lines.append(f"{(violation.time_us - found.start_us) / 1000:10.3f} ms  {violation.checker}: {violation.text}")
+        promise = promise_of(violation.checker)
+        lines.append(f"{(violation.time_us - found.start_us) / 1000:10.3f} ms  {promise}: {violation.text}")
     return "\n".join(line[:400] for line in lines)
 
 

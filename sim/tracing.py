@@ -78,7 +78,7 @@ def _traced(found: Run, engine: Engine, watch: Callable[[Sent], None] | None) ->
     lies: list[Lie] = []
     send = engine.network.send
     clients = {client.address for client in engine.clients}
-    taps = {node.number: _Tap(node, lies) for node in engine.nodes if isinstance(node, ByzantineNode)}
+    taps = {node.number: _Tap(node, lies.append) for node in engine.nodes if isinstance(node, ByzantineNode)}
 
     def sending(source: int, target: int, message: m.Request | m.Reply, extra_us: int = 0) -> None:
         # Only requests of clients. A Byzantine writer may send bytes that are no headers.
@@ -98,6 +98,34 @@ def _traced(found: Run, engine: Engine, watch: Callable[[Sent], None] | None) ->
     return Trace(result_of(engine, start_us, began, found.checkers), slots, lies)
 
 
+class LieCount:
+    """Counts the answers of Byzantine nodes and the `lies` among them, without a second run."""
+
+    def __init__(self) -> None:
+        self.lies = 0
+        self._taps: dict[int, _Tap] = {}
+
+    @property
+    def answers(self) -> int:
+        """The number of answers, including withheld ones."""
+        return sum(tap.answers_count for tap in self._taps.values())
+
+    def watch(self, engine: Engine) -> None:
+        """Count in `engine`, which has not run yet."""
+        self._taps = {node.number: _Tap(node, self._add) for node in engine.nodes if isinstance(node, ByzantineNode)}
+        send = engine.network.send
+
+        def sending(source: int, target: int, message: m.Request | m.Reply, extra_us: int = 0) -> None:
+            if source in self._taps and isinstance(message, m.Reply):
+                self._taps[source].judge(message)
+            send(source, target, message, extra_us)
+
+        engine.network.send = sending  # type: ignore[method-assign]
+
+    def _add(self, _lie: Lie) -> None:
+        self.lies += 1
+
+
 def slots_of(message: m.Request) -> Iterable[bytes]:
     """Return the slots that a request of a correct client is about."""
     if isinstance(message, m.Vote | m.Lock):
@@ -110,15 +138,16 @@ def slots_of(message: m.Request) -> Iterable[bytes]:
 
 
 class _Tap:
-    """Compares the answers of one Byzantine node with the honest ones, and adds those that differ to `lies`.
+    """Compares the answers of one Byzantine node with the honest ones, and gives those that differ to `on_lie`.
 
     It wraps methods of this node alone, so other runs in the process are not affected. It does not see lies that
     consist of a second state, such as "twins": their answers are the honest ones of that state.
     """
 
-    def __init__(self, node: ByzantineNode, lies: list[Lie]) -> None:
+    def __init__(self, node: ByzantineNode, on_lie: Callable[[Lie], None]) -> None:
         self._node = node
-        self._lies = lies
+        self._on_lie = on_lie
+        self.answers_count = 0
         #: The name and the answer of the lie that the node chose for the request that it is handling.
         self._chosen: tuple[str, m.Reply | None] | None = None
         #: While the node sends an answer: the request, the honest answer, and the answer before the forger's changes.
@@ -143,6 +172,7 @@ class _Tap:
         """Return the lie and the honest answer, or two None if `answer` is honest. None is the lack of an answer."""
         if self._answering is None:
             return None, None
+        self.answers_count += 1
         node, (request, honest, unforged) = self._node, self._answering
         name, chosen = self._chosen or ("", None)
         if answer is not None and answer == honest and not (node.late_us and chosen is answer):
@@ -153,7 +183,7 @@ class _Tap:
             name = _unnamed(node, request)
         effect = "silent" if answer is None else "late" if answer == honest else "changed"
         lie = Lie(node.world.now_us, node.number, node.network.source, name, type(request).__name__, request.id, effect)
-        self._lies.append(lie)
+        self._on_lie(lie)
         return lie, honest
 
 

@@ -24,7 +24,7 @@ from sim.world.record import KIND_OF, Record
 _HELD_MAX: Final = 1000
 
 
-#: Messages about epochs. They use random numbers of their own (see `Network.send`).
+#: Messages about epochs. They use random numbers of their own (see `Network._carry`).
 _EPOCH_MESSAGES: Final = frozenset((m.Follow, m.FollowReply, m.SealEpoch, m.SealReply))
 Link = tuple[int, int, float, float, float, int, int]
 
@@ -57,8 +57,8 @@ class Network:
         #: By process: the kinds of messages that get lost on their way to it.
         self.deaf: dict[int, tuple[type, ...]] = {}
         self._paused: set[int] = set()
-        #: By edge: the messages from and to paused processes.
-        self._waiting: dict[tuple[int, int], list[m.Request | m.Reply]] = {}
+        #: By edge: the messages from and to paused processes, each with its time of sending.
+        self._waiting: dict[tuple[int, int], list[tuple[int, m.Request | m.Reply]]] = {}
         self._receivers: dict[int, Callable[[int, Any], None]] = {}
 
     def follow(self, links: Links) -> None:
@@ -122,8 +122,8 @@ class Network:
         """Send the messages that waited for this process."""
         self._paused.discard(process)
         for pair in [pair for pair in self._waiting if process in pair]:
-            for message in self._waiting.pop(pair):
-                self.send(*pair, message)
+            for sent_us, message in self._waiting.pop(pair):
+                self._carry(*pair, message, 0, sent_us)
 
     def calm(self) -> None:
         """End all faults of the network, and release all held messages."""
@@ -137,6 +137,9 @@ class Network:
 
     def send(self, source: int, target: int, message: m.Request | m.Reply, extra_us: int = 0) -> None:
         """Send a message. `extra_us` is the time that the sender needs before the message leaves."""
+        self._carry(source, target, message, extra_us, self._world.now_us)
+
+    def _carry(self, source: int, target: int, message: m.Request | m.Reply, extra_us: int, sent_us: int) -> None:
         now_us = self._world.now_us
         pair = (source, target)
         latency_us, jitter_us, loss, duplication, reordering, late_us, bandwidth = self._links[pair]
@@ -147,17 +150,17 @@ class Network:
         if self._paused and not is_lost and not self._paused.isdisjoint(pair):
             is_lost = len(self._waiting.setdefault(pair, [])) == _HELD_MAX
             if not is_lost:
-                self._waiting[pair].append(message)
+                self._waiting[pair].append((sent_us, message))
                 return
         if is_lost or (loss and draw() < loss):
-            self._record.message(now_us, 0, source, target, KIND_OF[type(message)], message.id)
+            self._record.message(sent_us, 0, source, target, KIND_OF[type(message)], message.id)
             return
         if self._wire:
             message = _through_codec(message)
         if self._held and pair in self._held:
             kinds, waiting = self._held[pair]
             if isinstance(message, kinds) and len(waiting) < _HELD_MAX:
-                waiting.append((now_us, message))
+                waiting.append((sent_us, message))
                 return
         copies = 1
         if duplication and draw() < duplication:
@@ -174,7 +177,7 @@ class Network:
                 wait_us = start_us - now_us - extra_us + len(codec.encode(message)) * 1_000_000 // bandwidth
                 self._busy_until_us[pair] = now_us + extra_us + wait_us
                 arrive_us += wait_us
-            self._record.message(now_us, arrive_us, source, target, KIND_OF[type(message)], message.id)
+            self._record.message(sent_us, arrive_us, source, target, KIND_OF[type(message)], message.id)
             self._world.at(arrive_us, self._receivers[target], source, message)
 
 

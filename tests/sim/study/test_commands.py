@@ -8,6 +8,9 @@ import pytest
 
 import sim
 from sim.__main__ import main
+from sim.campaign import Verdicts
+
+GUIDE = (Path(__file__).parents[3] / "docs/simulator/runs.md").read_text(encoding="utf-8")
 
 
 def test_sweep_writes_a_table_that_replays(tmp_path):
@@ -36,8 +39,11 @@ def test_run_prints_the_summary(capsys):
     assert main(["run", "1", "--round-trip-ms", "80", "--timeline", outage]) == 0
     printed = capsys.readouterr().out
     row = sim.run(seed=1, round_trip_ms=80, timeline=outage).summary()
-    assert sum(map(int, re.findall(r" ok: (\d+)", printed))) == row["ok"]
-    assert f"availability: {row['available']:.3f}\n  read latency: median {row['read_p50_ms']:.2f} ms" in printed
+    reads, writes = re.findall(r"(?:reads|writes) +(\d+) +([\d.]+) +([\d.]+) ms", printed)
+    assert int(reads[0]) + int(writes[0]) == row["ops"]
+    assert sum(round(int(count) * float(share)) for count, share, _ in (reads, writes)) == row["ok"] + row["miss"]
+    assert reads[2] == f"{row['read_p50_ms']:.2f}"
+    assert re.search(r"1.00 s to .* s: crash, n1", printed)
     assert "round trips of 80 ms" in printed
 
 
@@ -61,11 +67,57 @@ def test_a_wrong_word_is_named(capsys, words, says):
 
 def test_scenarios_for_users_come_first(capsys):
     assert main(["scenarios"]) == 0
-    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()[1:4]] == ["rack", "zones", "regions"]
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()[1:4]] == ["first", "rack", "zones"]
 
 
 def test_the_two_liars_of_the_guide_cause_a_wrong_value(capsys):
-    guide = (Path(__file__).parents[3] / "docs/simulator/runs.md").read_text(encoding="utf-8")
-    (words,) = re.findall(r"python -m sim (run .*--over.*)", guide)
+    (words,) = re.findall(r"python -m sim (run .*--beyond-f.*)", GUIDE)
     assert main(shlex.split(words, comments=True)) == 1
     assert "freshness: " in capsys.readouterr().out
+
+
+def test_a_run_without_arguments_prints_the_text_of_the_guide(capsys):
+    """The figures change with each change of the protocol, so only the words have to match."""
+    assert main(["run"]) == 0
+    printed = capsys.readouterr().out.partition("replay: ")[0].strip()
+    assert re.sub(r"[\d. ]+", " ", printed) in re.sub(r"[\d. ]+", " ", GUIDE)
+
+
+def test_run_counts_the_lies_of_the_table_and_changes_nothing(capsys):
+    assert main(shlex.split("run 1 --liars 1 --lies forged --faults 0 --operations 20")) == 0
+    printed = capsys.readouterr().out
+    run = sim.run(seed=1, byzantine_nodes=1, lies=["forged"], faults=0, operations=20)
+    lies, answers = map(int, re.search(r"(\d+) of (\d+) answers", printed).groups())
+    assert 0 < len(run.lies) == lies < answers
+    assert printed.endswith(f"replay: {run.command}\ndigest {run.digest}\n")
+
+
+@pytest.mark.parametrize("faults", [0, 5])
+def test_a_sweep_says_what_its_seeds_chose(tmp_path, capsys, faults):
+    words = f"sweep --liars 0 --faults {faults} --also crash --operations 10 --count 1 --out"
+    assert main([*words.split(), str(tmp_path / "runs.csv")]) == 0
+    assert ("--faults 0 switches that off" in capsys.readouterr().out) == bool(faults)
+    plan = sim.run(byzantine_nodes=0, faults=faults, also=["crash"], operations=10).plan
+    (row,) = sim.read_table(tmp_path / "runs.csv").itertuples()
+    assert (row.chosen_topology, row.chosen_features) == (plan.topology, ",".join(plan.features))
+
+
+def test_a_sweep_and_its_plot_count_the_runs_that_a_violation_stopped(tmp_path, capsys):
+    words = shlex.split("sweep --beyond-f --liars 0 3 --lies stale --faults 0 --operations 60 --count 1 --plot")
+    assert main([*words, str(tmp_path / "plot.svg")]) == 1
+    assert "availability lacks 1 of 2 runs" in capsys.readouterr().out
+    assert "lacks 1 of 2 runs" in (tmp_path / "plot.svg").read_text(encoding="utf-8")
+
+
+def test_seeds_lists_its_exceptions_only_on_request(capsys):
+    words = shlex.split("seeds --count 1 --script two_reports --writer-attacks lurk --operations 5")
+    assert main(words) == 0
+    assert len(capsys.readouterr().out.splitlines()) == 3
+    assert main([*words, "--exceptions"]) == 0
+    assert "integrity 1" in capsys.readouterr().out
+
+
+def test_two_checkers_of_durability_give_one_verdict():
+    verdicts = Verdicts()
+    verdicts.add({"lasting": "evicted keys", "durability": ""})
+    assert verdicts.lines() == ["durability: verdicts in 0 of 1 runs; 1 not: evicted keys"]

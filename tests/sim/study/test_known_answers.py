@@ -105,6 +105,7 @@ def test_a_violation_stops_the_run_and_leaves_calls_pending():
     calls.insert(1, Call(1, "write", "k"))
     run = on_core(calls, round_trip_ms=20, timeline="at 0 s let n0 n1 n2 n3 lie stale", over=True, checkers=freshness)
     assert cells(run, "ops pending violations violated") == [4, 1, 1, "freshness"]
+    assert math.isnan(run.summary()["available"])
     assert run.summary()["virtual_s"] == pytest.approx(2.02, abs=0.005)
 
 
@@ -334,3 +335,15 @@ def test_the_delay_of_a_slow_node_does_not_grow_under_load(engine):
     run = engine(evenly(80, 0.05), round_trip_ms=10, timeline=story)
     assert cells(run, "available read_p50_ms") == [1, pytest.approx(310, abs=10)]
     assert run.ops.query("phase == 'faults'").latency_ms.max() < 700  # A read may wait for one earlier batch.
+
+
+def test_a_message_to_a_paused_node_keeps_its_time_of_sending():
+    run = on_core(evenly(1, 0), timeline="at 0.5 s pause n0 n1; at 2 s heal")
+    first = run.messages.query("source == 'client 0' and target == 'node 0' and kind == 'Read'").iloc[0]
+    assert (first.sent_us, first.arrived_us) == pytest.approx((1e6, 2e6), abs=5000)
+
+
+def test_the_seed_of_a_control_run_does_not_choose_the_cost_of_a_read():
+    """A client's first 16 reads ask all four nodes."""
+    control = {"workload": lambda draw: evenly(10, 0.01, keys=1), "clients": 1, "faults": 0, "round_trip_ms": 2}
+    assert [sim.run(seed=seed, **control).summary()["read_messages"] for seed in range(4)] == [8] * 4

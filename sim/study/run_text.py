@@ -1,0 +1,175 @@
+"""The text that `sim run` prints: the cluster, the workload, the faults, the results and the promises."""
+
+from __future__ import annotations
+
+import math
+import re
+import textwrap
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from quorumcache.testing.behaviours import BEHAVIOURS
+from sim.checkers.promises import MEANINGS, by_promise, promise_of
+from sim.results import Run
+from sim.study import tables
+from sim.study.percentiles import samples_needed
+from sim.tracing import LieCount
+from sim.world.record import group_of
+
+_WIDTH: Final = 100
+_FAULTS_SHOWN_MAX: Final = 20
+#: The times of a fault already show this part of its detail.
+_DURATION: Final = re.compile(r"^for [\d.]+ ms(, )?")
+_FAULT_WORDS: Final = {
+    "split": "network partition",
+    "partition": "network partition",
+    "one_way": "one-way partition",
+    "cut": "network cut",
+    "mend": "reconnected",
+    "hold": "messages held back",
+    "release": "messages released",
+    "kill": "crash",
+    "wipe": "crash with data loss",
+    "ambush": "data loss right after an answer",
+    "lag": "replication lag",
+    "rolling": "rolling restart with data loss",
+    "epoch": "change of configuration",
+    "revoke": "revocation of a writer",
+    "shift": "clock shift",
+}
+AVAILABILITY: Final = "Availability is the share of calls that ended without an error. A miss is no error."
+
+
+def run_text(found: Run, lies: LieCount) -> str:
+    """Return the description of a run without a program."""
+    sections = {
+        f"Setup (seed {found.seed})": _setup(found),
+        "Faults": [*_faults(found), *_liars(found, lies)],
+        "Results (in simulated time)": _results(found),
+        "Promises": _promises(found),
+    }
+    return "\n\n".join("\n".join([title, *map(_indented, lines)]) for title, lines in sections.items())
+
+
+def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+    """Return the lines of a table."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return ["  ".join(map(str.rjust, row, widths)) for row in rows]
+
+
+def figure(value: float, form: str) -> str:
+    """Return `value` in the format string `form`, or a dash for NaN."""
+    return "-" if math.isnan(value) else form.format(value)
+
+
+def _indented(line: str) -> str:
+    return textwrap.fill(line, _WIDTH, initial_indent="  ", subsequent_indent="      ", break_on_hyphens=False)
+
+
+def _some(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def _setup(found: Run) -> Iterator[str]:
+    config, plan = found.config, found.plan
+    tolerance = "a majority quorum that trusts all" if config.majority else f"f = {config.f} may fail or lie"
+    yield f"cluster: {_some(config.nodes, 'node')} ({tolerance}), {_some(plan.shards, 'shard')}"
+    yield f"network: {found.network}; a call times out after {plan.op_time_us / 1e6:g} s"
+    keys = _some(plan.keys + len(plan.types) + plan.exact + plan.primary_keys, "shared key")
+    length_s = ((found.healed_us or found.end_us) - found.start_us) / 1e6
+    calls = _some(len(found.calls), "call")
+    yield f"workload: {calls} by {_some(config.clients, 'client')} on {keys}, in {length_s:.1f} s"
+    if features := [name for name in plan.features if name != "repair"]:
+        yield f"features (kinds of faults, keys and calls): {', '.join(features)}"
+    if plan.drama:
+        yield f"script (a fixed order of events that tests the protocol): {plan.drama}"
+    yield f"the seed chose: {', '.join(_chosen(found))}"
+
+
+def _chosen(found: Run) -> Iterable[str]:
+    config, plan = found.config, found.plan
+    is_free = config.timeline is None
+    names_liars = config.liars or (config.story and config.story.nodes_with("lie"))
+    choices = {
+        "the script and its settings": plan.drama and config.drama in (None, "any"),
+        "the network": is_free and config.links().distances is None,
+        "the features": is_free and config.features is None,
+        "the number of keys": plan.steps and config.keys is None,
+        "the number of shards": config.shards is None,
+        "faults": plan.faults,
+        "the liars": plan.byzantine and not names_liars,
+        "their lies": any(plan.lies) and config.lies is None and not names_liars,
+        "the writers' attacks": any(plan.schemes) and config.schemes is None,
+        "the calls": config.workload is None,
+        "the jitter of messages": True,
+    }
+    return (name for name, is_chosen in choices.items() if is_chosen)
+
+
+def _faults(found: Run) -> Iterator[str]:
+    rows = tables.fault_rows(found)
+    for start_us, end_us, kind, target, detail in rows[:_FAULTS_SHOWN_MAX]:
+        when = f"{start_us / 1e6:.2f} s" + (f" to {end_us / 1e6:.2f} s" if end_us > start_us else "")
+        whom = " and ".join(f"[{side}]" for side in target.split(" | ")) if kind == "split" else tables.label_of(target)
+        parts = _FAULT_WORDS.get(kind, kind.replace("_", " ")), whom, _DURATION.sub("", detail)
+        yield f"{when}: {', '.join(filter(None, parts))}"
+    if len(rows) > _FAULTS_SHOWN_MAX:
+        yield f"... and {len(rows) - _FAULTS_SHOWN_MAX} more. In Python, `sim.run(...).faults` has them all"
+    if not rows:
+        yield "no crash or partition"
+
+
+def _liars(found: Run, count: LieCount) -> Iterator[str]:
+    plan = found.plan
+    idle = "only as the script says" if plan.drama else "none chosen"
+    for node, lies in zip(plan.byzantine, plan.lies, strict=True):
+        meaning = f" (it {BEHAVIOURS[lies[0]].lie})" if len(lies) == 1 and lies[0] in BEHAVIOURS else ""
+        yield f"lies of n{node}: {', '.join(lies) or idle}{meaning}"
+    if plan.byzantine:
+        unseen = ', not counting the lie "twins"' if any("twins" in lies for lies in plan.lies) else ""
+        yield f"{count.lies} of {count.answers} answers by liars were lies (false, late or withheld){unseen}"
+    else:
+        yield "no node lies"
+    for schemes in plan.schemes:
+        yield f"attacks of a writer with a valid key: {', '.join(schemes) or idle}"
+
+
+def _results(found: Run) -> Iterator[str]:
+    summary = tables.summary(found)
+    rows = [["", "count", "availability", "median", "p99"]]
+    for kind in ("read", "write"):
+        outcomes = Counter(call.outcome for call in found.calls if group_of(call.kind) == kind)
+        latencies = [figure(summary[f"{kind}_p{percent}_ms"], "{:.2f} ms") for percent in (50, 99)]
+        rows.append(
+            [f"{kind}s", str(outcomes.total()), figure(tables.availability(found, outcomes), "{:.3f}"), *latencies]
+        )
+    yield from aligned(rows)
+    yield (
+        "There is no availability, because a violation stopped the calls."
+        if tables.is_cut_short(found)
+        else AVAILABILITY
+    )
+    if any(row[-1] == "-" for row in rows):
+        yield f"A median needs {samples_needed(0.5)} calls, and a p99 needs {samples_needed(0.99)}."
+
+
+def _promises(found: Run) -> Iterator[str]:
+    excuses = by_promise(found.excuses)
+    if found.violations:
+        violated = dict.fromkeys(promise_of(violation.checker) for violation in found.violations)
+        yield from (f"VIOLATED: {_explained(name)}" for name in violated)
+        if others := [name for name in excuses if name not in violated]:
+            yield f"no verdict, because the run stopped there: {', '.join(others)}"
+        return
+    held = [name for name, excuse in excuses.items() if not excuse]
+    yield from (f"held: {_explained(name)}" for name in MEANINGS if name in held)
+    if inner := [name for name in held if name not in MEANINGS]:
+        yield f"held: {_some(len(inner), 'further check')} of the protocol's rules"
+    yield from (f"not fully checked: {name} ({excuse})" for name, excuse in excuses.items() if excuse)
+    if found.undecided:
+        yield f"not fully checked: {found.undecided} histories were too long to check for linearizability"
+
+
+def _explained(promise: str) -> str:
+    return f"{promise} ({MEANINGS[promise]})" if promise in MEANINGS else promise
