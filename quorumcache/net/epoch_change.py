@@ -20,7 +20,7 @@ from quorumcache.core.epoch_search import EpochSearch
 from quorumcache.core.messages.epochs import signed_of
 from quorumcache.core.proofs.seals import Seal, Seals, Step, check_movable
 from quorumcache.errors import ConfigurationError, printable
-from quorumcache.net.peers import Peers
+from quorumcache.net.peers import Detours, Peers
 from quorumcache.wire.keys import verify
 
 _CONNECT_S_MAX = 5.0
@@ -165,20 +165,22 @@ async def _check_not_ended(before: Configuration, signed: SignedConfiguration, p
             )
 
 
-async def chain_from(trusted: Configuration, *, timeout_s: float) -> tuple[SignedConfiguration, ...]:
+async def chain_from(
+    trusted: Configuration, *, timeout_s: float, detours: Detours | None = None
+) -> tuple[SignedConfiguration, ...]:
     """Return the configurations that follow a trusted one, each proven by seals.
 
     The result is empty if `trusted` is the latest, or if no node that knows more answers in time.
     """
-    return tuple(step.successor for step in await steps_from(trusted, timeout_s=timeout_s))
+    return tuple(step.successor for step in await steps_from(trusted, timeout_s=timeout_s, detours=detours))
 
 
-async def steps_from(trusted: Configuration, *, timeout_s: float) -> tuple[Step, ...]:
+async def steps_from(trusted: Configuration, *, timeout_s: float, detours: Detours | None = None) -> tuple[Step, ...]:
     """Do the same as `chain_from`, but return the steps with their seals. Each step has been verified."""
     first_id = int.from_bytes(os.urandom(7), "big")
     ids = itertools.count(first_id)
     following = EpochSearch(trusted, verify, lambda: next(ids), 0, history=False)
-    async with Peers(trusted, [info.index for info in trusted.nodes], None) as peers:
+    async with Peers(trusted, [info.index for info in trusted.nodes], None, detours=detours) as peers:
 
         def receive(node: int, reply: m.Reply) -> None:
             following.receive(node, reply)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import warnings
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from importlib.util import find_spec
@@ -21,6 +20,8 @@ from quorumcache.client import Client
 from quorumcache.client.sync.client import SyncClient
 from quorumcache.testing.local import LIAR_JUDGES, LocalCluster
 from quorumcache.testing.redirect import Redirect
+from quorumcache.testing.untold_lies import NoLieWarning as NoLieWarning
+from quorumcache.testing.untold_lies import warn_if_no_lie
 from quorumcache.under_test import HIDE_OPTION
 
 pytest_plugins: Final = ["quorumcache.early_clients"]
@@ -29,21 +30,6 @@ _CLUSTERS: Final = ("quorumcache_sync_cluster", "quorumcache_cluster")
 _REDIRECTS: Final[list[Redirect]] = []
 #: The redirect of an ended test that still hides the shell's cluster, with the threads that tests have left running.
 _LINGERING: Final[list[tuple[Redirect, list[threading.Thread]]]] = []
-
-
-class NoLieWarning(UserWarning):
-    """A node was to lie, but got no request that its lie applies to."""
-
-
-def warn_if_no_lie(node: int, behaviour: str, told: int) -> None:
-    """Give a `NoLieWarning` if `told` is 0."""
-    if not told:
-        warnings.warn(
-            f"node {node} had the behaviour {behaviour!r} but told no lie, so this test proves nothing about liars. "
-            "Choose another lie, or add calls that it applies to: 'stale' needs a read of a key that was written twice",
-            NoLieWarning,
-            stacklevel=3,
-        )
 
 
 def pytest_configure(config: pytest.Config) -> None:

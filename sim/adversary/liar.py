@@ -27,6 +27,8 @@ class Liar(NodeProcess, FalseValues):
         self.draw: random.Random = self.world.random(f"byzantine {self.index}")
         self.lies = lies
         self.percent = percent
+        #: The lies that have changed, delayed or dropped an answer.
+        self.told: set[str] = set()
         self.role: Role | None = None
         #: Returns a false entry for a slot in mode primary. None if the run has no such slots.
         self.forge_primary: Callable[[bytes], Entry] | None = None

@@ -44,6 +44,10 @@ def lie_named(name: str) -> Lie:
     return PROOF_LIES[name]
 
 
+#: These lies work without changing an honest answer, so `Liar.told` never has them.
+UNCOUNTED_LIES = frozenset(("never_seals", "two_epochs", "complete", "twins", "gossip"))
+
+
 class ByzantineNode(Liar):
     """A node that the adversary controls.
 
@@ -141,7 +145,10 @@ class ByzantineNode(Liar):
         if self.role is not None and is_scripted:
             reply = self.role.answer(self, source, message, reply)
         elif self.lies and type(reply) is not m.Reject and self.draw.randrange(100) < self.percent:
-            reply = self._lie(self.draw.choice(self.lies), source, message, reply)
+            lie = self.draw.choice(self.lies)
+            reply = self._lie(lie, source, message, reply)
+            if lie not in self.told and (self.late_us or reply != honest):
+                self.told.add(lie)
         if isinstance(message, m.Scan) and isinstance(reply, m.ScanReply):
             reply = lie_of(self.world.random(f"listing {self.index} {message.id}"), self.configuration, message, reply)
         is_fetch = isinstance(message, m.ReadFull) and source < len(self.configuration.nodes)

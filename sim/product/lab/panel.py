@@ -1,4 +1,4 @@
-"""The controls of a live cluster, as widgets of a notebook."""
+"""The controls of a lab, as widgets of a notebook."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Draws a live cluster: writers, nodes and the reader, with each node's answer on its arrow."""
+"""Draws a lab: writers, nodes and the reader, with each node's answer on its arrow."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from matplotlib.patches import FancyArrowPatch, FancyBboxPatch
 from sim.product.lab.keys import NOTHING
 from sim.product.lab.lies import deed_of
 from sim.product.lab.live import DONE, LAB_WRITERS, LiveCluster, NodeView, Write
-from sim.product.lab.vote import AGREES, OUTVOTED, REJECTED, Answer, Vote
+from sim.product.lab.vote import AGREES, OUTVOTED, REJECTED, REPAIRED, Answer, Vote
 
 #: All lengths are pixels on the screen, from the top left corner. The file has twice as many.
 WIDTH: Final = 880
@@ -110,6 +110,9 @@ def _draw_answer(ax: Axes, y: float, node: NodeView, answer: Answer, is_wrong: b
     has_lost = answer.verdict in (OUTVOTED, REJECTED)
     winners = _RED if is_wrong else _GREEN
     colour = _GREY if answer.value is None else winners if answer.verdict == AGREES else _ORANGE if has_lost else _INK
+    if answer.verdict == REPAIRED:
+        colour = _BLUE
+        _arrow(ax, (left + 30, y), (left, y), colour, 2.6)
     if answer.value is not None:
         _write(ax, middle, y - 12, _quoted(answer.value), colour, 14, weight="bold")
     _write(ax, middle, y + 13, ", ".join(filter(None, (answer.flaw, answer.verdict))), colour)

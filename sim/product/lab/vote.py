@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -17,6 +18,7 @@ from sim.product.world.nodes import NodeProgram
 AGREES: Final = "agrees"
 OUTVOTED: Final = "outvoted"
 REJECTED: Final = "rejected"
+REPAIRED: Final = "repaired"
 #: An answer is late if it comes this long after the read has ended.
 _LATE_US: Final = 100_000
 
@@ -25,7 +27,8 @@ class Answer(NamedTuple):
     """A node's first answer to a read.
 
     `value` is the value that its hash stands for, or None if there is none. `flaw` is "forged", "old", "late"
-    and the like, or empty. `verdict` is "agrees", "outvoted", "rejected", or empty if the answer decided nothing.
+    and the like, or empty. `verdict` is "agrees", "outvoted", "rejected", "repaired", or empty if the answer
+    decided nothing.
     """
 
     value: str | None
@@ -87,6 +90,9 @@ class Listener:
         self._asked_for_value: set[str] = set()
         self._replies: dict[str, tuple[m.Reply, int]] = {}
         self._has_read_in_full = False
+        #: The requests that write an entry back, and when each node has confirmed one.
+        self._repair_ids: set[int] = set()
+        self._repaired_us: dict[str, int] = {}
         names = list(nodes)
         send = reader.send
         receive = reader.receive
@@ -100,6 +106,8 @@ class Listener:
                 program = nodes[names[source]]
                 self._replies.setdefault(names[source], (reply, program.process.world.now_us))
                 meanings.learn(program)
+            elif reply.id in self._repair_ids and isinstance(reply, m.CommitReply):
+                self._repaired_us.setdefault(names[source], nodes[names[source]].process.world.now_us)
             receive(source, reply, now_us)
 
         patches.set(reader, "send", note_request)
@@ -119,10 +127,22 @@ class Listener:
                 answers[name] = answers[name]._replace(verdict=AGREES if digest == leader else OUTVOTED)
             elif answers[name].flaw == "forged" and (self._verifies or self._has_read_in_full):
                 answers[name] = answers[name]._replace(verdict=REJECTED)
+        if not (has_won or has_failed):
+            answers = {name: self._after_full_read(name, answer, result, ended_us) for name, answer in answers.items()}
         is_wrong = not has_failed and not key.allows(result)
         return Vote(answers, result, has_failed, is_wrong, key.right, self._reason(answers, has_won, has_failed))
 
+    def _after_full_read(self, name: str, answer: Answer, result: str, ended_us: int) -> Answer:
+        """Return `answer` with its part in the quorum: the node had the result, or has confirmed its repair."""
+        if answer.value == result and answer.flaw not in ("late", "forged"):
+            return answer._replace(verdict=AGREES)
+        if self._repaired_us.get(name, math.inf) <= ended_us + _LATE_US:
+            return answer._replace(verdict=REPAIRED)
+        return answer
+
     def _note_request(self, targets: list[str], request: m.Request) -> None:
+        if isinstance(request, m.Commit):
+            self._repair_ids.add(request.id)
         if self._meanings.slot not in m.slots_read_by(request):
             return
         if isinstance(request, m.ReadFull | m.Outline):
@@ -154,6 +174,8 @@ class Listener:
             return f"{verdicts[AGREES]} of {len(answers)} nodes agree" + (
                 f", and outvote {' and '.join(losers)}." if losers else "."
             )
+        if repaired := [name for name, answer in answers.items() if answer.verdict == REPAIRED]:
+            return f"Too few agree. The reader checks signatures, and repairs {', '.join(repaired)}."
         if not has_failed:
             return "Too few answers agree, so the reader compares the signed entries."
         if verdicts[REJECTED]:

@@ -12,8 +12,11 @@ from msgspec import UNSET, UnsetType
 
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import LockLost, OutcomeUnknown, Unavailable
+from quorumcache.testing.untold_lies import warn_of_untold
 from sim.engine.description import ClusterDescription
+from sim.mutants.base import Patches
 from sim.product.user.faults import PlannedFault, faults_in
+from sim.product.user.simulation import Simulation
 from sim.product.user.standard_library import replaced_functions
 from sim.product.user.trial import Ending, Trial
 from sim.progress import shown
@@ -63,13 +66,15 @@ def check(
     given = {name: value for name, value in {**settings, **named, **limits}.items() if value is not UNSET}
     trial = Trial((base or SimConfig()).but(program=program, **given))
     values = list[T]()
+    untold = trial.config.named_lies
+    listen = partial(_strike_told_lies, untold)
     options = {"base": base, **given} if base else given
     with shown("seeds", len(seeds) if isinstance(seeds, Sized) else None) as tell, replaced_functions():
         for seed in map(int, seeds):
-            ending = first = trial.run(seed, faults_in(trial.config, seed))
+            ending = first = trial.run(seed, faults_in(trial.config, seed), listen=listen)
             trial.check_timeline(first)
             if trial.aims and not first.failure:
-                ending = trial.run(seed, trial.faults_after(first, seed))
+                ending = trial.run(seed, trial.faults_after(first, seed), listen=listen)
             if ending.failure:
                 tell(len(values), f"seed {seed} fails, looking for its fewest faults")
                 ending = _with_fewest_faults(partial(trial.run, seed), ending)
@@ -83,7 +88,19 @@ def check(
             tell(len(values), "")
     if not values:
         raise BadSetting("`seeds` is empty, so nothing was checked")
+    for node, lie in sorted(untold):
+        warn_of_untold(node, lie)
     return values
+
+
+def _strike_told_lies(untold: set[tuple[int, str]], simulation: Simulation, patches: Patches) -> None:
+    """Remove a node's lie from `untold` as soon as the node tells it."""
+
+    def strike(name: str, *_details: object) -> None:
+        untold.discard((simulation.address_of(name), simulation.liars[name].telling))
+
+    for name, liar in simulation.liars.items():
+        patches.set(liar, "on_lie", partial(strike, name))
 
 
 def _check_arguments(program: object, seeds: object) -> None:

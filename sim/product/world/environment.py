@@ -80,7 +80,7 @@ def replace_machine(patches: Patches, world: World, network: Network, draw: rand
         (random.random, draw.random),
         (random.Random, new_generator),
         (keys.verify, _LEDGER.verify),
-        (peers.open_http, lambda: network),
+        (peers.open_http, lambda detours=None: network),
         (statuses.survey, network.survey),
         (pings.cut, lambda socket: socket.cut()),
         (testimonies.post_testimony, post_nothing),

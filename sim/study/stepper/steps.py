@@ -77,6 +77,8 @@ def story_of(found: Run, start_ms: float = 0, end_ms: float | None = None) -> St
     ranks = {"fault": 0, "request": 1, "reply": 1, "silence": 2, "end": 3, "begin": 4, "violation": 6}
     steps.sort(key=lambda step: (step.time_us, 5 if step.time_us == step.sent_us else ranks[step.kind]))
     verdict = "; ".join(f"{violation.checker} is violated" for violation in found.violations) or "no violation"
+    if found.findings:
+        verdict += f"; the verdict on its calls: {found.findings}"
     span = f"{(first_us - found.start_us) / 1000:,.1f} to {(last_us - found.start_us) / 1000:,.1f} ms"
     shown = {number for step in steps for number in step.ops}
     return Story(

@@ -152,3 +152,13 @@ def test_controls_and_methods_stay_in_step() -> None:
 def test_a_load_has_bounds(phases: list[tuple[float, float]]) -> None:
     with pytest.raises(sim.BadSetting, match="phases"):
         offer_load(phases)
+
+
+def test_a_read_with_two_equal_answers_shows_the_repair_that_gave_it_a_quorum():
+    with sim.Lab() as lab:
+        lab.lie("n3", "stale")
+        lab.write()
+        lab.stop("n0")
+        assert lab.vote.result == "Ada 2"
+        assert [answer.verdict for answer in lab.vote.answers.values()] == ["", "agrees", "agrees", "repaired"]
+        assert "repairs n3" in lab.vote.reason

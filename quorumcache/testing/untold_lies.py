@@ -1,0 +1,30 @@
+"""The warning about a lie that had no effect."""
+
+from __future__ import annotations
+
+import warnings
+from typing import Final
+
+_ADVICE: Final = (
+    "Choose another lie, or add calls that it applies to: 'stale' needs a read of a key that was written twice"
+)
+
+
+class NoLieWarning(UserWarning):
+    """A node was to lie, but got no request that its lie applies to."""
+
+
+def warn_if_no_lie(node: int, behaviour: str, told: int) -> None:
+    """Give a `NoLieWarning` if `told` is 0."""
+    if not told:
+        warnings.warn(
+            f"node {node} had the behaviour {behaviour!r} but told no lie, so this test proves nothing about liars. "
+            + _ADVICE,
+            NoLieWarning,
+            stacklevel=3,
+        )
+
+
+def warn_of_untold(node: int, lie: str) -> None:
+    """Give a `NoLieWarning` about one fault of a timeline, a description or `inject`."""
+    warnings.warn(f"n{node} never told the lie {lie!r}. {_ADVICE}", NoLieWarning, stacklevel=3)
