@@ -26,12 +26,15 @@ class Tables(Protocol):
 def plot_latency(result: Tables, ax: Axes | None = None, **options: Any) -> Axes:
     """Plot the latency of each operation over time, with percentiles and faults (see `plots.latency_of`).
 
+    A wrong or unexplained result gets a ring.
     It leaves out the operations with which the simulator tests a cluster after the faults.
     """
     from sim.study import plots
 
     if isinstance(result, Study):
         return result.plot_latency(ax, **options)
+    if verdict := getattr(result, "verdict", None):
+        options.setdefault("wrong", result.ops[result.ops["id"].isin(verdict.marks)])
     return plots.latency_of(result.ops[result.ops["phase"] == "faults"], result.faults, ax, **options)
 
 
