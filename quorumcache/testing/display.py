@@ -59,14 +59,19 @@ class HistoryView(NamedTuple):
         """Return the view for a notebook. The classes keep MathJax away from values with a dollar sign."""
         body = "".join(_html_row("td", row, is_wrong=row[0] in self.verdict.marks) for row in self.rows)
         return (
-            f"<div class='tex2jax_ignore mathjax_ignore'><pre style='margin:0 0 1em'>{escape(self._heading())}</pre>"
+            f"<div class='tex2jax_ignore mathjax_ignore'>"
+            f"<pre style='margin:0 0 1em;word-break:normal'>{escape(self._heading())}</pre>"
             f"<table><thead>{_html_row('th', CALLS_TABLE)}</thead><tbody>{body}</tbody></table></div>"
         )
 
     def _heading(self) -> str:
         lines = [str(self.verdict)]
         if self.faults:
-            lines.append("faults:" if len(self.faults) <= _FAULTS_MAX else f"the last of {len(self.faults)} faults:")
+            lines.append(
+                "faults:"
+                if len(self.faults) <= _FAULTS_MAX
+                else f"the last {_FAULTS_MAX} of {len(self.faults)} faults:"
+            )
         for start_us, end_us, kind, target, detail in self.faults[-_FAULTS_MAX:]:
             lines.append(f"  {start_us / 1e6:.2f} to {end_us / 1e6:.2f} s: {fault_sentence(kind, target, detail)}")
         if len(self.rows) < self.calls_count:
