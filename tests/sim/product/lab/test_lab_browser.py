@@ -1,4 +1,4 @@
-"""The live cluster and the stepper, in JupyterLab and Chromium. Screenshots go to the test's temporary directory."""
+"""The lab and the stepper, in JupyterLab and Chromium. Screenshots go to the test's temporary directory."""
 
 import os
 import secrets
@@ -180,8 +180,8 @@ def test_real_nodes_outlive_an_interrupted_cell(address: str, browser: webdriver
     command("notebook:interrupt-kernel")
     see("KeyboardInterrupt")
     find(browser, "//span[contains(., '| Idle')]")
-    for _ in range(8):
+    for _ in range(14):
         command("notebook:run-cell-and-select-next")
-    see("of 2 reads with a value")
+    see("of 5 judged reads")
     command("notebook:run-all-below")
     see("availability")
