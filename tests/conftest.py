@@ -76,7 +76,7 @@ def _fork_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
     """Let `LocalCluster` fork its node processes. tests/testing covers its usual way to start them."""
     with pytest.MonkeyPatch.context() as patch:
         if request.path.parent.name != "testing":
-            patch.setattr("quorumcache.testing.local._run_module", Forked.run_module)
+            patch.setattr("quorumcache.testing.node_handles._run_module", Forked.run_module)
         yield
 
 

@@ -7,6 +7,7 @@ import inspect
 import math
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -89,7 +90,7 @@ async def test_each_team_gets_its_own_confirmation(tmp_path: Path, asked: list[A
                 groups = {client.configuration.group_of(client._operations.slot(key)).id for key in PAGE}
                 assert [type(each) for sent in asked for each in sent] == [ConfirmCopies] * len(groups)
                 assert (len(asked), len(groups) > 1) == (1, True)
-        await cluster._clients[0].close()
+        await cluster._clients._own[0].close()
 
 
 @pytest.mark.parametrize("call_timeout", [None, 0.1])
@@ -116,7 +117,7 @@ async def test_a_team_that_hangs_neither_fails_nor_stalls_the_reads_of_another(
 
 
 async def _worker_of(cluster: Any) -> Client:
-    cluster._clients = []
+    cluster._clients = SimpleNamespace(_own=[])
     return await (await LocalAgent(cluster, None, key=cluster.founded.writers["alice"]).start()).worker()
 
 

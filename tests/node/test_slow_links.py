@@ -102,7 +102,7 @@ async def test_a_client_that_reads_nothing_loses_its_session(monkeypatch: pytest
         for number in range(4):
             request = Read((1 << 40) + number, cluster.configuration.digest, slots, 0, len(slots))
             link.send(request.id, codec.encode(request))
-        assert cluster._nodes[0].node.server.sessions["open"] == 1
+        assert cluster.node(0).server.sessions["open"] == 1
         await asyncio.sleep(1)
-        assert cluster._nodes[0].node.server.sessions["open"] == 0
+        assert cluster.node(0).server.sessions["open"] == 0
         transport.abort()

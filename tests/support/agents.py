@@ -62,12 +62,12 @@ class LocalAgent:
 
     def __init__(self, cluster: LocalCluster, writer: str | None = "default", **options: Any) -> None:
         self.cluster = cluster
-        self.options = {"key": None if writer is None else cluster._key_of(writer)} | options
+        self.options = {"key": None if writer is None else cluster._clients.key_of(writer)} | options
         self._directory = tempfile.TemporaryDirectory()  # pytest's paths are too long for a socket.
         self.path = Path(self._directory.name) / "agent.sock"
         self._stack = AsyncExitStack()
         self._workers: list[Client] = []
-        cluster._clients.append(self)
+        cluster._clients._own.append(self)
 
     async def start(self) -> LocalAgent:
         self.client = Client(self.cluster.signed, **self.options)

@@ -11,7 +11,7 @@ import socket
 import sys
 from typing import Final
 
-from quorumcache.testing.local import PIPE_LINE_BYTES_MAX
+from quorumcache.testing.node_handles import PIPE_LINE_BYTES_MAX
 
 FORKS: Final = multiprocessing.get_context("forkserver")
 FORKS.set_forkserver_preload(["uvloop", "quorumcache.testing.byzantine", "tests.storage.killed_writer", __name__])
