@@ -159,7 +159,7 @@ def config_of(recipe: Recipe, code: Iterable[Any] = (), *, anyway: bool = False)
             f"the code differs: this result was made by the simulator {made[:40]}, and this one is {simulator}. "
             "Install the version that made it, or give --anyway to see whether the result is still the same"
         )
-    settings = dict(recipe.settings)
+    settings = {"no_script": False} | recipe.settings  # A recipe lists defaults too, which nobody has given.
     given = list(code)
     for name in _OWN_SETTINGS:
         value = settings.get(name)

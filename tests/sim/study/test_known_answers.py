@@ -348,3 +348,45 @@ def test_the_seed_of_a_control_run_does_not_choose_the_cost_of_a_read():
     """A client's first 16 reads ask all four nodes."""
     control = {"workload": lambda draw: evenly(10, 0.01, keys=1), "clients": 1, "faults": 0, "round_trip_ms": 2}
     assert [sim.run(seed=seed, **control).summary()["read_messages"] for seed in range(4)] == [8] * 4
+
+
+def test_a_given_number_of_operations_counts_although_it_is_the_default():
+    free, given = sim.run(seed=7), sim.run(seed=7, operations=200)
+    assert free.plan.drama
+    assert sum(len(ops) for *_, ops in given.plan.steps) == 200
+    for run in (free, given):
+        assert not sim.replay(run.recipe, jobs=1)["differs"].any()
+
+
+def test_an_invalidated_result_is_no_hit_in_a_scope():
+    def program(cluster):
+        for _ in range(2):
+            with (cache := cluster.sync_client()).scope():
+                cache.invalidate_tags("tag")
+                for key in "abcde":
+                    cache.get_or_set(key, lambda: b"v", ttl=100, tags=["tag"])
+            time.sleep(1)
+
+    assert cells(sim.run(program=program, faults=0), "error miss hit") == ["", 10, 0]
+
+
+@pytest.mark.parametrize(
+    ("read", "outcomes"),
+    [
+        (lambda cache: cache.map_("prices").items(), ["failed"]),
+        (lambda cache: cache.get("a", strict=True), ["failed"]),
+        (lambda cache: cache.get_many(["a", "b"], strict=True), ["failed", "failed"]),
+        (lambda cache: cache.get("a"), ["miss"]),
+    ],
+)
+def test_an_uncertain_miss_was_served_unless_it_raises(read, outcomes):
+    async def program(cluster):
+        cache = await cluster.client()
+        await cache.map_("prices").set("tea", b"3")
+        await cache.set_many({"a": b"", "b": b""})
+        await asyncio.sleep(2)
+        await read(cache)
+
+    run = sim.run(program=program, timeline="at 1 s kill n0; at 1 s wipe n1; at 1.1 s heal n1; never heal")
+    assert list(run.ops.outcome) == ["ok"] * 3 + outcomes
+    assert ("Unavailable" in run.raw.error) == ("failed" in outcomes)
