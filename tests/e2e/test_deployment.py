@@ -237,8 +237,8 @@ def test_a_deployment_keeps_its_data(stack: ExitStack, tmp_path: Path, monkeypat
 
     with under_load(site, shop, job):
         zones.run("admin wait --ready")
-    zones.run("status --deep --key site2.key")
 
     first, second = bytes_of_a_minute(zones), bytes_of_a_minute(zones)
     print(f"bytes to and from the slow zone: {first} in the first idle minute, {second} in the second")
     assert 0 < max(second) < 0.1 * 60 * EDGE_MBIT * 1e6 / 8
+    zones.run("status --deep --key site2.key")
