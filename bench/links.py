@@ -33,6 +33,7 @@ from quorumcache.core.config import to_toml
 from quorumcache.errors import QuorumCacheError, Unavailable
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.net.http_server import free_ports
+from quorumcache.testing.temporary_record import TemporaryRecord
 
 ROUND_TRIP_S: Final = 0.03
 MB: Final = 1_000_000
@@ -87,6 +88,8 @@ class Site:
         process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, cwd=self._directory)
         self._processes[node] = process
         self.stack.push_async_callback(self.kill, node)
+        record = TemporaryRecord(self._directory / f"record-n{node}", self._keys[node].public)
+        record.begin(is_new=is_unused)
         job = {
             "cluster": to_toml(self._signed),
             "seed": self._keys[node].seed.hex(),
@@ -96,7 +99,8 @@ class Site:
             "storage": "sqlite",
             "data_directory": str(self._directory / f"n{node}"),
             "durability": "process",
-            "is_unused": is_unused,
+            "record": str(record.directory),
+            "is_unused": is_unused,  # Nodes of 0.8.0 read this in place of the record.
             "port": self._hidden[node],
             "detours": [(self._listed[peer], self._hidden[peer]) for peer in near],
         }
