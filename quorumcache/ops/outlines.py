@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ from quorumcache.core.client.outcome import is_gone
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Entry, Malformed, digest_of, header_slot
 from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.core.round_trips import fitted
 from quorumcache.core.types.revoked import is_dropped
 from quorumcache.net.peers import Peers
 from quorumcache.ops.backup_file import is_field_of
@@ -25,7 +27,7 @@ from quorumcache.wire.keys import SigningKey
 
 #: The most keys of a batch. It keeps one outline of each, which has at most `OUTLINE_BYTES_MAX`.
 BATCH_KEYS_MAX: Final = 64
-#: A batch aims at so many bytes from each node, because the link may be slow.
+#: A batch aims at so many bytes from each node, or at fewer if the link is slow.
 BATCH_BYTES: Final = 256 << 10
 #: About the size of an entry's certificate.
 _CERTIFICATE_BYTES: Final = 600
@@ -64,8 +66,10 @@ class OutlineReader:
         """Yield each of `slots` with its base and fields, or with None if it has to be read alone."""
         while slots:
             batch, slots = slots[: self._batch_keys], slots[self._batch_keys :]
+            began_s = time.monotonic()
             questions = await self._ask(batch)
-            self._fit_batch([entry for each in questions for entry in each.entries], len(batch))
+            took_s = time.monotonic() - began_s
+            self._fit_batch([entry for each in questions for entry in each.entries], len(batch), took_s)
             for each in questions:
                 is_live = self._is_settled(each) and not is_gone(each.entries[0].header, self._cluster_us())
                 yield each.slot, each.entries if is_live else None
@@ -123,10 +127,11 @@ class OutlineReader:
         are_fields = all(is_field_of(base, x) and not is_dropped(self._configuration, x.header) for x in fields)
         return header_slot(base.header) == slot and are_fields
 
-    def _fit_batch(self, entries: list[Entry], keys_count: int) -> None:
+    def _fit_batch(self, entries: list[Entry], keys_count: int, took_s: float) -> None:
         size = _size_of(entries) + _CERTIFICATE_BYTES * len(entries)
         fitting = keys_count * BATCH_BYTES // max(1, size)
-        self._batch_keys = max(1, min(fitting, 2 * self._batch_keys, BATCH_KEYS_MAX))
+        timely = fitted(self._batch_keys, keys_count, took_s * 1e6, self._configuration.op_time_us, growth_max=2)
+        self._batch_keys = max(1, min(fitting, timely, BATCH_KEYS_MAX))
 
 
 def _entries_in(reply: m.AnyReply) -> list[Entry]:

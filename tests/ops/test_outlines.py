@@ -9,6 +9,7 @@ from quorumcache.core.model import slot_parts
 from quorumcache.ops import outlines
 from quorumcache.ops.stored_keys import open_source
 from quorumcache.testing import LocalCluster
+from tests.support.slow_links import Wire, behind, stay_near, values_of
 
 
 @pytest.mark.parametrize("lie", ["", "stale", "silent"])
@@ -46,3 +47,16 @@ async def test_a_key_without_a_quorum_is_read_alone(monkeypatch):
             await cluster.kill(0)
             ((_, entries),) = [each async for each in source.reader("maps").outlines(None)]
     assert entries is None, "two of three outlines are no quorum"
+
+
+async def test_batches_fit_a_slow_link():
+    """A batch that misses op_time is downloaded twice."""
+    stay_near()
+    async with LocalCluster(tls=False) as cluster:
+        async with await cluster.client() as client:
+            await asyncio.gather(*(client.map_(key).set("a", value) for key, value in values_of(32, 10_000).items()))
+        async with (
+            behind(cluster, [Wire(0.5)] * 4, with_clients=True),
+            open_source(cluster.signed, None, timeout_s=5) as source,
+        ):
+            assert [bool(entries) async for _, entries in source.reader("maps").outlines(None)] == [True] * 32

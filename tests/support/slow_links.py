@@ -34,7 +34,7 @@ class Wire:
 
 @asynccontextmanager
 async def behind(cluster: LocalCluster, wires: Sequence[Wire], *, with_clients: bool = False) -> AsyncIterator[None]:
-    """Let the nodes that start in this block reach node i over `wires[i]`. `with_clients` is for `far_client`."""
+    """Let the nodes that start in this block reach node i over `wires[i]`. `with_clients` needs `stay_near`."""
     ports = [int(node.address.rpartition(":")[2]) for node in cluster.configuration.nodes]
     free = [port for port in free_ports(2 * len(ports)) if port not in ports]
     routes = [Route(free[i], ports[i], wire.round_trip_s, wire.up, wire.down) for i, wire in enumerate(wires)]
@@ -55,6 +55,11 @@ async def behind(cluster: LocalCluster, wires: Sequence[Wire], *, with_clients: 
             _DETOURS.reset(token)
 
 
+def stay_near() -> None:
+    """Let the nodes and proxies that this task starts connect directly, despite a later `with_clients`."""
+    _DETOURS.set({})
+
+
 async def load(cluster: LocalCluster, values: dict[str, bytes]) -> None:
     async with await cluster.client() as client:
         await client.set_many(values)
@@ -65,7 +70,7 @@ async def far_client(
     wires: Sequence[Wire], values: dict[str, bytes] | None = None, **options: Any
 ) -> AsyncIterator[Client]:
     """Yield a client behind `wires`. Its cluster has `options`, the key "small", and `values`."""
-    _DETOURS.set({})
+    stay_near()
     async with LocalCluster(tls=False, **options) as cluster:
         await load(cluster, {"small": b"1", **(values or {})})
         async with behind(cluster, wires, with_clients=True), await cluster.client() as client:
