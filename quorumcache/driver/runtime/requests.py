@@ -84,6 +84,8 @@ class ChangeSlot(Struct, frozen=True):
     overtakes: bool = True
     #: The write that the change stands for, if any. The outcome is then `Written` in place of `Decided`.
     write: WriteSlot | None = None
+    #: Without `write`: the size of the new value, if it is known in advance. The uplink counts it.
+    value_bytes: int = 0
 
 
 class AddToCounter(Struct, frozen=True, gc=False):
