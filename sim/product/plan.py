@@ -6,7 +6,35 @@ import math
 import random
 from dataclasses import dataclass, replace
 from functools import cache
-from typing import Final
+from typing import Final, NamedTuple
+
+
+class Shape(NamedTuple):
+    """The nodes of a cluster. It has few shards, because nodes look at each shard regularly."""
+
+    node_count: int
+    f: int
+    shard_count: int
+    #: The drills (whole/drills.py) that such a cluster has to bear.
+    drills: tuple[str, ...]
+    #: With zones, the nodes form teams.
+    zone_count: int = 0
+
+    def zone_of(self, node: int) -> int:
+        """Return the number of a node's zone. Without zones, each node fails on its own."""
+        return node % (self.zone_count or self.node_count)
+
+
+_COMMON_DRILLS: Final = ("zone", "file", "absence", "refill")
+SHAPES: Final = {
+    "four": Shape(4, 1, 2, _COMMON_DRILLS),
+    "five": Shape(5, 1, 6, (*_COMMON_DRILLS, "removal", "removal")),
+    "teams": Shape(8, 1, 4, (*_COMMON_DRILLS, "zone", "group", "group"), zone_count=4),
+    "seven": Shape(7, 2, 2, _COMMON_DRILLS),
+    "single": Shape(1, 0, 2, ("group",)),
+    "unreplicated": Shape(3, 0, 4, ("group",)),
+}
+_SHAPE_WEIGHTS: Final = {"four": 50, "five": 18, "teams": 14, "seven": 6, "single": 6, "unreplicated": 6}
 
 OP_TIME_US: Final = 500_000
 CLOCK_SKEW_US: Final = 20_000
@@ -55,6 +83,9 @@ PLAN_CHOICES: Final = {
     "crowd_call": CROWD_CALLS,
     "peak_variant": PEAK_VARIANTS,
     "focus": FOCUSES,
+    "shape": tuple(SHAPES),
+    "mode": ("quorum", "primary"),
+    "drill": ("none", *_COMMON_DRILLS, "removal", "group"),
     "route": ("direct", "agent"),
     "driver": ("asyncio", "blocking", "both"),
     "admin_command": ADMIN_COMMANDS,
@@ -126,6 +157,16 @@ class Plan:
     failure_chance: float = 0
     #: For `whole`: the nodes are kept full of values that they may evict, in this many KiB. With 0, they have room.
     ballast_kib: int = 0
+    #: For `whole`: one of SHAPES, and the drill that ends the run.
+    shape: str = "four"
+    drill: str = "none"
+    #: For `whole`: the settings of the namespaces for ballast and drills.
+    mode: str = "quorum"
+    ack: int = 1
+    #: For `whole`: the bandwidth that all connections of the first node share in each direction, or 0 for no limit.
+    link_mbit: int = 0
+    #: For `whole`: the nodes start within this time, so that they do not compare in step.
+    start_s: float = 0
     #: Nodes keep ended exact entries for an absent peer until they are this full. With 0, they never do.
     roomy_percent: int = 50
     #: For the workloads `day` and `recipes`: one of ACTIVITIES, of RECIPES and of IMPATIENCES.
@@ -199,7 +240,35 @@ def plan_of(seed: int) -> Plan:
     )
     if random.Random(f"{seed} duels").random() < _DUELS_SHARE:
         plan = replace(plan, duels_count=_DUELS_COUNT, admin_command="nothing", ballast_kib=0)
+    plan = _with_shape(plan, random.Random(f"{seed} shape"))
     return _with_day(replace(plan, node_fault_s=3) if plan.long_chance else plan, draw)
+
+
+def fitted_to_shape(plan: Plan) -> Plan:
+    """Return `plan` without the faults and settings that its shape and mode do not allow."""
+    shape = SHAPES[plan.shape]
+    plan = replace(
+        plan,
+        ack=min(plan.ack, 2 * shape.f + 1) if plan.mode == "primary" else 1,
+        drill=plan.drill if plan.drill in shape.drills else "none",
+    )
+    if shape.f:
+        return plan
+    loses_node = plan.admin_command in ("nodes", "disks")
+    return replace(plan, node_fault="correct", admin_command="nothing" if loses_node else plan.admin_command)
+
+
+def _with_shape(plan: Plan, draw: random.Random) -> Plan:
+    (shape,) = draw.choices(list(_SHAPE_WEIGHTS), list(_SHAPE_WEIGHTS.values()))
+    return replace(
+        plan,
+        shape=shape,
+        drill=draw.choice((*SHAPES[shape].drills, "none", "none")),
+        mode=draw.choice(("quorum", "primary", "primary")),
+        ack=draw.randint(1, 2 * SHAPES[shape].f + 1),
+        link_mbit=draw.choice((*[0] * 8, 10, 40)),
+        start_s=draw.choice((0, 1.2)),
+    )
 
 
 def _with_day(plan: Plan, draw: random.Random) -> Plan:

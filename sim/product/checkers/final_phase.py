@@ -1,7 +1,7 @@
 """Checks at the end of a simulated run that its faults have left no key unusable.
 
 A key can be damaged so that it works only while all nodes are up, which ordinary calls would not show. So this check
-lets the nodes repair each other, and then stops one node, the most that the cluster tolerates. Every stored key must
+lets the nodes repair each other, and then stops f nodes, the most that the cluster tolerates. Every stored key must
 then be readable and writable.
 """
 
@@ -32,36 +32,49 @@ async def check_writable(stage: Stage, more: Collection[bytes]) -> None:
     """Give the verdict on each key that any node stores, and on the slots in `more`. This ends all clients."""
     await stage.healed()
     clusters: list[Cluster] = stage.clusters
-    kept = [stage.director, *(node.process for cluster in clusters for node in cluster.nodes)]
-    for process in stage.processes:
-        if process not in kept:
-            process.kill()
+    end_clients(stage)
     for cluster in clusters:
-        # Nodes that still differ after this time may block a key, and the writes then show that.
-        for _ in range(round(HEALING_S_MAX / _STEP_S)):
-            await asyncio.sleep(_STEP_S)
-            if _is_repaired(cluster):
-                break
+        await wait_for_repair(cluster)
         slots = {*more, *(base_slot_of(slot) for node in cluster.nodes for slot in node.node.slots.current)}
         if cluster.slowness and len(slots) > _KEYS_OF_PEAK_MAX:
             slots = {*more, *stage.world.random("keys of a peak").sample(sorted(slots), _KEYS_OF_PEAK_MAX)}
-        down = stage.world.random("final phase").choice(cluster.nodes).process
-        down.kill()
-        stage.report.event(f"{down.name} stays down, while {len(slots)} keys are read and written")
+        down = [node.process for node in stage.world.random("final phase").sample(cluster.nodes, cluster.shape.f)]
+        for process in down:
+            process.kill()
+        names = " and ".join(process.name for process in down) or "no node"
+        stage.report.event(f"{names} stays down, while {len(slots)} keys are read and written")
         failed = await stage.run_in(stage.process("last"), partial(_unwritable, cluster, sorted(slots)))
-        stage.report.verdict("writable", f"without {down.name}, these keys fail: {failed[:3]}" if failed else "")
+        stage.report.verdict("writable", f"with {names} down, these keys fail: {failed[:3]}" if failed else "")
+
+
+def end_clients(stage: Stage) -> None:
+    """Kill all processes except the nodes."""
+    kept = [stage.director, *(node.process for cluster in stage.clusters for node in cluster.nodes)]
+    for process in stage.processes:
+        if process not in kept:
+            process.kill()
+
+
+async def wait_for_repair(cluster: Cluster) -> None:
+    """Wait until the nodes agree, for a bounded time. If they still differ, later calls show whether that matters."""
+    for _ in range(round(HEALING_S_MAX / _STEP_S)):
+        await asyncio.sleep(_STEP_S)
+        if _is_repaired(cluster):
+            return
 
 
 def _is_repaired(cluster: Cluster) -> bool:
-    """Return whether all nodes vote in the latest epoch, and have the same live entries in the exact namespace."""
+    """Return whether all nodes vote in the latest epoch, and each group agrees on its live exact entries."""
     now_us = cluster.stage.world.now_us
 
     def is_live(header: bytes) -> bool:
         return not (header_is_delete(header) or 0 < header_expires_at(header) < now_us)
 
-    stored = {frozenset(header for header in node.exact_entries.values() if is_live(header)) for node in cluster.nodes}
+    live = {node: {slot: x for slot, x in node.exact_entries.items() if is_live(x)} for node in cluster.nodes}
+    slots = set[bytes]().union(*live.values())
+    agree = all(len({live[node].get(slot) for node in cluster.group_of(slot)}) == 1 for slot in slots)
     latest = cluster.signed.configuration
-    return len(stored) == 1 and all(node.is_recovered and node.node.configuration == latest for node in cluster.nodes)
+    return agree and all(node.is_recovered and node.node.configuration == latest for node in cluster.nodes)
 
 
 async def _unwritable(cluster: Cluster, slots: list[bytes]) -> list[tuple[bytes, str]]:

@@ -6,7 +6,7 @@ A full node may evict any key that is not exact. So beside other keys, the balla
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
 from typing import Final
@@ -16,7 +16,6 @@ from quorumcache.core.model import PUT
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.redis_store.executor.store import raise_if_failed
-from sim.product.whole.records import MORE_SPACES
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import HEALING_S_MAX, Stage
 
@@ -26,13 +25,14 @@ _VALUES: Final = 32
 
 
 class Ballast:
-    """Starts a `cluster` with the room that the plan gives, and fills it."""
+    """Makes a `cluster` with the room that the plan gives, and fills it."""
 
-    def __init__(self, stage: Stage, *, fills_nodes: bool) -> None:
-        room_bytes = stage.plan.ballast_kib << 10
-        space = NamespaceInfo(_SPACE, quota_bytes=0 if fills_nodes else room_bytes)
+    def __init__(self, stage: Stage, more: Sequence[NamespaceInfo], *, fills_nodes: bool) -> None:
+        plan = stage.plan
+        room_bytes = plan.ballast_kib << 10
+        space = NamespaceInfo(_SPACE, mode=plan.mode, ack=plan.ack, quota_bytes=0 if fills_nodes else room_bytes)
         limits = NodeLimits(bytes_max=room_bytes) if fills_nodes else None
-        self.cluster = Cluster(stage, more=(*MORE_SPACES, space), limits=limits)
+        self.cluster = Cluster(stage, more=(*more, space), limits=limits, is_shaped=True)
         self._stage = stage
         self._value = bytes(room_bytes // _VALUES)
         self._numbers = count()
@@ -47,7 +47,9 @@ class Ballast:
         await self._stage.run_in(self._stage.process("churner"), work)
 
     def _has_room(self) -> bool:
-        return not all(node.node.slots.evictor.evicted_count for node in self.cluster.nodes)
+        groups = self.cluster.signed.configuration.shard_groups
+        nodes = [self.cluster.nodes[index] for group in groups for index in group.members]
+        return not all(node.node.slots.evictor.evicted_count for node in nodes)
 
     async def _write_while(self, is_wanted: Callable[[], bool], pause_s: float) -> None:
         """Write below the client's paging, because the run may have lowered the size of a page."""

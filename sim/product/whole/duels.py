@@ -146,6 +146,8 @@ class Duels:
         plan = self._stage.plan
         stage.plan = replace(plan, failure_chance=0, stop_chance=0)
         mishaps = MISHAPS | ({"kill": 4} if plan.route == "agent" else {}) | ({plan.mishap: 8} if plan.mishap else {})
+        if not self._cluster.shape.f:
+            del mishaps["lag"]  # It comes with a liar.
         for mishap in draw.choices(list(mishaps), list(mishaps.values()), k=-(-plan.duels_count // _DUELS_IN_ROUND)):
             stage.start_faults()
             stage.network.faulty_until_us = 0
@@ -206,6 +208,7 @@ class Duels:
             stage.kill(process if has_gateway or draw.random() < 0.7 else own.process)
         elif mishap in ("delay", "cut", "epoch"):
             duration_us = round(draw.uniform(1, 1.3) * OP_TIME_US) if mishap == "cut" else 30 * stage.plan.latency_us
-            cut_off(stage, process, draw.sample(self._cluster.nodes, draw.choice((2, 3, 4, 4))), duration_us)
+            count = self._cluster.count_of(quarters=draw.choice((2, 3, 4, 4)))
+            cut_off(stage, process, draw.sample(self._cluster.nodes, count), duration_us)
         if mishap == "epoch":
             await self._cluster.change(amend.successor_of)

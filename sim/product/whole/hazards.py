@@ -92,8 +92,10 @@ class Hazards:
         draw = self._draw
         short_us = self._stage.plan.latency_us * log_uniform(self._draw, 5, 100)
         duration_us = round(draw.choice((short_us, short_us, draw.uniform(1, 1.5) * OP_TIME_US)))
-        cut_off(self._stage, process, draw.sample(self._cluster.nodes, draw.randint(1, 4)), duration_us)
+        count = self._cluster.count_of(quarters=draw.randint(1, 4))
+        cut_off(self._stage, process, draw.sample(self._cluster.nodes, count), duration_us)
 
     def _restart_nodes(self, _process: Process) -> None:
-        for number in self._draw.sample(range(len(self._cluster.nodes)), self._draw.randint(1, 4)):
+        count = self._cluster.count_of(quarters=self._draw.randint(1, 4))
+        for number in self._draw.sample(range(len(self._cluster.nodes)), count):
             self._stage.director.call_soon(self._cluster.restart, number)

@@ -87,8 +87,8 @@ def _split(cluster: Cluster) -> set[bytes]:
         slot
         for node in cluster.nodes
         for slot in node.split
-        if len(_headers_in(cluster, slot)) == 2
-        and not any(peer.has_lock(slot) for peer in cluster.nodes if slot not in peer.node.slots.current)
+        if cluster.shape.f < len(_headers_in(cluster, slot)) <= 2 * cluster.shape.f
+        and not any(peer.has_lock(slot) for peer in cluster.group_of(slot) if slot not in peer.node.slots.current)
     }
 
 
@@ -99,8 +99,8 @@ def _doubtful(cluster: Cluster) -> set[bytes]:
     """
     found = set[bytes]()
     for node in cluster.nodes:
-        peers = [peer for peer in cluster.nodes if peer is not node]
         for slot in node.doubtful:
+            peers = [peer for peer in cluster.group_of(slot) if peer is not node]
             empty = [peer for peer in peers if slot not in peer.node.slots.current]
             if len(empty) < len(peers) and not all(peer.has_lock(slot) for peer in empty):
                 found.add(slot)
@@ -108,7 +108,7 @@ def _doubtful(cluster: Cluster) -> set[bytes]:
 
 
 def _headers_in(cluster: Cluster, slot: bytes) -> list[bytes]:
-    return [entry.header for node in cluster.nodes if (entry := node.node.slots.current.get(slot))]
+    return [entry.header for node in cluster.group_of(slot) if (entry := node.node.slots.current.get(slot))]
 
 
 async def _blocked_in_status(cluster: Cluster) -> set[bytes]:

@@ -1,0 +1,184 @@
+"""Ends a run with a *drill*: one fault or change that the cluster's shape has to bear without any failure or delay.
+
+Amid the other faults, any call may fail or be slow. So only a healed cluster shows a needless wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Final, TypeVar
+
+from quorumcache.client import Client
+from quorumcache.core.model import PUT
+from quorumcache.driver.namespace.outages import begin_probe, outage_of
+from quorumcache.errors import OutcomeUnknown, Unavailable
+from quorumcache.gateway.http import HttpGateway
+from quorumcache.redis_store.executor.store import raise_if_failed
+from sim.product.plan import OP_TIME_US
+from sim.product.whole.hazards import cut_off
+from sim.product.world.cluster import Cluster
+from sim.product.world.environment import FastKey
+from sim.product.world.nodes import Machine
+from sim.product.world.process import current
+
+T = TypeVar("T")
+
+#: The namespace that has the plan's `mode` and `ack`.
+DRILL_SPACE: Final = "drill"
+_OP_TIME_S: Final = OP_TIME_US / 1e6
+#: A new client connects, writes and reads within this time.
+_PROMPT_S: Final = 1.0
+#: By then, nodes have reaped a tombstone, or have compared their entries with all peers.
+_UPKEEP_S: Final = 6.0
+_VALUES: Final = {f"drill{number}": b"%d" % number for number in range(12)}
+_BULK_COUNT: Final = 20
+_BULK_VALUE_BYTES: Final = 10_000
+#: The most that a stored entry needs on the network beside its value: its header, path and certificate.
+_ENTRY_BYTES: Final = 1000
+
+
+class Drills:
+    """Needs a healed cluster without clients."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._stage = cluster.stage
+        self._draw = self._stage.world.random("drills")
+
+    async def play(self) -> None:
+        """Play the plan's drill, and give the verdict `drill`."""
+        report = self._stage.report
+        report.event(f"the drill {self._stage.plan.drill} begins", "drills")
+        try:
+            await getattr(self, f"_{self._stage.plan.drill}")()
+        except (Unavailable, OutcomeUnknown) as error:
+            report.verdict("drill", f"a call fails although its group has a quorum: {error!r}")
+
+    async def _zone(self) -> None:
+        """While f nodes of each group are down, a new client works at once, and a gateway is healthy."""
+
+        async def work(client: Client) -> None:
+            await self._use_promptly(client)
+            health = await HttpGateway(client, host="127.0.0.1", port=0)._health(None)  # type: ignore[arg-type]
+            self._expect(health.status == 200, f"/healthz gives {health.status}, although all keys work")
+
+        shape = self._cluster.shape
+        zones = self._draw.sample(range(shape.zone_count or shape.node_count), shape.f)
+        async with self._without([x for x in range(shape.node_count) if shape.zone_of(x) in zones]):
+            await self._in_client("exact", work)
+
+    async def _group(self) -> None:
+        """While one group hangs, a backend with a timeout goes on using the others."""
+        cluster = self._cluster
+        groups = list(cluster.signed.configuration.groups.values())
+        hung = [cluster.nodes[index] for index in self._draw.choice(groups).members]
+
+        async def work(client: Client) -> None:
+            await self._use_promptly(client)
+            cut_off(self._stage, current(), hung, 4 * OP_TIME_US)
+            space = client._operations.with_settings(timeout=_OP_TIME_S / 2)
+            begin_probe(space, for_backend=True)
+            await asyncio.sleep(3 * _OP_TIME_S)
+            is_off = outage_of(space).is_on
+            self._expect(is_off == (len(groups) == 1), f"one of {len(groups)} groups hangs, and an outage is {is_off}")
+
+        await self._in_client("exact", work)
+
+    async def _removal(self) -> None:
+        """While a node is removed, batched reads of exact keys work."""
+
+        async def work(client: Client) -> None:
+            await client.set_many(_VALUES)
+            removal = self._stage.spawn(self._cluster.remove_last())
+            while not removal.done():
+                self._expect(await client.get_many(_VALUES) == _VALUES, "a read misses while a node is removed")
+                await asyncio.sleep(0.02)
+            removal.result()
+
+        await self._in_client("exact", work)
+
+    async def _file(self) -> None:
+        """After more than f nodes of a group were replaced, a client with the old cluster file works at once."""
+        cluster = self._cluster
+        old_file = cluster.signed
+        for number in self._draw.sample(old_file.configuration.shard_groups[0].members, cluster.shape.f + 1):
+            await cluster.replace([number])
+        await self._stage.run_in(
+            self._stage.process("late"),
+            lambda: self._use_promptly(cluster.adopt(Client(old_file, key=FastKey("app"), namespace="exact"))),
+        )
+
+    async def _absence(self) -> None:
+        """A node that was down gets each missed write only a few times, and brings no deleted key back."""
+        cluster = self._cluster
+        plan = self._stage.plan
+        number = self._draw.choice(cluster.signed.configuration.shard_groups[0].members)
+        deleted = list(_VALUES)[::2]
+        await self._in_client(DRILL_SPACE, lambda client: client.set_many(_VALUES))
+        await asyncio.sleep(_OP_TIME_S)
+        async with self._without([number]):
+            await self._in_client(DRILL_SPACE, self._write_bulk)
+            await self._in_client(DRILL_SPACE, lambda client: client.delete_many(deleted))
+            await asyncio.sleep(_UPKEEP_S)
+            before_bytes = self._received_bytes(number)
+        await asyncio.sleep(_UPKEEP_S)
+        found = await self._in_client(DRILL_SPACE, lambda client: client.get_many(_VALUES))
+        if plan.ballast_kib:
+            return  # Full nodes may evict these keys, or keep the deleted ones.
+        self._expect(_VALUES.keys() - found.keys() <= set(deleted), f"only {list(found)} outlast a node's absence")
+        if plan.mode == "quorum" or plan.ack > cluster.shape.f:
+            self._expect(not found.keys() & deleted, f"a node brings back {sorted(found.keys() & deleted)}")
+        # One copy is forwarded, and anti-entropy may fetch another. The third leaves room for all other traffic.
+        copies = (self._received_bytes(number) - before_bytes) / (_BULK_COUNT * _BULK_VALUE_BYTES)
+        self._expect(copies <= 3, f"a node gets the writes that it has missed {copies:.1f} times")
+
+    async def _refill(self) -> None:
+        """The size of the data bounds the time and the traffic of a recovery, also behind the slow link."""
+        cluster = self._cluster
+        stage = self._stage
+        await self._in_client(DRILL_SPACE, self._write_bulk)
+        await asyncio.sleep(2 * _OP_TIME_S)
+        data_bytes = max(sum(len(x.salted) + _ENTRY_BYTES for _, x in node.node.slots) for node in cluster.nodes)
+        bytes_max = cluster.signed.configuration.n * data_bytes
+        time_s_max = _UPKEEP_S + (8 * bytes_max / (stage.plan.link_mbit * 1e6) if stage.plan.link_mbit else 0)
+        before_bytes = self._received_bytes(0)
+        began_s = current().time()
+        await cluster.stop([0], 0, Machine.wipe)
+        await cluster.recovered()
+        took_bytes = self._received_bytes(0) - before_bytes
+        took_s = current().time() - began_s
+        is_bounded = took_bytes <= bytes_max and took_s <= time_s_max
+        self._expect(is_bounded, f"a recovery of {data_bytes} bytes takes {took_bytes} bytes and {took_s:.1f} s")
+
+    @asynccontextmanager
+    async def _without(self, numbers: Sequence[int]) -> AsyncIterator[None]:
+        for number in numbers:
+            self._cluster.nodes[number].process.kill()
+        yield
+        await self._cluster.stop(numbers, 0, lambda machine: None)
+
+    async def _in_client(self, space: str, work: Callable[[Client], Awaitable[T]]) -> T:
+        process = self._stage.process("drill")
+        return await self._stage.run_in(process, lambda: work(self._cluster.client(namespace=space)))
+
+    async def _use_promptly(self, client: Client) -> None:
+        began_s = current().time()
+        await client.set_many(_VALUES)
+        self._expect(await client.get_many(_VALUES) == _VALUES, "a new client misses its own writes")
+        took_s = current().time() - began_s
+        self._expect(took_s < _PROMPT_S, f"the first calls of a client take {took_s:.1f} s")
+
+    async def _write_bulk(self, client: Client) -> None:
+        """Write below the client's paging, because the run has lowered the size of a page."""
+        space = client._operations
+        await space.open()
+        for number in range(_BULK_COUNT):
+            raise_if_failed(await space.write(space.slot(f"bulk{number}"), PUT, bytes(_BULK_VALUE_BYTES), 0))
+
+    def _received_bytes(self, number: int) -> int:
+        return self._stage.network.received_bytes[self._cluster.nodes[number].process.name]
+
+    def _expect(self, is_right: bool, problem: str) -> None:
+        self._stage.report.verdict("drill", "" if is_right else problem)
