@@ -307,6 +307,11 @@ def shards_losing_quorum(successor: Configuration, after: Configuration, *, q: i
     return count
 
 
+def shards_losing_keys(successor: Configuration, after: Configuration) -> int:
+    """Return how many shards move to a node that starts them empty. With f = 0, a joining node does not recover."""
+    return 0 if successor.f else shards_losing_quorum(successor, after)
+
+
 def _teams(successor: Configuration, after: Configuration) -> list[str]:
     lines = []
     old_places = []

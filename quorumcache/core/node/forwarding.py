@@ -90,6 +90,10 @@ class Forwarding:
         """Return whether no entry is queued or unconfirmed."""
         return not any(queue.waiting or queue.in_flight for queue in self._queues.values())
 
+    def is_wanted(self, request_id: int) -> bool:
+        """Return whether a request is the latest one for its peer. That one replaces all earlier ones."""
+        return any(queue.request_id == request_id for queue in self._queues.values())
+
     def lag(self, now_us: int) -> dict[int, tuple[int, int]]:
         """Return for each peer how many entries it has not confirmed, and the age of the oldest in microseconds."""
         found = {}

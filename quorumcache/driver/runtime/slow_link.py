@@ -18,18 +18,19 @@ SLOW_DOWNLOAD: Final = "A slow link is the likely cause: replies were still arri
 
 
 def with_slow_link(failed: Failed, value_bytes: int, links: Collection[Link], configuration: Configuration) -> Failed:
-    """Return `failed`, with a further sentence if long messages held up more than f of the `links`.
+    """Return `failed`, with a further sentence if long messages held up more than f `links` of one group.
 
     `value_bytes` is the size of the values that the operation had to send.
     """
     if failed.kind not in (UNKNOWN, UNAVAILABLE):
         return failed
     f = configuration.f
-    transfers = [link.transfers for link in links if not link.is_away]
+    transfers = {link.node.index: link.transfers for link in links if not link.is_away}
+    groups = [[transfers[x] for x in group.members if x in transfers] for group in configuration.groups.values()]
     limit = f"op_time ({configuration.op_time_us / 1e6:g} s)"
-    if value_bytes and sum(each.is_upload_slow for each in transfers) > f:
+    if value_bytes and any(sum(each.is_upload_slow for each in group) > f for group in groups):
         cause = f"A slow link is a likely cause: {value_bytes:,} bytes have to reach {2 * f + 1} nodes within {limit}"
-    elif sum(each.is_download_slow for each in transfers) > f:
+    elif any(sum(each.is_download_slow for each in group) > f for group in groups):
         cause = f"{SLOW_DOWNLOAD}, and a call has only {limit}"
     else:
         return failed

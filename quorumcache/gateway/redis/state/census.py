@@ -149,12 +149,17 @@ class MemoryUse(NamedTuple):
 
 
 async def measure_memory(configuration: Configuration) -> MemoryUse:
-    """Return the memory of the cluster. It follows from the median node, so a lying node cannot falsify it."""
+    """Return the memory of the cluster. Each shard counts as at its median node, so a liar cannot falsify it."""
     reports = await survey(configuration, timeout_s=_STATUS_TIMEOUT_S)
-    statuses = [report.status for report in reports if report.status is not None]
-    if len(statuses) < configuration.q:
+    statuses = {report.node.index: report.status for report in reports if report.status is not None}
+    reporters = ([node for node in group.members if node in statuses] for group in configuration.shard_groups)
+    quorums = [nodes for nodes in reporters if len(nodes) >= configuration.q]
+    if not quorums:
         raise Unavailable(f"only {len(statuses)} nodes report their status")
-    used = statistics.median_low(number_of(x, "bytes_used") for x in statuses)
-    limit = statistics.median_low(number_of(x, "bytes_max") for x in statuses)
-    groups_count = len(configuration.nodes) / configuration.n
-    return MemoryUse(round(used * groups_count), round(limit * groups_count))
+
+    def total(name: str) -> int:
+        counts = configuration.shard_counts
+        shards = (statistics.median_low(number_of(statuses[x], name) / counts[x] for x in nodes) for nodes in quorums)
+        return round(statistics.fmean(shards) * configuration.shards)
+
+    return MemoryUse(total("bytes_used"), total("bytes_max"))
