@@ -98,3 +98,23 @@ def test_no_node_moves_to_another_address_while_another_is_down(
     code, output = run("admin", "apply", "--cluster", cluster)
     assert code == exit_codes.EXIT_UNAVAILABLE
     assert "n0, n2 would be unreachable at the same time" in output
+
+
+def test_with_f_0_the_draft_and_apply_say_that_moved_keys_are_lost(
+    tmp_path: Path, answers: Callable[[Callable[[NodeInfo], NodeReport]], None]
+) -> None:
+    place = tmp_path / "c"
+    at = ("--cluster", place)
+    assert run("init", place, "--f", "0", "--nodes", "1")[0] == exit_codes.EXIT_OK
+    new = (SigningKey.generate().public.hex(), "--address", "127.0.0.1:7412")
+    draft = " ".join(run("admin", "replace-node", "n0", *new, *at)[1].split())
+    assert "that move will be lost" in draft
+    assert "quorumcache backup" in draft
+    assert run("admin", "sign", *at, "--key", place / "keys" / "admin.key", "--yes")[0] == exit_codes.EXIT_OK
+    (place / "cluster.toml").rename(place / "cluster-epoch-1.toml")
+    (place / "next.toml").rename(place / "cluster.toml")
+    answers(lambda node: NodeReport(node, {"epoch": 2}))
+    code, output = run("admin", "apply", *at)
+    assert code == exit_codes.EXIT_OK
+    assert "shards are lost" in output
+    assert "has all entries" not in output

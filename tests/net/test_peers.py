@@ -7,18 +7,22 @@ import os
 import socket
 import struct
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
+from unittest import mock
 
 import aiohttp
 import pytest
 import uvloop
 
 from quorumcache.core.config import Configuration
+from quorumcache.core.config.amend import in_teams
 from quorumcache.files.founding import found_cluster
 from quorumcache.net.http_server import free_ports
 from quorumcache.net.peers import Peers, open_http
 from quorumcache.net.statuses import ask_node
 from quorumcache.net.tls import certificate_of, server_context
+from tests.support.cluster import configuration_of
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
@@ -90,3 +94,19 @@ def test_an_abandoned_request_to_a_silent_node_leaves_no_connection(
             connection.settimeout(5)
             while connection.recv(4096):  # This raises TimeoutError if the connection is still open.
                 pass
+
+
+async def test_a_job_waits_only_while_one_group_lacks_more_than_f_sessions() -> None:
+    plain = configuration_of(nodes=8)
+    configuration = replace(plain, nodes=in_teams(plain.nodes, 4))
+    first, second = (group.members for group in configuration.groups.values())
+    missing = [first[0], second[0], second[1]]
+    peers = Peers(configuration, range(8), None)
+    peers.links = {node: mock.Mock(up=node not in missing) for node in range(8)}
+
+    async def open_one(_wait_s_max: float) -> None:
+        peers.links[missing.pop()].up = True
+
+    with mock.patch.object(peers, "heard", open_one):
+        await peers.quorums_up(wait_s_max=60)
+    assert missing == [first[0], second[0]]

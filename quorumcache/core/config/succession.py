@@ -140,8 +140,9 @@ def check_distinct(draft: Configuration, after: Configuration | None = None) -> 
                 f"configuration: {' and '.join(holders.values())} would share {what}; each needs one of its own"
             )
     if after is not None and (taken := _taken(draft, after)) and shards_losing_quorum(draft, after):
+        needed = "its entries" if draft.f else "the new configuration"
         raise ConfigurationError(
-            f"configuration: the leaving node at {min(taken)} has to run until the joining nodes have its entries. "
+            f"configuration: the leaving node at {min(taken)} has to run until the joining nodes have {needed}. "
             "Give the new node another address"
         )
 

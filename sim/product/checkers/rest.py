@@ -14,26 +14,36 @@ from sim.product.world.cluster import Cluster
 #: Within `_SETTLING_S_MAX`, this time has to pass without any work. Comparisons do not count as work.
 _QUIET_S: Final = 4
 _SETTLING_S_MAX: Final = 20
-#: The idle traffic for each node. Simulated nodes compare ten times as often as real ones.
-_IDLE_BYTES_PER_S_MAX: Final = 10_000
+#: The idle traffic of a node for each node of its group. Simulated nodes compare ten times as often as real ones.
+_PEER_BYTES_PER_S_MAX: Final = 3000
+#: Full nodes hold different keys, so each comparison lists them. They get this much more for each key.
+_KEY_BYTES_PER_S_MAX: Final = 400
+#: A killed gateway starts again, and goes on sweeping.
+_SWEEP_BYTES_PER_S_MAX: Final = 10_000
 _BYTES: Final = "bytes sent"
 
 
 async def check_rest(cluster: Cluster) -> None:
-    """Give the verdict `rest`. All nodes have to run, and all clients have to be gone."""
+    """Give the verdict `rest`. All nodes have to run, and all programs have to be gone."""
     stage = cluster.stage
-    node_count = sum(len(each.nodes) for each in stage.clusters)
+    bytes_max = _QUIET_S * sum(map(_idle_bytes_per_s_max, stage.clusters))
     totals = deque([_work_so_far(cluster)], maxlen=_QUIET_S + 1)
     for second in range(1, _SETTLING_S_MAX + 1):
         await asyncio.sleep(1)
         totals.append(_work_so_far(cluster))
         work = totals[-1] - totals[0]
-        is_idle = work.keys() <= {_BYTES} and work[_BYTES] <= _IDLE_BYTES_PER_S_MAX * _QUIET_S * node_count
+        is_idle = work.keys() <= {_BYTES} and work[_BYTES] <= bytes_max
         if second >= _QUIET_S and is_idle:
-            stage.report.event(f"the cluster rests, at {work[_BYTES] // _QUIET_S // node_count} bytes/s for each node")
+            stage.report.event(f"the cluster rests, at {work[_BYTES] / bytes_max:.0%} of the allowed traffic")
             stage.report.verdict("rest")
             return
     stage.report.verdict("rest", f"{_SETTLING_S_MAX} s after the last call, {_QUIET_S} s have seen {dict(work)}")
+
+
+def _idle_bytes_per_s_max(cluster: Cluster) -> int:
+    listed_count = sum(len(node.node.slots.current) for node in cluster.nodes) if cluster.stage.plan.ballast_kib else 0
+    pair_count = len(cluster.nodes) * cluster.signed.configuration.n
+    return _SWEEP_BYTES_PER_S_MAX + pair_count * _PEER_BYTES_PER_S_MAX + listed_count * _KEY_BYTES_PER_S_MAX
 
 
 def _work_so_far(cluster: Cluster) -> Counter[str]:

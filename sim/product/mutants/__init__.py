@@ -21,6 +21,7 @@ from sim.product.mutants import (
     revocation,
     rights,
     scopes,
+    shapes,
     verify,
 )
 
@@ -38,6 +39,7 @@ PRODUCT_MUTANTS = mutants_in(
     revocation,
     rights,
     scopes,
+    shapes,
     verify,
     catalogue,
 )

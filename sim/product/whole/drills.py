@@ -30,8 +30,10 @@ DRILL_SPACE: Final = "drill"
 _OP_TIME_S: Final = OP_TIME_US / 1e6
 #: A new client connects, writes and reads within this time.
 _PROMPT_S: Final = 1.0
-#: By then, nodes have reaped a tombstone, or have compared their entries with all peers.
+#: By then, nodes have compared their entries with all peers.
 _UPKEEP_S: Final = 6.0
+#: By then, nodes have reaped a tombstone, and have repeated a forward four times.
+_ABSENCE_S: Final = 8.0
 _VALUES: Final = {f"drill{number}": b"%d" % number for number in range(12)}
 _BULK_COUNT: Final = 20
 _BULK_VALUE_BYTES: Final = 10_000
@@ -121,7 +123,7 @@ class Drills:
         async with self._without([number]):
             await self._in_client(DRILL_SPACE, self._write_bulk)
             await self._in_client(DRILL_SPACE, lambda client: client.delete_many(deleted))
-            await asyncio.sleep(_UPKEEP_S)
+            await asyncio.sleep(_ABSENCE_S)
             before_bytes = self._received_bytes(number)
         await asyncio.sleep(_UPKEEP_S)
         found = await self._in_client(DRILL_SPACE, lambda client: client.get_many(_VALUES))

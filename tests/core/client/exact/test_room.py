@@ -107,3 +107,13 @@ def test_deletions_use_up_the_pace_and_time_restores_it() -> None:
     assert room_of(client).deletes_max == 0 < allowed
     client.cluster.advance(2_000_000)
     assert room_of(client).deletes_max == allowed
+
+
+def test_nodes_count_by_their_share_of_the_shards() -> None:
+    """Of eight nodes, four store the only shard. The others add no room."""
+    cluster = Cluster(configuration=exact_configuration(nodes=8))
+    for index in range(8):
+        cluster.start(index, floor_us=0, limits=NodeLimits(bytes_max=BYTES_MAX))
+    client = cluster.client()
+    set_speakers(client.core, SILENCE_PROTOCOL, range(8))
+    assert room_of(client).bytes_max == room_of(new_client()).bytes_max

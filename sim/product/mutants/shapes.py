@@ -1,0 +1,47 @@
+"""Deliberate bugs (mutants) that need mode primary, or more than one group. Scripted tests catch them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorumcache.core import messages as m
+from quorumcache.core.config import Configuration
+from quorumcache.core.node.forwarding import Forwarding
+from quorumcache.core.node.handlers.read import refusal_while_joining, unknown_slots
+from quorumcache.core.node.state import NodeState
+from quorumcache.core.node.store.slots import Slots
+from quorumcache.driver.runtime import node_connection
+from sim.mutants.base import Patches, add
+
+
+@add("10, floors 1: a full node fetches keys below its floor", workload="whole", mode="primary", ballast_kib=2048)
+def _full_node_refetches(patches: Patches) -> None:
+    patches.set(Slots, "is_evicting", False)
+
+
+@add("10, floors 1: floors count although a write may be at one node", workload="whole", mode="primary", ack=1)
+def _lone_write_given_up(patches: Patches) -> None:
+    patches.set(Configuration, "has_few_acks", lambda self, slot: False)
+
+
+@add("10, floors 2: a node keeps the keys whose deletion it missed", workload="whole", mode="primary", drill="absence")
+def _primary_leftover_kept(patches: Patches) -> None:
+    patches.set(Configuration, "has_few_acks", Configuration.is_primary)
+
+
+@add("10, forward 2: each repeated batch waits for a dead peer", workload="whole", mode="primary", drill="absence")
+def _forwards_pile_up(patches: Patches) -> None:
+    patches.set(Forwarding, "is_wanted", lambda self, request_id: True)
+
+
+@add("17, epoch 7: a joining node refuses a whole fast read", workload="whole", drill="removal")
+def _joining_node_refuses_batch(patches: Patches) -> None:
+    @patches.around_answer(m.Read)
+    def read(real: Callable[..., m.Reply], node: NodeState, request: m.Read, now_us: int) -> m.Reply:
+        unknown = unknown_slots(node, request.slots)
+        return refusal_while_joining(node, request, unknown, now_us) or real(node, request, now_us)
+
+
+@add("a new client counts missing nodes over all groups", workload="whole", shape="teams", drill="zone")
+def _missing_nodes_summed(patches: Patches) -> None:
+    patches.set(node_connection, "quorum_margin", lambda configuration, away: configuration.f - len(away))

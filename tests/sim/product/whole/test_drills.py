@@ -1,0 +1,35 @@
+"""Each shape bears its drills, and then comes to rest."""
+
+from collections import Counter
+
+import pytest
+
+from sim.product.plan import SHAPES, plan_of
+from sim.product.runner import run_seed
+
+CALM = {"duels_count": 1, "admin_command": "nothing", "node_fault": "correct", "node_fault_s": 0, "long_chance": 0}
+PLAIN = {"shape": "four", "mode": "quorum", "ack": 1, "ballast_kib": 0, "link_mbit": 0, "focus": "plain"}
+CASES = {
+    "full-primary": {"drill": "zone", "mode": "primary", "ballast_kib": 2048},
+    "missed-deletions": {"drill": "absence", "mode": "primary", "ack": 2},
+    "dead-peer": {"drill": "absence", "mode": "primary"},
+    "zone-down": {"drill": "zone", "shape": "teams"},
+    "hung-team": {"drill": "group", "shape": "teams"},
+    "hung-single-node": {"drill": "group", "shape": "single"},
+    "removal": {"drill": "removal", "shape": "five"},
+    "old-file": {"drill": "file"},
+    "slow-recovery": {"drill": "refill", "link_mbit": 10},
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_cluster_bears_its_drill_and_rests(case: str) -> None:
+    result = run_seed(0, "whole", **CALM | PLAIN | CASES[case])
+    assert not result.violations, result.replay
+    assert result.verdicts >= {"drill", "rest"}
+
+
+def test_seeds_choose_each_shape_and_half_have_four_nodes() -> None:
+    counts = Counter(plan_of(seed).shape for seed in range(400))
+    assert counts.keys() == SHAPES.keys()
+    assert 170 < counts["four"] < 230
