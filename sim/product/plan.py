@@ -34,7 +34,7 @@ SHAPES: Final = {
     "single": Shape(1, 0, 2, ("group",)),
     "unreplicated": Shape(3, 0, 4, ("group",)),
 }
-_SHAPE_WEIGHTS: Final = {"four": 50, "five": 18, "teams": 14, "seven": 6, "single": 6, "unreplicated": 6}
+_SHAPE_WEIGHTS: Final = {"four": 50, "five": 18, "teams": 14, "seven": 3, "single": 9, "unreplicated": 6}
 
 OP_TIME_US: Final = 500_000
 CLOCK_SKEW_US: Final = 20_000

@@ -21,6 +21,8 @@ FORWARD_BYTES_MAX: Final = 1 << 20
 #: with each attempt.
 SILENCE_US: Final = 500_000
 SILENCE_US_MAX: Final = 5_000_000
+#: After that longest silence, a larger request is not repeated. A slow link may never carry it in time.
+REPEATED_BYTES_MAX: Final = 32 << 10
 
 
 class _Sender(Protocol):
@@ -32,13 +34,14 @@ class _Sender(Protocol):
 
 
 class _Queue:
-    __slots__ = ("in_flight", "request_id", "resend_us", "sent_us", "silence_us", "trips", "waiting")
+    __slots__ = ("in_flight", "request_id", "resend_us", "sent_bytes", "sent_us", "silence_us", "trips", "waiting")
 
     def __init__(self, op_time_us: int) -> None:
         #: Slot -> when it began to wait, oldest first. Only a slot's latest entry is sent.
         self.waiting: OrderedDict[bytes, int] = OrderedDict()
         self.in_flight: dict[bytes, int] = {}
         self.request_id = 0
+        self.sent_bytes = 0
         self.sent_us = 0
         self.resend_us = 0
         self.silence_us = SILENCE_US
@@ -55,7 +58,7 @@ class Forwarding:
         self.node = node
         self.outbox: list[tuple[tuple[int, ...], m.Request]] = []
         self.forwarded_count = 0
-        #: How many entries were left to anti-entropy because a queue was full.
+        #: How many entries were left to anti-entropy because a queue was full, or a peer too slow.
         self.left_count = 0
         #: Called when an idle forwarder gets work, so that the driver calls `wake` again.
         self.on_work: Callable[[], None] | None = None
@@ -110,6 +113,9 @@ class Forwarding:
             if queue.in_flight:
                 if now_us < queue.resend_us:
                     continue
+                if queue.silence_us == SILENCE_US_MAX and queue.sent_bytes > REPEATED_BYTES_MAX:
+                    self.left_count += len(queue.in_flight)
+                    queue.in_flight = {}
                 # The slots go back into the queue, so the peer gets their latest entries.
                 queue.silence_us = min(2 * queue.silence_us, SILENCE_US_MAX)
                 self._put_back(queue)
@@ -143,6 +149,7 @@ class Forwarding:
         queue.in_flight = {slot: queue.in_flight[slot] for slot in in_order}
         self._next_id = (self._next_id + 1) & ((1 << 63) - 1)
         queue.request_id = self._next_id
+        queue.sent_bytes = size
         queue.sent_us = now_us
         queue.resend_us = now_us + max(queue.silence_us, queue.trips.late_us((0,), VALUE_COST * len(going)))
         self.outbox.append(((peer,), m.Forward(self._next_id, self.node.configuration.digest, bundles)))

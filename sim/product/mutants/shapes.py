@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
+from quorumcache.core.node import forwarding
 from quorumcache.core.node.forwarding import Forwarding
 from quorumcache.core.node.handlers.read import refusal_while_joining, unknown_slots
 from quorumcache.core.node.state import NodeState
@@ -32,6 +33,11 @@ def _primary_leftover_kept(patches: Patches) -> None:
 @add("10, forward 2: each repeated batch waits for a dead peer", workload="whole", mode="primary", drill="absence")
 def _forwards_pile_up(patches: Patches) -> None:
     patches.set(Forwarding, "is_wanted", lambda self, request_id: True)
+
+
+@add("10, forward 3: a large batch is repeated without end", workload="whole", mode="primary", link_mbit=10)
+def _large_forward_repeated(patches: Patches) -> None:
+    patches.set(forwarding, "REPEATED_BYTES_MAX", 1 << 40)
 
 
 @add("17, epoch 7: a joining node refuses a whole fast read", workload="whole", drill="removal")

@@ -37,8 +37,8 @@ _ABSENCE_S: Final = 8.0
 _VALUES: Final = {f"drill{number}": b"%d" % number for number in range(12)}
 _BULK_COUNT: Final = 20
 _BULK_VALUE_BYTES: Final = 10_000
-#: The most that a stored entry needs on the network beside its value: its header, path and certificate.
-_ENTRY_BYTES: Final = 1000
+#: Beside its value, an entry needs at most this much on the network for each signer of its certificate.
+_SIGNER_BYTES: Final = 350
 
 
 class Drills:
@@ -142,7 +142,8 @@ class Drills:
         stage = self._stage
         await self._in_client(DRILL_SPACE, self._write_bulk)
         await asyncio.sleep(2 * _OP_TIME_S)
-        data_bytes = max(sum(len(x.salted) + _ENTRY_BYTES for _, x in node.node.slots) for node in cluster.nodes)
+        proof_bytes = cluster.signed.configuration.q * _SIGNER_BYTES
+        data_bytes = max(sum(len(x.salted) + proof_bytes for _, x in node.node.slots) for node in cluster.nodes)
         bytes_max = cluster.signed.configuration.n * data_bytes
         time_s_max = _UPKEEP_S + (8 * bytes_max / (stage.plan.link_mbit * 1e6) if stage.plan.link_mbit else 0)
         before_bytes = self._received_bytes(0)

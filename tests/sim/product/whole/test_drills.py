@@ -10,7 +10,7 @@ from sim.product.runner import run_seed
 CALM = {"duels_count": 1, "admin_command": "nothing", "node_fault": "correct", "node_fault_s": 0, "long_chance": 0}
 PLAIN = {"shape": "four", "mode": "quorum", "ack": 1, "ballast_kib": 0, "link_mbit": 0, "focus": "plain"}
 CASES = {
-    "full-primary": {"drill": "zone", "mode": "primary", "ballast_kib": 2048},
+    "full-primary": {"drill": "absence", "mode": "primary", "ballast_kib": 2048},
     "missed-deletions": {"drill": "absence", "mode": "primary", "ack": 2},
     "dead-peer": {"drill": "absence", "mode": "primary"},
     "zone-down": {"drill": "zone", "shape": "teams"},
