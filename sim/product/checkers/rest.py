@@ -14,7 +14,7 @@ from sim.product.world.cluster import Cluster
 #: Within `_SETTLING_S_MAX`, this time has to pass without any work. Comparisons do not count as work.
 _QUIET_S: Final = 4
 _SETTLING_S_MAX: Final = 20
-#: The idle traffic of a node for each node of its group. Simulated nodes compare ten times as often as real ones.
+#: The idle traffic of a node for each node that it asks. Simulated nodes compare ten times as often as real ones.
 _PEER_BYTES_PER_S_MAX: Final = 3000
 #: Full nodes hold different keys, so each comparison lists them. They get this much more for each key.
 _KEY_BYTES_PER_S_MAX: Final = 400
@@ -42,13 +42,18 @@ async def check_rest(cluster: Cluster) -> None:
 
 def _idle_bytes_per_s_max(cluster: Cluster) -> int:
     listed_count = sum(len(node.node.slots.current) for node in cluster.nodes) if cluster.stage.plan.ballast_kib else 0
-    pair_count = len(cluster.nodes) * cluster.signed.configuration.n
+    pair_count = len(cluster.nodes) * (cluster.signed.configuration.n if cluster.shape.f else len(cluster.nodes))
     return _SWEEP_BYTES_PER_S_MAX + pair_count * _PEER_BYTES_PER_S_MAX + listed_count * _KEY_BYTES_PER_S_MAX
 
 
 def _work_so_far(cluster: Cluster) -> Counter[str]:
     network = cluster.stage.network
-    work = Counter({"connection attempts": network.dial_count, _BYTES: network.received_bytes.total()})
+    configuration = cluster.signed.configuration
+    # A node that shares no shard has no sessions. So it has to connect whenever it asks for the next epoch.
+    sharing = {x for group in configuration.shard_groups if configuration.f for x in group.members}
+    polling = {node.process.name for number, node in enumerate(cluster.nodes) if number not in sharing}
+    dial_count = sum(count for name, count in network.dial_counts.items() if name not in polling)
+    work = Counter({"connection attempts": dial_count, _BYTES: network.received_bytes.total()})
     for node in cluster.nodes:
         repair = node.lifecycle.anti_entropy
         work["evictions"] += node.node.slots.evictor.evicted_count
