@@ -110,6 +110,7 @@ def test_with_f_0_the_draft_and_apply_say_that_moved_keys_are_lost(
     draft = " ".join(run("admin", "replace-node", "n0", *new, *at)[1].split())
     assert "that move will be lost" in draft
     assert "quorumcache backup" in draft
+    assert "change one node at a time" not in draft
     assert run("admin", "sign", *at, "--key", place / "keys" / "admin.key", "--yes")[0] == exit_codes.EXIT_OK
     (place / "cluster.toml").rename(place / "cluster-epoch-1.toml")
     (place / "next.toml").rename(place / "cluster.toml")

@@ -328,7 +328,7 @@ def _teams(successor: Configuration, after: Configuration) -> list[str]:
 
 def _many_change(successor: Configuration, after: Configuration) -> list[str]:
     count = shards_losing_quorum(successor, after)
-    if not count:
+    if not count or not successor.f:  # With f = 0, no order of steps keeps the entries.
         return []
     return [
         f"in {count} of {after.shards} shards fewer than {after.q} members stay: keep leaving nodes up until admin "

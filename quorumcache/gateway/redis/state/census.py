@@ -13,7 +13,7 @@ import statistics
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, Literal, NamedTuple, TypeVar
 
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import Configuration
@@ -157,7 +157,7 @@ async def measure_memory(configuration: Configuration) -> MemoryUse:
     if not quorums:
         raise Unavailable(f"only {len(statuses)} nodes report their status")
 
-    def total(name: str) -> int:
+    def total(name: Literal["bytes_used", "bytes_max"]) -> int:
         counts = configuration.shard_counts
         shards = (statistics.median_low(number_of(statuses[x], name) / counts[x] for x in nodes) for nodes in quorums)
         return round(statistics.fmean(shards) * configuration.shards)
