@@ -57,6 +57,8 @@ class Drills:
             await getattr(self, f"_{self._stage.plan.drill}")()
         except (Unavailable, OutcomeUnknown) as error:
             report.verdict("drill", f"a call fails although its group has a quorum: {error!r}")
+        else:
+            report.verdict("drill")
 
     async def _zone(self) -> None:
         """While f nodes of each group are down, a new client works at once, and a gateway is healthy."""
