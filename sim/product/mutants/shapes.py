@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.failures import rejection
+from quorumcache.core.client.full_read import Answer, FullRead
+from quorumcache.core.client.tally import Tally
 from quorumcache.core.config import Configuration
 from quorumcache.core.node import forwarding
 from quorumcache.core.node.forwarding import Forwarding
@@ -46,6 +49,14 @@ def _joining_node_refuses_batch(patches: Patches) -> None:
     def read(real: Callable[..., m.Reply], node: NodeState, request: m.Read, now_us: int) -> m.Reply:
         unknown = unknown_slots(node, request.slots)
         return refusal_while_joining(node, request, unknown, now_us) or real(node, request, now_us)
+
+
+@add("17, epoch 7: a full read fails if its slots have different joining nodes", workload="whole", drill="removal")
+def _rejected_batch_not_split(patches: Patches) -> None:
+    def fail(self: FullRead, tally: Tally[Answer], now_us: int) -> None:
+        self._fail_all(rejection(tally, self._context.configuration), now_us)
+
+    patches.set(FullRead, "_end_rejected", fail)
 
 
 @add("a new client counts missing nodes over all groups", workload="whole", shape="teams", drill="zone")
