@@ -15,7 +15,9 @@ from typer.testing import CliRunner
 
 from quorumcache.cli import exit_codes
 from quorumcache.cli.app import app
-from quorumcache.core.config import SignedConfiguration, parties
+from quorumcache.core.config import SignedConfiguration, amend, parties
+from quorumcache.core.config.spares import Spare, SparePlan
+from quorumcache.core.config.succession import check_successor
 from quorumcache.errors import ConfigurationError
 from quorumcache.files.founding import NAMESPACES
 from quorumcache.files.party import create_party, read_party
@@ -110,6 +112,29 @@ def test_a_party_sees_the_risks_of_an_edited_draft_and_signs_no_other_fingerprin
     assert "can block every change" in output
     assert "anybody may read" in output
     assert not Path(COPIES[1]).exists()
+
+
+def test_a_party_learns_how_to_separate_restricted_maps_before_the_cluster_exists(draft: Path) -> None:
+    assert "separate_maps" not in sign("alice", draft)[1]
+    draft.write_text(re.sub(r'(?s)(name = "maps".*?writers = )\S+', r'\1["alice"]', draft.read_text()))
+    (line,) = re.findall(r"begins with: (.+\n)", sign("alice", draft)[1])
+    draft.write_text(line + draft.read_text())
+    output = sign("alice", draft)[1]
+    assert "separate from Redis" in output
+    assert "Warning" not in output
+
+
+def test_a_party_whose_node_a_spare_replaced_is_voted_out_as_the_error_says(draft: Path) -> None:
+    first = read_draft(draft).configuration
+    plan = SparePlan(first, (Spare(SigningKey.generate().public, "spare.invalid:1"),), NAMES, 300, b"")
+    replaced = plan.successors[first]["dave"]
+    erin = read_party(create_party(Path("erin"), "erin", "erin.invalid:1"))
+    with pytest.raises(ConfigurationError, match="set-node SPARE --name dave"):
+        parties.add_party(replaced, erin, replacing="dave")
+    renamed = amend.set_node(replaced, replaced.nodes[3].name, name="dave")
+    check_successor(renamed, replaced)
+    after = parties.add_party(renamed, erin, replacing="dave")
+    assert list(parties.parties_in(after)) == ["alice", "bob", "carol", "erin"]
 
 
 def test_finish_needs_one_unchanged_copy_from_each_party(draft: Path) -> None:
