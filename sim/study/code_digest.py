@@ -32,6 +32,7 @@ _DECIDING: Final = {
         "testing/behaviours.py",
         "testing/calls.py",
         "testing/false_replies.py",
+        "testing/history.py",
         "testing/timeline.py",
     ),
     _SIMULATOR: (
