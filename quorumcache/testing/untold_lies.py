@@ -26,5 +26,11 @@ def warn_if_no_lie(node: int, behaviour: str, told: int) -> None:
 
 
 def warn_of_untold(node: int, lie: str) -> None:
-    """Give a `NoLieWarning` about one fault of a timeline, a description or `inject`."""
-    warnings.warn(f"n{node} never told the lie {lie!r}. {_ADVICE}", NoLieWarning, stacklevel=3)
+    """Give a `NoLieWarning` about one fault of a timeline, a description or `inject`.
+
+    If warnings are errors, it is only shown, because a correct program may inject a lie that no call meets.
+    """
+    try:
+        warnings.warn(f"n{node} never told the lie {lie!r}. {_ADVICE}", NoLieWarning, stacklevel=3)
+    except NoLieWarning as warning:
+        warnings.showwarning(warning, NoLieWarning, "quorumcache", 0)

@@ -134,8 +134,7 @@ def test_a_fault_without_an_effect_is_not_silent():
         sim.run(timeline="at 0.1 s let n3 lie votes_for_none; at 1 s end")
 
 
-@pytest.mark.filterwarnings("error")
-def test_a_lie_that_was_told_gives_no_warning():
+def test_a_lie_that_was_told_gives_no_warning(recwarn):
     async def program(cluster):
         cache = await cluster.client()
         await cache.set("k", b"v")
@@ -144,6 +143,7 @@ def test_a_lie_that_was_told_gives_no_warning():
     story = "at 0 s corrupt n3; at 1 s end"
     assert result_of(program, timeline=story) == sim.run(program=program, timeline=story).value == b"v"
     assert not sim.run(timeline=story).violations
+    assert not [each for each in recwarn if issubclass(each.category, UserWarning)]
 
 
 @pytest.mark.parametrize("fault", [PARTITION, "cut ada"])
