@@ -140,7 +140,11 @@ async def test_a_failed_read_is_not_reported_as_an_empty_key(
     async def missed(self: Operations, slot: bytes) -> Missed:
         return Missed(1)
 
+    async def all_missed(self: Operations, slots: list[bytes]) -> list[Missed]:
+        return [Missed(1) for _ in slots]
+
     monkeypatch.setattr(Operations, "read", missed)
+    monkeypatch.setattr(Operations, "read_many", all_missed)
     for read in (
         client.map_("k").size,
         client.map_("k").items,

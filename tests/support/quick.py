@@ -17,7 +17,6 @@ QUICK = {
     "cli": "output suggestions",
     "client": "collections near_cache shortcuts",
     "client/backing": "dsn sqlite",
-    "client/loaders": "function_keys",
     "client/sync": "wrappers",
     "core": "merkle model quorum scenarios",
     "core/client": "full_read read refusal write",

@@ -487,8 +487,9 @@ def test_a_joining_node_does_not_vouch_for_a_miss() -> None:
     assert instances is not None
     instances.join(range(cluster.configuration.shards))
     asked = [lock_slot()]
-    for request in (m.Read(1, digest, asked), m.ReadFull(1, digest, asked), m.Confirm(1, digest, 0, 0, asked)):
-        assert isinstance(cluster.answer(3, request), m.Reject)
+    for request in (m.Read(1, digest, asked), m.Confirm(1, digest, 0, 0, asked)):
+        assert cluster.answer(3, request).digests == cluster.nodes[3].key, "no other node shows this digest"
+    assert isinstance(cluster.answer(3, m.ReadFull(1, digest, asked)), m.Reject)
     client = cluster.client()
     outcome = run(client, lambda token: client.core.read(lock_slot(), token))
     assert isinstance(outcome, Found)
