@@ -300,6 +300,25 @@ def test_another_default_gives_another_key(name: str, default: str) -> None:
     assert first == same != other
 
 
+def test_a_default_that_cannot_be_read_fails_no_call_in_a_notebook() -> None:
+    class Tensor:
+        shape = (1,)
+
+        def __init__(self, *numbers: int) -> None:
+            self.numbers = numbers
+
+        def __repr__(self) -> str:
+            return f"tensor({self.numbers[0]})"
+
+        def __array__(self) -> None:
+            raise TypeError("the data is on a GPU")
+
+    defaults = Tensor(1), Tensor(1), Tensor(2), Tensor()
+    first, same, other, without_text = (key(module("__main__", "def load(x=w): ...", w=w).load) for w in defaults)
+    assert first == same
+    assert len({first, other, without_text}) == 3
+
+
 @pytest.mark.parametrize("value", [7, 0.5, True, "text"])
 def test_a_scalar_of_numpy_has_the_key_of_its_value(value: Any) -> None:
     one = module("shop").one
