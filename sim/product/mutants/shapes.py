@@ -20,7 +20,7 @@ from sim.mutants.base import Patches, add
 
 @add("10, floors 1: a full node fetches keys below its floor", workload="whole", mode="primary", ballast_kib=2048)
 def _full_node_refetches(patches: Patches) -> None:
-    patches.set(Slots, "is_evicting", False)
+    patches.set(Slots, "has_room_for", lambda self, slot: True)
 
 
 @add("10, floors 1: floors count although a write may be at one node", workload="whole", mode="primary", ack=1)
