@@ -145,11 +145,12 @@ def _results(found: Run) -> Iterator[str]:
             [f"{kind}s", str(outcomes.total()), figure(tables.availability(found, outcomes), "{:.3f}"), *latencies]
         )
     yield from aligned(rows)
-    yield (
-        "There is no availability, because a violation stopped the calls."
-        if tables.is_cut_short(found)
-        else AVAILABILITY
-    )
+    if tables.is_cut_short(found):
+        yield "There is no availability, because a violation stopped the calls."
+    else:
+        yield AVAILABILITY
+        if served_ms := [call.latency_ms or 0 for call in found.calls if call.outcome in ("ok", "miss")]:
+            yield f"A call that waits and then succeeds counts as available. The longest took {max(served_ms):.2f} ms."
     if any(row[-1] == "-" for row in rows):
         yield f"A median needs {samples_needed(0.5)} calls, and a p99 needs {samples_needed(0.99)}."
 

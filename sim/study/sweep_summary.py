@@ -16,12 +16,13 @@ if TYPE_CHECKING:
 
 #: The usual words for some settings. The command line takes both.
 WORDS: Final = {"byzantine_nodes": "liars", "schemes": "writer_attacks", "drama": "script", "over": "beyond_f"}
+_COLUMNS: Final = ("runs", "availability", "lowest availability", "read median", "write median", "violated")
 _PANELS: Final = {"available": "availability", "read_p50_ms": "read median (ms)", "write_p50_ms": "write median (ms)"}
 
 
 def sweep_text(table: pd.DataFrame, varied: Sequence[str]) -> str:
     """Return a line for each combination of the settings `varied`, and notes on how to read them."""
-    rows = [[*map(_word_for, varied), "runs", "availability", "worst run", "read median", "write median", "violated"]]
+    rows = [[*map(_word_for, varied), *_COLUMNS]]
     for values, runs in table.groupby(list(varied), dropna=False) if varied else [((), table)]:
         shares = [figure(share, "{:.3f}") for share in (runs["available"].mean(), runs["available"].min())]
         medians = [figure(runs[f"{kind}_p50_ms"].mean(), "{:.2f} ms") for kind in ("read", "write")]

@@ -81,6 +81,8 @@ def test_a_run_without_arguments_prints_the_text_of_the_guide(capsys):
     assert main(["run"]) == 0
     printed = capsys.readouterr().out.partition("replay: ")[0].strip()
     assert re.sub(r"[\d. ]+", " ", printed) in re.sub(r"[\d. ]+", " ", GUIDE)
+    longest_ms = float(re.search(r"The longest took ([\d.]+) ms", printed)[1])
+    assert 1500 < longest_ms < 5000  # The partition lasts 2 s, and a call times out after 5 s.
 
 
 def test_run_counts_the_lies_of_the_table_and_changes_nothing(capsys):
