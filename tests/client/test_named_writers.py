@@ -6,6 +6,8 @@ import pytest
 
 import sim
 from quorumcache import Client, Misuse
+from quorumcache.core.client.outcome import Missed
+from quorumcache.driver.namespace.operations import Operations
 from quorumcache.testing import LocalCluster
 from tests.support.agents import LocalAgent
 from tests.support.two_writers import WRITERS, result_of
@@ -103,6 +105,25 @@ def test_a_verified_watch_reports_a_write_to_a_key_that_has_expired_since(kind, 
             return [(each.key, each.deleted, each.writer) for each in await events_in(watch)]
 
     assert result_of(program) == [("k", True, None)]
+
+
+def test_a_verified_watch_takes_no_uncertain_miss_for_the_end_of_a_key(monkeypatch):
+    async def missed(self, slots):
+        return [Missed(0) for _ in slots]
+
+    async def program(cluster):
+        counter = (await cluster.client(verify=True)).counter("k")
+        await counter.add()
+        async with counter.watch(values=True) as watch:
+            await counter.add()
+            event = asyncio.ensure_future(anext(watch))
+            with monkeypatch.context() as patch:
+                patch.setattr(Operations, "read_values", missed)
+                await asyncio.sleep(7)
+            await counter.add()
+            return (await event).value
+
+    assert result_of(program) == 3
 
 
 async def writers_in(watch):
