@@ -6,6 +6,7 @@ Amid the other faults, any call may fail or be slow. So only a healed cluster sh
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Final, TypeVar
@@ -22,6 +23,7 @@ from sim.product.world.cluster import Cluster
 from sim.product.world.environment import FastKey
 from sim.product.world.nodes import Machine
 from sim.product.world.process import current
+from sim.product.world.stage import HEALING_S_MAX
 
 T = TypeVar("T")
 
@@ -32,6 +34,7 @@ _OP_TIME_S: Final = OP_TIME_US / 1e6
 _PROMPT_S: Final = 1.0
 #: By then, nodes have compared their entries with all peers.
 _UPKEEP_S: Final = 6.0
+_LOOK_S: Final = 0.25
 #: By then, nodes have reaped a tombstone, and have repeated a forward four times.
 _ABSENCE_S: Final = 8.0
 _VALUES: Final = {f"drill{number}": b"%d" % number for number in range(12)}
@@ -144,18 +147,33 @@ class Drills:
         stage = self._stage
         await self._in_client(DRILL_SPACE, self._write_bulk)
         await asyncio.sleep(2 * _OP_TIME_S)
-        proof_bytes = cluster.signed.configuration.q * _SIGNER_BYTES
-        data_bytes = max(sum(len(x.salted) + proof_bytes for _, x in node.node.slots) for node in cluster.nodes)
-        bytes_max = cluster.signed.configuration.n * data_bytes
+        configuration = cluster.signed.configuration
+        proof_bytes = configuration.q * _SIGNER_BYTES
+        sizes = [{slot: len(x.salted) + proof_bytes for slot, x in node.node.slots} for node in cluster.nodes]
+        data_bytes = max(sum(each.values()) for each in sizes)
+        exact_bytes = max(sum(each[slot] for slot in filter(configuration.is_exact, each)) for each in sizes)
+        bytes_max = configuration.n * data_bytes
         time_s_max = _UPKEEP_S + (8 * bytes_max / (stage.plan.link_mbit * 1e6) if stage.plan.link_mbit else 0)
         before_bytes = self._received_bytes(0)
         began_s = current().time()
         await cluster.stop([0], 0, Machine.wipe)
+        # A tombstone that only some peers have reaped is doubtful. The node then asks for new reports (§17).
+        repeats = math.ceil(await self._doubt_s(0) / (2 * _OP_TIME_S))
+        bytes_max += repeats * configuration.n * exact_bytes
         await cluster.recovered()
         took_bytes = self._received_bytes(0) - before_bytes
         took_s = current().time() - began_s
         is_bounded = took_bytes <= bytes_max and took_s <= time_s_max
         self._expect(is_bounded, f"a recovery of {data_bytes} bytes takes {took_bytes} bytes and {took_s:.1f} s")
+
+    async def _doubt_s(self, number: int) -> float:
+        """Wait until a node has recovered, and return for how long it had doubtful slots. Raises TimeoutError."""
+        doubt_s = 0.0
+        async with asyncio.timeout(HEALING_S_MAX):
+            while not (node := self._cluster.nodes[number]).is_recovered:
+                doubt_s += _LOOK_S if node.doubtful else 0
+                await asyncio.sleep(_LOOK_S)
+        return doubt_s
 
     @asynccontextmanager
     async def _without(self, numbers: Sequence[int]) -> AsyncIterator[None]:

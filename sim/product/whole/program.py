@@ -86,12 +86,15 @@ class Program:
 
     @property
     def lacks_two_nodes(self) -> bool:
-        """Whether a node still recovers, while its client pauses before it dials a node again. Reads may then miss."""
+        """Whether a node still recovers, while a connection stalls or waits to be dialled. Reads may then miss."""
         client = self._agent.client if self._agent else self._kept.get("client")
         if client is None or not self.is_ready or all(node.is_recovered for node in self._cluster.nodes):
             return False
         engine = getattr(client, "_twin", client)._operations.connection.engine
-        return engine.is_open and bool(engine.unreachable)
+        late_until_us = self._stage.network.late_until_us
+        pairs = (frozenset((self.connected.name, node.process.name)) for node in self._cluster.nodes)
+        is_stalled = any(late_until_us.get(pair, 0) > self._stage.world.now_us for pair in pairs)
+        return engine.is_open and (is_stalled or bool(engine.unreachable))
 
     @cached_property
     def site(self) -> Process:
