@@ -22,7 +22,7 @@ NEW = SigningKey.generate().public.hex()
 @pytest.fixture(autouse=True)
 def _count_no_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """No nodes run here, and the default addresses may belong to another cluster."""
-    monkeypatch.setattr("quorumcache.cli.admin.drafts.show_losses", lambda *_: None)
+    monkeypatch.setattr("quorumcache.cli.admin.drafts.show_losses", lambda *_, **__: False)
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from tests.support.command_line import run
 @pytest.fixture(autouse=True)
 def _count_no_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """No nodes run here, and the default addresses may belong to another cluster."""
-    monkeypatch.setattr("quorumcache.cli.admin.drafts.show_losses", lambda *_: None)
+    monkeypatch.setattr("quorumcache.cli.admin.drafts.show_losses", lambda *_, **__: False)
 
 
 @pytest.fixture
