@@ -7,6 +7,7 @@ from functools import partial
 from types import SimpleNamespace
 
 from quorumcache import OutcomeUnknown, Unavailable
+from quorumcache.driver.worker.engine import WorkerEngine
 from quorumcache.frameworks.django import QuorumCache
 from quorumcache.frameworks.entries import Entries
 from quorumcache.testing import LocalCluster
@@ -81,5 +82,7 @@ async def test_no_call_outlasts_its_timeout():
             "clear of maps": plain.namespace("maps").clear,
             "watch of maps": plain.namespace("maps").watch().next,
         }
+        if isinstance(plain._operations.engine, WorkerEngine):  # The client of an agent has no `explain`.
+            calls = {name: call for name, call in calls.items() if not name.endswith(".explain")}
         await cluster.make_byzantine(0, "silent")
         assert [name for name, call in calls.items() if await outlasts(name, call)] == []
