@@ -73,7 +73,6 @@ def duration_s(call: Callable[..., Any], fault: Any) -> float:
     ("call", "fault"),
     [
         (watch, "pause"),
-        (watch, just_in_time),
         (watch, drops_some),
         (watch, first_steps),
         (count, "silent"),
@@ -82,3 +81,7 @@ def duration_s(call: Callable[..., Any], fault: Any) -> float:
 )
 def test_a_faulty_node_at_most_doubles_the_time(call: Callable[..., Any], fault: Any) -> None:
     assert duration_s(call, fault) <= 2 * duration_s(call, None)
+
+
+def test_a_slow_node_delays_the_start_of_a_watch_by_the_grace_time_at_most() -> None:
+    assert duration_s(watch, just_in_time) <= duration_s(watch, None) + 8 * 0.2
