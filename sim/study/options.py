@@ -26,6 +26,7 @@ class Settings(Description, total=False):
     also: Sequence[str]
     schemes: Sequence[str | Scheme] | None
     drama: str | None
+    no_script: bool
     max_skew_ms: int
     operations_kept: int
     messages_max: int

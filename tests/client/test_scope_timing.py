@@ -184,6 +184,7 @@ def test_deferred_writes_that_have_failed_do_not_keep_their_values() -> None:
         stopped.run(stopped.kill(0))
         cache = SyncClient(stopped.signed, key=stopped.writers["default"], connect_timeout=0.05)
         tracemalloc.start()
+        gc.disable()  # `collect` does nothing while another thread collects.
         try:
             with pytest.raises(Unavailable), cache.scope(defer_writes=True):  # noqa: PT012
                 for number in range(100):
@@ -191,6 +192,7 @@ def test_deferred_writes_that_have_failed_do_not_keep_their_values() -> None:
                 gc.collect()
                 kept_mib = tracemalloc.get_traced_memory()[0] >> 20
         finally:
+            gc.enable()
             tracemalloc.stop()
             cache.close()
     assert kept_mib < 50

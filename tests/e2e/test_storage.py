@@ -307,6 +307,6 @@ async def test_a_node_does_not_start_in_another_nodes_data_directory() -> None:
     async with LocalCluster(storage="sqlite", tls=False, namespaces=()) as cluster:
         taken = cluster.data_directory(1)
         await cluster.kill(0)
-        cluster.data_directory = lambda node: taken  # type: ignore[method-assign]
+        cluster._nodes.data_directory = lambda node: taken  # type: ignore[method-assign]
         with pytest.raises(Misuse, match="another process"):
             await cluster.restart(0)
