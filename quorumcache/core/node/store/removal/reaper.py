@@ -45,9 +45,8 @@ class Reaper:
     def planned(self) -> set[bytes]:
         """Return the slots whose current entries `reap` will look at."""
         planned = [plan.slot for plan in self._plans if self._is_current(plan)]
-        return self.table.tombstone_batches.planned().union(
-            planned, *(pool.overdue for pool in self.table.memory.pools)
-        )
+        overdue = (pool.overdue for pool in self.table.memory.pools)
+        return self.table.tombstone_batches.planned().union(planned, *overdue)
 
     def give_up(self, slot: bytes) -> None:
         """Treat a leftover like an expired key: plan to reap it, and let a new generation begin meanwhile."""
@@ -77,9 +76,8 @@ class Reaper:
                     break
                 continue
             if self.table.types and self.table.newest_us(slot) + self.age_us >= now_us:
-                waiting.append(
-                    Plan(self.table.newest_us(slot) + self.age_us + 1, slot, digest)
-                )  # A field is too young.
+                # A field is too young.
+                waiting.append(Plan(self.table.newest_us(slot) + self.age_us + 1, slot, digest))
                 continue
             if self.table.instances.of(slot):
                 if not self.table.instances.may_forget(slot, now_us):
