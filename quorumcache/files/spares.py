@@ -26,6 +26,7 @@ from quorumcache.files.text_file import decode_text, read_text
 from quorumcache.wire.keys import SigningKey, verify
 
 _PLAN_BYTES_MAX: Final = 16 << 20
+_NOTE_BYTES_MAX: Final = 100
 
 
 @dataclass(frozen=True)
@@ -80,9 +81,9 @@ def choose(signed: SignedPlan, file: Path, before: Configuration, name: str) -> 
     Raises ConfigurationError if another node was chosen in this epoch, or if the note cannot be written.
     """
     after = signed.plan.successors[before][name]
-    note = file.resolve().with_name("spares.chosen") / f"{signed.plan.digest.hex()}-{before.epoch}"
+    note = _note_of(signed.plan, file, before)
     try:
-        chosen = name if write_once(note, name) else read_text(note, 100)
+        chosen = name if write_once(note, name) else read_text(note, _NOTE_BYTES_MAX)
     except (OSError, ValueError) as problem:
         raise ConfigurationError(f"{note}: cannot be written or read, so no node was replaced: {problem}") from None
     if chosen != name:
@@ -91,6 +92,22 @@ def choose(signed: SignedPlan, file: Path, before: Configuration, name: str) -> 
             "one could stop the cluster permanently. Administrators have to withdraw the plan, and replace the node"
         )
     return SignedConfiguration(after, signed.signatures_of(after.digest))
+
+
+def chosen_in(plan: SparePlan, file: Path, before: Configuration) -> str:
+    """Return the node that `choose` has noted for the epoch of `before`, or an empty string.
+
+    Raises ConfigurationError if the note cannot be read.
+    """
+    note = _note_of(plan, file, before)
+    try:
+        return read_text(note, _NOTE_BYTES_MAX) if note.exists() else ""
+    except (OSError, ValueError) as problem:
+        raise ConfigurationError(f"{note}: cannot be read, so no node can be replaced: {problem}") from None
+
+
+def _note_of(plan: SparePlan, file: Path, before: Configuration) -> Path:
+    return file.resolve().with_name("spares.chosen") / f"{plan.digest.hex()}-{before.epoch}"
 
 
 def write_plan(file: Path, signed: SignedPlan) -> None:

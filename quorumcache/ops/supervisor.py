@@ -15,7 +15,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.config.spares import SparePlan
 from quorumcache.errors import ConfigurationError, Unavailable
 from quorumcache.files.evidence import Conviction
-from quorumcache.files.spares import SignedPlan, choose, read_plan
+from quorumcache.files.spares import SignedPlan, choose, chosen_in, read_plan
 from quorumcache.net.epoch_change import move
 from quorumcache.ops.examination import examine
 from quorumcache.ops.health import Health
@@ -37,18 +37,31 @@ class Decision:
     is_blocked: bool = False
 
 
-def decide(plan: SparePlan, configuration: Configuration, health: Health, down_s: Mapping[str, float]) -> Decision:
-    """Return what to do about a cluster. `down_s` says for how long each node that is down has not answered."""
+def decide(
+    plan: SparePlan, configuration: Configuration, health: Health, down_s: Mapping[str, float], chosen: str = ""
+) -> Decision:
+    """Return what to do about a cluster. `down_s` says for how long each node that is down has not answered.
+
+    `chosen` is the node whose replacement has begun in this epoch, if any. No other node can be replaced then.
+    """
     successors = plan.successors.get(configuration)
     if successors is None:
         text = f"the plan has no spare for epoch {configuration.epoch}. Sign another: quorumcache admin sign-spares"
         return Decision(text, is_blocked=True)
     failed = dict.fromkeys(x.node for x in health.problems if x.kind in ("convicted", "down"))
     used_count = configuration.epoch - plan.first.epoch
+    if chosen and chosen not in failed:
+        text = (
+            f"{chosen} answers again, but its replacement has begun, so no other node can be replaced. "
+            "Administrators have to withdraw the plan, and sign another"
+        )
+        return Decision(text, is_blocked=True)
     if not failed:
         return Decision(f"no node is down or convicted; spares left: {len(plan.spares) - used_count}")
     newest = configuration.node_by_key(plan.spares[used_count - 1].key) if used_count else None
-    if newest is not None and newest.name in failed:
+    if chosen:
+        failed = {chosen: None}
+    elif newest is not None and newest.name in failed:
         failed = {newest.name: None}  # The last replacement is not complete.
     decisions = []
     for name in failed:
@@ -107,7 +120,8 @@ class Supervisor:
         known = self._down_since_s if found.health.works else {}
         self._down_since_s = {x.node: known.get(x.node, now_s) for x in found.health.problems if x.kind == "down"}
         down_s = {name: now_s - since_s for name, since_s in self._down_since_s.items()}
-        return decide(self.read_plan().plan, self.configuration, found.health, down_s)
+        plan = self.read_plan().plan
+        return decide(plan, self.configuration, found.health, down_s, chosen_in(plan, self._file, self.configuration))
 
     async def replace(self, name: str) -> None:
         """Replace the node that the last `look` chose. Raises Unavailable or ConfigurationError."""

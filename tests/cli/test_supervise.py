@@ -113,3 +113,13 @@ async def test_a_dead_node_is_replaced_but_not_by_a_dry_run(tmp_path: Path) -> N
         async with Client(cluster.signed, key=at / "keys/writer-alice.key") as client:
             await client.set("k", b"v")
             assert client.configuration.nodes[1].key == KEYS[0].public
+
+
+async def test_a_dry_run_fails_if_the_node_of_an_interrupted_replacement_answers_again(tmp_path: Path) -> None:
+    async with live(tmp_path, is_new=True) as cluster:
+        at, file = tmp_path / "c", tmp_path / "c/spares.json"
+        cluster.founded.write(at)
+        admin(at, "sign-spares", SPARES[0])
+        choose(read_plan(file), file, cluster.configuration, "n1")
+        output = await asyncio.to_thread(command, at, "supervise", "--dry-run", code=exit_codes.EXIT_UNAVAILABLE)
+        assert "n1 answers again" in output

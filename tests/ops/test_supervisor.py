@@ -17,11 +17,15 @@ PLAN = SparePlan(configuration_of(), SPARES, ("n0", "n1", "n2"), 60, b"")
 
 
 def decision(
-    problems: dict[str, Kind], down_s: float = 60, plan: SparePlan = PLAN, at: Configuration | None = None
+    problems: dict[str, Kind],
+    down_s: float = 60,
+    plan: SparePlan = PLAN,
+    at: Configuration | None = None,
+    chosen: str = "",
 ) -> Decision:
     at = at or plan.first
     health = judge(at, [], [Problem(name, kind, "") for name, kind in problems.items()])
-    return decide(plan, at, health, dict.fromkeys(problems, down_s))
+    return decide(plan, at, health, dict.fromkeys(problems, down_s), chosen)
 
 
 def test_a_dead_node_is_replaced_after_a_delay_and_a_convicted_one_at_once() -> None:
@@ -59,3 +63,10 @@ def test_the_second_replacement_waits_until_the_first_spare_has_recovered() -> N
     assert decision({"n1": "down", spare: "down"}, 60, plan, second).replace == spare
     assert decision({"n1": "down"}, 60, plan, second).replace == "n1"
     assert "no spare" in decision({}, 0, plan, plan.successors[second]["n1"]).text
+
+
+def test_an_interrupted_replacement_is_finished_before_any_other() -> None:
+    plan = replace(PLAN, first=configuration_of(2))
+    assert decision({"n0": "down", "n1": "down"}, plan=plan, chosen="n1").replace == "n1"
+    found = decision({"n0": "down"}, plan=plan, chosen="n1")
+    assert (found.replace, found.is_blocked) == ("", True)

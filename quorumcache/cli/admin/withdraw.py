@@ -159,7 +159,7 @@ def withdraw(
     if lacking:
         console.print(
             f"  after {lacking} more withdrawal(s) it can never be completed. "
-            "Next: another administrator who did not sign it withdraws it too"
+            "Next: another administrator withdraws it too, with --deleted if they have signed it"
         )
     else:
         console.print(
