@@ -290,7 +290,8 @@ def test_a_default_that_cannot_be_part_of_a_key_is_allowed_unless_it_is_passed()
 @pytest.mark.parametrize(
     ("name", "default"),
     [
-        *(("shop", x) for x in ("range(N)", "slice(N)", "Nj", "re.compile('N')", "np.float64(N)")),
+        *(("shop", x) for x in ("range(N)", "np.float64(N)")),
+        *(("__main__", x) for x in ("slice(N)", "Nj", "re.compile('N')")),
         *(("__main__", x) for x in ("np.full(9999, N)", "lambda: N", "[min, max][N]", "[object(), N]")),
     ],
 )
@@ -298,6 +299,12 @@ def test_another_default_gives_another_key(name: str, default: str) -> None:
     texts = (f"import re\ndef load(x={default.replace('N', digit)}): ..." for digit in "001")
     first, same, other = (key(module(name, text, np=np).load) for text in texts)
     assert first == same != other
+
+
+@pytest.mark.parametrize("default", ["re.compile('a')", "slice(3)", "1j"])
+def test_a_module_keeps_the_keys_that_workers_of_earlier_versions_invalidate(default: str) -> None:
+    load = module("shop", f"import re\ndef load(id, x={default}): ...").load
+    assert key(load, 7) == "shop.load:2003143dfe0a8f9779529ba0f21b9436"
 
 
 def test_a_default_that_cannot_be_read_fails_no_call_in_a_notebook() -> None:
