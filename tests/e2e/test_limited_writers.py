@@ -14,7 +14,8 @@ from quorumcache.gateway.redis.server import RedisGateway
 from quorumcache.gateway.redis.settings import Settings
 from quorumcache.ops import rewrite
 from quorumcache.ops.revocation import Keeper
-from tests.support.tenants import OWNED, PRIVATE, tenants
+from quorumcache.redis_store.errors import ErrorReply
+from tests.support.tenants import OWNED, PRIVATE, redis_command, tenants
 
 VIEWS = {f"views:{number}": 7 for number in range(6)}
 ALL = ("read", "write", "delete")
@@ -192,3 +193,13 @@ async def test_a_denial_names_the_tag_and_not_the_allowed_key(tmp_path):
         await site.change(amend.add_right, RightInfo(("bob",), "default", ALL, "bob/"))
         with pytest.raises(PermissionDenied, match=r"the tag 'prices' needs .* no right to read"):
             await site.bob.get_or_set("bob/tea", lambda: b"5", 60, tags=["bob/all", "prices"])
+
+
+async def test_a_gateway_with_ttl_s_max_says_why_a_collection_cannot_grow(tmp_path):
+    async with tenants(tmp_path) as site:
+        await redis_command(site.alice, "rpush", "list", "first")
+        await redis_command(site.alice, "expire", "list", 30)
+        await site.change(amend.set_limits, "bob", {"ttl_s_max": 60})
+        assert await redis_command(site.bob, "rpush", "list", "second") == 2
+        with pytest.raises(ErrorReply, match="needs pages"):
+            await redis_command(site.bob, "rpush", "list", *[bytes(100)] * 100)
