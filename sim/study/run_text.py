@@ -37,14 +37,18 @@ _FAULT_WORDS: Final = {
     "epoch": "change of configuration",
     "revoke": "revocation of a writer",
     "shift": "clock shift",
+    "slow": "slow node",
+    "disk": "disk refuses writes",
 }
 AVAILABILITY: Final = "Availability is the share of calls that ended without an error. A miss is no error."
+LATENCIES: Final = "Latencies include the calls that failed."
 
 
-def run_text(found: Run, lies: LieCount) -> str:
+def run_text(found: Run, lies: LieCount, scenario: str | None = None) -> str:
     """Return the description of a run without a program."""
+    origin = f"scenario {scenario}, seed {found.seed}" if scenario else f"seed {found.seed}"
     sections = {
-        f"Setup (seed {found.seed})": _setup(found),
+        f"Setup ({origin})": _setup(found),
         "Faults": [*_faults(found), *_liars(found, lies)],
         "Results (in simulated time)": _results(found),
         "Promises": _promises(found),
@@ -75,6 +79,8 @@ def _setup(found: Run) -> Iterator[str]:
     config, plan = found.config, found.plan
     tolerance = "a majority quorum that trusts all" if config.majority else f"f = {config.f} may fail or lie"
     yield f"cluster: {_some(config.nodes, 'node')} ({tolerance}), {_some(plan.shards, 'shard')}"
+    if plan.spares:
+        yield f"spare nodes, which may join: {', '.join(f'n{config.nodes + x}' for x in range(plan.spares))}"
     yield f"network: {found.network}; a call times out after {plan.op_time_us / 1e6:g} s"
     keys = _some(plan.keys + len(plan.types) + plan.exact + plan.primary_keys, "shared key")
     length_s = ((found.healed_us or found.end_us) - found.start_us) / 1e6
@@ -151,6 +157,8 @@ def _results(found: Run) -> Iterator[str]:
         yield AVAILABILITY
         if served_ms := [call.latency_ms or 0 for call in found.calls if call.outcome in ("ok", "miss")]:
             yield f"A call that waits and then succeeds counts as available. The longest took {max(served_ms):.2f} ms."
+    if any(row[2] != "1.000" for row in rows[1:]):
+        yield LATENCIES
     if any(row[-1] == "-" for row in rows):
         yield f"A median needs {samples_needed(0.5)} calls, and a p99 needs {samples_needed(0.99)}."
 

@@ -9,15 +9,19 @@ from typing import TYPE_CHECKING, Any, Final
 from sim.checkers.promises import promise_of
 from sim.engine.features import HINDERING
 from sim.study.percentiles import samples_needed
-from sim.study.run_text import AVAILABILITY, aligned, figure
+from sim.study.run_text import AVAILABILITY, LATENCIES, aligned, figure
 
 if TYPE_CHECKING:
     import pandas as pd
+    from matplotlib.figure import Figure
 
 #: The usual words for some settings. The command line takes both.
 WORDS: Final = {"byzantine_nodes": "liars", "schemes": "writer_attacks", "drama": "script", "over": "beyond_f"}
 _COLUMNS: Final = ("runs", "availability", "lowest availability", "read median", "write median", "violated")
 _PANELS: Final = {"available": "availability", "read_p50_ms": "read median (ms)", "write_p50_ms": "write median (ms)"}
+#: The width of the picture and of a line's sample in its legend, in characters.
+_LEGEND_CHARS: Final = 120
+_HANDLE_CHARS: Final = 8
 
 
 def sweep_text(table: pd.DataFrame, varied: Sequence[str]) -> str:
@@ -35,6 +39,8 @@ def sweep_text(table: pd.DataFrame, varied: Sequence[str]) -> str:
 def _notes(table: pd.DataFrame) -> Iterator[str]:
     yield "Each line has the means of its runs, one for each seed. Latencies are in simulated time."
     yield AVAILABILITY
+    if (table["available"] != 1).any():
+        yield LATENCIES
     if count := (table["available"].isna() & (table["violations"] > 0)).sum():
         yield f"The availability lacks {count} of {len(table)} runs, which a violation stopped."
     if count := table[["read_p50_ms", "write_p50_ms"]].isna().any(axis=1).sum():
@@ -80,8 +86,20 @@ def save_plot(table: pd.DataFrame, varied: Sequence[str], path: Path) -> None:
             else:
                 ax.set_title("no run has this figure")
             ax.set(xlabel=_word_for(x), ylabel=label)
+        _join_legends(picture)
         picture.savefig(path, dpi=150)
     pyplot.close(picture)
+
+
+def _join_legends(picture: Figure) -> None:
+    """Replace the equal legends of the panels by one above them. A panel is too narrow for its own."""
+    legends = [legend for ax in picture.axes if (legend := ax.get_legend()) is not None]
+    if legends:
+        labels = [text.get_text() for text in legends[0].get_texts()]
+        columns = max(1, _LEGEND_CHARS // (max(map(len, labels)) + _HANDLE_CHARS))
+        picture.legend(legends[0].get_lines(), labels, loc="outside upper left", ncols=columns, frameon=False)
+    for legend in legends:
+        legend.remove()
 
 
 def _combinations(table: pd.DataFrame, names: list[str]) -> list[str]:

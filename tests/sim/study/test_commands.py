@@ -111,6 +111,12 @@ def test_a_sweep_and_its_plot_count_the_runs_that_a_violation_stopped(tmp_path, 
     assert "lacks 1 of 2 runs" in (tmp_path / "plot.svg").read_text(encoding="utf-8")
 
 
+def test_the_panels_of_a_plot_share_one_legend(tmp_path):
+    words = "sweep --liars 0 1 --round-trip-ms 10 40 --count 1 --operations 40 --faults 0 --jobs 1 --plot"
+    assert main([*words.split(), str(tmp_path / "plot.svg")]) == 0
+    assert (tmp_path / "plot.svg").read_text(encoding="utf-8").count('id="legend_') == 1
+
+
 def test_seeds_lists_its_exceptions_only_on_request(capsys):
     words = shlex.split("seeds --count 1 --script two_reports --writer-attacks lurk --operations 5")
     assert main(words) == 0
