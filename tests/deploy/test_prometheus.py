@@ -106,6 +106,7 @@ async def test_each_query_has_data_and_dead_nodes_raise_alerts(services: Service
     at, secrets = services.at, services.root / "gateway"
     await until(lambda: len(services.query("up == 1")) == 7 and not services.alerts())
     urlopen(Request(f"http://{at['http']}/v1/default/k", b"v", method="PUT")).close()  # noqa: ASYNC210
+    urlopen(f"http://{at['http']}/v1/default/k").close()  # noqa: ASYNC210 - a namespace has a hit ratio after a read
     password = (secrets / "password").read_text().strip()
     with redis.from_url(f"rediss://:{password}@{at['redis']}", ssl_ca_certs=secrets / "tls.crt") as gateway:
         assert gateway.incr("n") == 1
