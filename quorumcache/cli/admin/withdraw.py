@@ -157,9 +157,10 @@ def withdraw(
     console = console_of()
     console.print(f"\nWithdrawn by {short(config, withdrawals.by(digest))}: {escape(str(written))}")
     if lacking:
+        who = "another signer (with --deleted), or an administrator" if has_signed else "another administrator"
         console.print(
             f"  after {lacking} more withdrawal(s) it can never be completed. "
-            "Next: another administrator withdraws it too, with --deleted if they have signed it"
+            f"Next: {who} who did not sign it withdraws it too"
         )
     else:
         console.print(
