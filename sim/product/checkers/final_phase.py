@@ -26,6 +26,8 @@ _STEP_S: Final = 0.5
 _WRITING_S: Final = 20.0
 #: A peak of load leaves thousands of keys that are all alike, so a sample stands for them.
 _KEYS_OF_PEAK_MAX: Final = 200
+#: A slow link carries so many values of ballast within `op_time`. Clients do not fit their reads to the link.
+_SLOW_KEYS_AT_ONCE: Final = 4
 
 
 async def check_writable(stage: Stage, more: Collection[bytes]) -> None:
@@ -82,11 +84,14 @@ async def _unwritable(cluster: Cluster, slots: list[bytes]) -> list[tuple[bytes,
     client = cluster.client()
     loop = asyncio.get_running_loop()
     end_s = loop.time() + _WRITING_S
+    is_link_tight = cluster.stage.plan.link_mbit and cluster.stage.plan.ballast_kib
+    places = asyncio.Semaphore(_SLOW_KEYS_AT_ONCE if is_link_tight else len(slots))
 
     async def error_of(slot: bytes) -> str:
         while True:
             try:
-                await _read_and_delete(client, slot)
+                async with places:
+                    await _read_and_delete(client, slot)
             except (Unavailable, OutcomeUnknown) as error:
                 if loop.time() > end_s:
                     return repr(error)

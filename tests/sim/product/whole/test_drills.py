@@ -19,6 +19,7 @@ CASES = {
     "removal": {"drill": "removal", "shape": "five"},
     "old-file": {"drill": "file"},
     "slow-recovery": {"drill": "refill", "link_mbit": 10},
+    "full-node-on-slow-link": {"drill": "group", "shape": "single", "ballast_kib": 2048, "link_mbit": 10},
 }
 
 
