@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.outcome import Failed, Found, Missed, Written
+from quorumcache.core.client.outcome import UNKNOWN, Failed, Found, Missed, Written
 from quorumcache.core.client.pending_write import FieldWrite
 from quorumcache.core.model import DELETE, PUT, Entry, header_expires_at, header_stamp
 from quorumcache.core.types import FIELD_TYPES
@@ -178,6 +178,23 @@ def test_a_touch_is_written_although_it_replaces_one_whose_commit_was_lost() -> 
     assert isinstance(finish(client, "touch"), Written)
     ends_us = [header_expires_at(node.slots.keys[base_slot("map")].base.header) for node in cluster.nodes.values()]
     assert ends_us.count(end_us) >= cluster.configuration.q
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_touch_that_was_committed_does_not_end_as_an_uncertain_miss(returns: bool) -> None:
+    """§6, writer 10: Callers report such a miss as "nothing was written". A change of epoch queues the touch again."""
+    cluster = cluster_of()
+    client = cluster.client()
+    finish(client, put(client, "map", b"a"))
+    touch = FieldWrite(base_slot("map"), PUT, b"", cluster.now_us + 60 * S, b"", ["touch"], 0)
+    touch.committed = generation(client, "map")
+    client.core.enqueue(touch)
+    cluster.down = {2}
+    cluster.start(3)
+    cluster.advance(2 * S)
+    cluster.down = set() if returns else {2}
+    outcome = finish(client, "touch")
+    assert isinstance(outcome, Written) if returns else isinstance(outcome, Failed) and outcome.kind == UNKNOWN
 
 
 def test_a_delete_is_not_overtaken_by_a_base_that_continues_its_generation() -> None:
