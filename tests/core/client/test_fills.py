@@ -63,6 +63,23 @@ def test_floors_raise_a_fill_only_up_to_its_latest_time() -> None:
     assert stamp_time(outcome.stamp) == START_US - S + 1
 
 
+def test_a_distant_fill_gets_past_floors_that_keep_rising() -> None:
+    """A full cache evicts all the time, so a stamp just above the floors is below them when it arrives."""
+    cluster = Cluster()
+    client = cluster.client()
+    token = fill(client, StampRange(START_US - 6 * S, START_US - S))
+    while token not in client.outcomes:
+        sent = client.take()
+        cluster.now_us += S // 10
+        for node in range(4):
+            raise_floor(cluster, node, "a", cluster.now_us - 3 * S)
+        for node, request in sent:
+            client.deliver(node, request)
+        client.core.wake(cluster.now_us)
+    assert isinstance(client.outcomes[token], Written)
+    assert client.core.counts["write_attempts"] == 3
+
+
 @pytest.mark.parametrize("passes", [False, True])
 def test_a_fill_waits_for_a_moving_stamp_range_without_further_promises(passes: bool) -> None:
     cluster = Cluster()
