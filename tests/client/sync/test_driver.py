@@ -23,12 +23,15 @@ from quorumcache.client import SyncClient
 from quorumcache.client.sync import dispatcher, driver
 from quorumcache.client.sync import keeper as keepers
 from quorumcache.core.config import NamespaceInfo, amend
+from quorumcache.driver.namespace import scope_memory
+from quorumcache.driver.runtime.engine import Engine
 from quorumcache.errors import DeadlineExceeded, InvalidKey, Misuse, OutcomeUnknown, Unavailable
 from quorumcache.testing import LocalCluster
 from tests.support import virtual_time
 from tests.support.changing_cluster import live
 from tests.support.cut_network import cut_cluster
 from tests.support.drivers import open_driver, open_eagerly
+from tests.support.monitoring import until
 
 
 @pytest.fixture(autouse=True)
@@ -315,6 +318,35 @@ async def test_a_call_follows_the_next_epoch_and_the_client_with_it(tmp_path: Pa
         assert (await asyncio.to_thread(open_driver, cache)).engine.configuration.epoch == 2
         value, _ = await asyncio.to_thread(lambda: cache.get("old", with_proof=True))
         assert value == b"1"
+
+
+async def test_a_scope_keeps_its_reads_after_a_driver_has_found_an_epoch_later_than_its_client(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scope_memory, "AGE_US_MAX", 60_000_000)
+
+    def reads_of_page() -> int:
+        open_driver(cache)
+        before = cache.counts["reads_fast"]
+        with cache.scope():
+            assert [cache.get("k") for _ in range(3)] == [b"1"] * 3
+        return cache.counts["reads_fast"] - before
+
+    async with live(tmp_path) as cluster, _opened(cluster.signed, key=cluster.founded.writers["alice"]) as cache:
+        late = cache._twin._engine.beside()
+        await cluster.change(amend.revoke_writer(cluster.configuration, "bob"))
+        await asyncio.to_thread(cache._run, cache._twin.set("k", b"1"))
+        assert cache.configuration.epoch == 2
+        await asyncio.to_thread(cache._run, _follow(late))
+        assert await asyncio.to_thread(reads_of_page) == 1
+
+
+async def _follow(engine: Engine) -> None:
+    """Let the engine of a driver find the next epoch, as it does if its call meets one."""
+    engine.begin()
+    engine.ask_for_next_epoch()
+    await until(lambda: engine.configuration.epoch == 2)
+    await engine.stop()
 
 
 async def test_the_lies_that_the_driver_catches_reach_the_clients_testimony(patient: None) -> None:
