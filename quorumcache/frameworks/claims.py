@@ -189,6 +189,11 @@ class Claim:
         return True
 
     @property
+    def is_for_value(self) -> bool:
+        """Whether the key had a value when it was claimed."""
+        return self._seen is not None
+
+    @property
     def is_held(self) -> bool:
         """Whether the claim has not expired on any correct node's clock."""
         skew_us = 2 * self._space.configuration.max_skew_us

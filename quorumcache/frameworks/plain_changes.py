@@ -120,7 +120,7 @@ class PlainChanges:
 
     async def _put_claimed(self, slot: bytes, claim: Claim, header: bytes, made: Replacement) -> bool:
         # The claim keeps other changes away, and the lease gives way to a `set` or `delete_many`.
-        async with Lease(self._operations, {slot: header}, claim.since_us) as lease:
+        async with Lease(self._operations, {slot: header}, claim.since_us, rewrites=claim.is_for_value) as lease:
             lease.holds = claim.allows_write
             is_stored = bool(await lease.store({slot: (made.value, made.expires_at_us)}))
         # A loader's envelope can end before its entry. A delete has to look at such a value first.

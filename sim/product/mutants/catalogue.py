@@ -6,6 +6,8 @@ import asyncio
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from quorumcache.client.backing.behind import WriteBehind
 from quorumcache.client.collections.handle import Handle
 from quorumcache.client.collections.shared import SharedHandle
@@ -295,6 +297,11 @@ def _loader_without_lease(patches: Patches) -> None:
     patches.set(Lease, "store", store)
 
 
+@add("4, write 7a: a `touch` replaces a write that began more than max_skew earlier", workload="whole", focus="plain")
+def _rewrite_passes_slow_write(patches: Patches) -> None:
+    patches.wrap(Lease, "__init__", lambda init: lambda *given, rewrites=False: init(*given))
+
+
 @add("redis-storage, large values 2: a client frees the pages of a root that is current", workload="large")
 def _large_value_freed_unread(patches: Patches) -> None:
     patches.set(large_values, "_is_replaced", lambda *_: True)
@@ -364,6 +371,14 @@ def _fence_drops_expiry(patches: Patches) -> None:
 def _move_drops_expiry(patches: Patches) -> None:
     def make(merged: Any) -> Any:
         return lambda record, *rest: merged(record._replace(expires_at_us=0), *rest)
+
+    patches.wrap(location, "merged", make)
+
+
+@add("redis-storage, move 5: a writer with ttl_s_max gives a moving map its own latest expiry", workload="maps")
+def _move_shortens_life(patches: Patches) -> None:
+    def make(merged: Any) -> Any:
+        return lambda *given: replace(merged(*given), expires_at_us=given[-1])
 
     patches.wrap(location, "merged", make)
 

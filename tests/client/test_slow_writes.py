@@ -1,0 +1,44 @@
+"""A call that writes a plain key's value again does not undo a write that is still on its way. Time is virtual."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
+
+import pytest
+
+from quorumcache.client import Client
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.frameworks.entries import Entries
+from quorumcache.testing import LocalCluster
+from tests.support.slow_links import Wire, behind, stay_near
+
+
+def backend_of(client: Client) -> Entries:
+    return Entries(SimpleNamespace(_twin=client), None)
+
+
+REWRITES: dict[str, Callable[[Client], Awaitable[bool]]] = {
+    "touch": lambda client: client.touch("k", 600),
+    "backend's touch": lambda client: backend_of(client).touch(b"k", 600),
+    "backend's incr": lambda client: backend_of(client).change(b"k", lambda value: value + b"+1", 600),
+}
+
+
+@pytest.mark.parametrize("rewrite", REWRITES)
+async def test_a_slow_write_stays_beside_a_rewrite(rewrite: str) -> None:
+    stay_near()
+    async with LocalCluster(tls=False, namespaces=[NamespaceInfo("exact", "exact")]) as cluster:
+        near = await cluster.client()
+        await near.set("k", b"old")
+        assert await REWRITES[rewrite](near)
+        async with behind(cluster, [Wire(1)] * 4, with_clients=True), await cluster.client() as far:
+            await asyncio.sleep(10)
+            writing = asyncio.create_task(far.set("k", new := os.urandom(100_000)))
+            await asyncio.sleep(1.5)
+            assert await REWRITES[rewrite](near)
+            assert not writing.done()
+            await writing
+        assert await near.get("k") == new
