@@ -16,12 +16,13 @@ class StampRange(msgspec.Struct):
     """The times that the stamp of a fill may have (§4, write 7).
 
     The first attempt takes `earliest_us`. Floors may raise the time up to `latest_us`. While `is_moving` is set, the
-    driver keeps raising `latest_us`.
+    driver keeps raising `latest_us`. A rewrite begins earlier than other fills, but goes beyond the floors.
     """
 
     earliest_us: int
     latest_us: int
     is_moving: bool = False
+    is_rewrite: bool = False
 
 
 class PendingWrite:

@@ -118,6 +118,15 @@ def patience_us(refusals: dict[int, m.Refusal], ahead_us: int, waits: int, confi
     return max(poll_us, ahead_us)
 
 
+def floors_for_fill(floors: list[int], latest_us: int, f: int) -> list[int]:
+    """Return the floors that the next attempt of a fill has to exceed. Its time may be `latest_us` at most.
+
+    Up to f higher floors do not count while there are lower ones, because the other nodes may be enough.
+    """
+    lower = [floor_us for floor_us in floors if floor_us < latest_us]
+    return lower if lower and len(floors) - len(lower) <= f else floors
+
+
 def raise_time(
     write: PendingWrite,
     stamp: bytes,

@@ -63,12 +63,11 @@ def test_floors_raise_a_fill_only_up_to_its_latest_time() -> None:
     assert stamp_time(outcome.stamp) == START_US - S + 1
 
 
-def test_a_distant_fill_gets_past_floors_that_keep_rising() -> None:
-    """A full cache evicts all the time, so a stamp just above the floors is below them when it arrives."""
-    cluster = Cluster()
+def _among_rising_floors(cluster: Cluster, stamp_range: StampRange) -> Client:
+    """Do a fill with round trips of 0.1 s in a full cache, whose floors stay 3 s behind the clock."""
     client = cluster.client()
-    token = fill(client, StampRange(START_US - 6 * S, START_US - S))
-    while token not in client.outcomes:
+    fill(client, stamp_range)
+    while not client.outcomes:
         sent = client.take()
         cluster.now_us += S // 10
         for node in range(4):
@@ -76,8 +75,25 @@ def test_a_distant_fill_gets_past_floors_that_keep_rising() -> None:
         for node, request in sent:
             client.deliver(node, request)
         client.core.wake(cluster.now_us)
-    assert isinstance(client.outcomes[token], Written)
-    assert client.core.counts["write_attempts"] == 3
+    return client
+
+
+@pytest.mark.parametrize("has_liar", [False, True])
+def test_a_distant_rewrite_gets_past_floors_that_keep_rising(has_liar: bool) -> None:
+    """A stamp just above the floors is below them when it arrives. A lone floor beyond the range is no obstacle."""
+    cluster = Cluster()
+    if has_liar:
+        cluster.lies[0] = floor_liar(START_US + 2 * S)
+    client = _among_rising_floors(cluster, StampRange(START_US - 6 * S, START_US - S, is_moving=True, is_rewrite=True))
+    assert [type(outcome) for outcome in client.outcomes.values()] == [Written]
+    assert client.core.counts["write_attempts"] == 2
+
+
+def test_a_loaders_fill_is_never_later_than_floors_demand() -> None:
+    """It would replace slow writes that began after its loader, and that no floor has reached."""
+    cluster = Cluster()
+    client = _among_rising_floors(cluster, StampRange(START_US - 6 * S, START_US - S))
+    assert list(client.outcomes.values()) == [GAVE_WAY]
 
 
 @pytest.mark.parametrize("passes", [False, True])
