@@ -16,7 +16,7 @@ class StampRange(msgspec.Struct):
     """The times that the stamp of a fill may have (§4, write 7).
 
     The first attempt takes `earliest_us`. Floors may raise the time up to `latest_us`. While `is_moving` is set, the
-    driver keeps raising `latest_us`. A rewrite begins earlier than other fills, but goes beyond the floors.
+    driver keeps raising `latest_us`. A rewrite begins earlier than other fills, but gives way to floors sooner.
     """
 
     earliest_us: int

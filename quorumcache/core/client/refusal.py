@@ -118,13 +118,18 @@ def patience_us(refusals: dict[int, m.Refusal], ahead_us: int, waits: int, confi
     return max(poll_us, ahead_us)
 
 
-def floors_for_fill(floors: list[int], latest_us: int, f: int) -> list[int]:
-    """Return the floors that the next attempt of a fill has to exceed. Its time may be `latest_us` at most.
+def rewrite_time_us(write: PendingWrite, stamp: bytes, floors: list[int], trip_us: int = 0) -> int:
+    """Return the next time of a rewrite whose `stamp` was refused by floors within its range. Otherwise return 0.
 
-    Up to f higher floors do not count while there are lower ones, because the other nodes may be enough.
+    The floors of a full cache keep rising during the round trip of the next attempt.
     """
-    lower = [floor_us for floor_us in floors if floor_us < latest_us]
-    return lower if lower and len(floors) - len(lower) <= f else floors
+    if write.stamp_range is None or not write.stamp_range.is_rewrite:
+        return 0
+    latest_us = write.stamp_range.latest_us
+    within = [floor_us for floor_us in floors if stamp_time(stamp) <= floor_us < latest_us]
+    if not within:
+        return 0
+    return min(max(within) + 1 + 2 * trip_us, latest_us) if write.attempt == 1 else latest_us
 
 
 def raise_time(

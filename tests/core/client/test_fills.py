@@ -89,6 +89,24 @@ def test_a_distant_rewrite_gets_past_floors_that_keep_rising(has_liar: bool) -> 
     assert client.core.counts["write_attempts"] == 2
 
 
+@pytest.mark.parametrize("floors_us", [[START_US - 3 * S], [START_US - 3 * S, START_US - 2 * S]])
+def test_a_rewrite_does_not_wait_for_a_silent_node_to_avoid_the_floor_of_another(floors_us: list[int]) -> None:
+    cluster = Cluster()
+    cluster.down = {3}
+    client = cluster.client()
+    for _ in range(3):
+        finish(client, client.write("b", b"the client notices the silence"))
+    token = fill(client, StampRange(START_US - 6 * S, START_US - S, is_rewrite=True))
+    for floor_us in floors_us:
+        raise_floor(cluster, 0, "a", floor_us)
+        for node, request in client.take():
+            client.deliver(node, request)
+        client.core.wake(cluster.now_us)
+    outcome = finish(client, token, within_us=S // 20)
+    assert isinstance(outcome, Written)
+    assert (stamp_time(outcome.stamp) == START_US - S) == (len(floors_us) == 2)  # The third attempt is the latest.
+
+
 def test_a_loaders_fill_is_never_later_than_floors_demand() -> None:
     """It would replace slow writes that began after its loader, and that no floor has reached."""
     cluster = Cluster()
