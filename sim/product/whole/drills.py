@@ -39,7 +39,7 @@ _LOOK_S: Final = 0.25
 _ABSENCE_S: Final = 8.0
 _VALUES: Final = {f"drill{number}": b"%d" % number for number in range(12)}
 _BULK_COUNT: Final = 20
-_BULK_VALUE_BYTES: Final = 10_000
+_BULK_VALUE: Final = bytes(10_000)
 #: Beside its value, an entry needs at most this much on the network for each signer of its certificate.
 _SIGNER_BYTES: Final = 350
 
@@ -129,7 +129,9 @@ class Drills:
             await self._in_client(DRILL_SPACE, self._write_bulk)
             await self._in_client(DRILL_SPACE, lambda client: client.delete_many(deleted))
             await asyncio.sleep(_ABSENCE_S)
-            before_bytes = self._received_bytes(number)
+            counts = list[int]()
+            name = cluster.nodes[number].process.name
+            self._stage.network.taps[name] = lambda data: counts.append(data.count(_BULK_VALUE))
         await asyncio.sleep(_UPKEEP_S)
         found = await self._in_client(DRILL_SPACE, lambda client: client.get_many(_VALUES))
         if plan.ballast_kib:
@@ -137,9 +139,9 @@ class Drills:
         self._expect(_VALUES.keys() - found.keys() <= set(deleted), f"only {list(found)} outlast a node's absence")
         if plan.mode == "quorum" or plan.ack > cluster.shape.f:
             self._expect(not found.keys() & deleted, f"a node brings back {sorted(found.keys() & deleted)}")
-        # One copy is forwarded, and anti-entropy may fetch another. The third leaves room for all other traffic.
-        copies = (self._received_bytes(number) - before_bytes) / (_BULK_COUNT * _BULK_VALUE_BYTES)
-        self._expect(copies <= 3, f"a node gets the writes that it has missed {copies:.1f} times")
+        # One copy is forwarded, and anti-entropy may fetch another.
+        copies = sum(counts) / _BULK_COUNT
+        self._expect(copies <= 2, f"a node gets the writes that it has missed {copies:.1f} times")
 
     async def _refill(self) -> None:
         """The size of the data bounds the time and the traffic of a recovery, also behind the slow link."""
@@ -198,7 +200,7 @@ class Drills:
         space = client._operations
         await space.open()
         for number in range(_BULK_COUNT):
-            raise_if_failed(await space.write(space.slot(f"bulk{number}"), PUT, bytes(_BULK_VALUE_BYTES), 0))
+            raise_if_failed(await space.write(space.slot(f"bulk{number}"), PUT, _BULK_VALUE, 0))
 
     def _received_bytes(self, number: int) -> int:
         return self._stage.network.received_bytes[self._cluster.nodes[number].process.name]
