@@ -34,6 +34,8 @@ _OP_TIME_S: Final = OP_TIME_US / 1e6
 _PROMPT_S: Final = 1.0
 #: By then, nodes have compared their entries with all peers.
 _UPKEEP_S: Final = 6.0
+#: Anti-entropy turns to the next peer after this time.
+_COMPARISON_S: Final = 2.0
 _LOOK_S: Final = 0.25
 #: By then, nodes have reaped a tombstone, and have repeated a forward four times.
 _ABSENCE_S: Final = 8.0
@@ -160,8 +162,10 @@ class Drills:
         began_s = current().time()
         await cluster.stop([0], 0, Machine.wipe)
         # A tombstone that only some peers have reaped is doubtful. The node then asks for new reports (§17).
-        repeats = math.ceil(await self._doubt_s(0) / (2 * _OP_TIME_S))
-        bytes_max += repeats * configuration.n * exact_bytes
+        doubt_s = await self._doubt_s(0)
+        bytes_max += math.ceil(doubt_s / (2 * _OP_TIME_S)) * configuration.n * exact_bytes
+        # Its holders first have to compare with all other nodes, and this node has to ask once more.
+        time_s_max += min(doubt_s, _COMPARISON_S * (len(cluster.nodes) - 1) + 2 * _OP_TIME_S)
         await cluster.recovered()
         took_bytes = self._received_bytes(0) - before_bytes
         took_s = current().time() - began_s
