@@ -157,6 +157,24 @@ async def test_a_refused_root_is_overtaken_by_a_rival_or_gets_another_time(
     assert (await client.get("k"), len(await pages_of(client)), len(set(times_us))) == expected
 
 
+async def test_a_refused_root_is_not_overtaken_by_a_touch_of_the_old_value(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The root gives way if a `touch` of the same client waits for its slot."""
+    client = await client_of(cluster, "default")
+    await client.set("k", b"old")
+    put_within = large_values._Write._put_within
+
+    async def refused_once(self: Any, stamp_range: StampRange) -> Any:
+        monkeypatch.setattr(large_values._Write, "_put_within", put_within)
+        assert await client.touch("k", 600)
+        return await put_within(self, StampRange(1, 1))
+
+    monkeypatch.setattr(large_values._Write, "_put_within", refused_once)
+    await client.set_many({"k": FIRST})
+    assert await client.get("k") == FIRST
+
+
 async def test_a_large_value_replaces_one_whose_time_is_ahead(cluster: LocalCluster) -> None:
     client = await client_of(cluster, "default")
     await client.set("k", b"old")
