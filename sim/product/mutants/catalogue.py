@@ -16,6 +16,8 @@ from quorumcache.client.large_values import values as large_values
 from quorumcache.core.client.clock import ClusterClock
 from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.fields.full_read import FullKeyRead
+from quorumcache.core.client.outcome import Outcome, Written
+from quorumcache.core.client.pending_write import StampRange
 from quorumcache.core.client.transaction import steps
 from quorumcache.core.client.transaction.commit import TransactionCommit
 from quorumcache.core.client.transaction.marks import Content
@@ -310,6 +312,22 @@ def _large_value_freed_unread(patches: Patches) -> None:
 @add("redis-storage, large values 3: a client's sweep does not wait for slow writers", workload="large")
 def _large_value_swept_early(patches: Patches) -> None:
     patches.set(large_sweep, "_may_be_staging", lambda *_: False)
+
+
+@add(
+    "redis-storage, large values 5: a refused root counts as overtaken, even by a `touch` of the old value",
+    workload="whole",
+    action="values.touch",
+)
+def _root_overtaken_by_touch(patches: Patches) -> None:
+    def make(put_within: Any) -> Any:
+        async def overtaken_if_refused(self: Any, stamp_range: StampRange) -> Outcome:
+            outcome = await put_within(self, stamp_range)
+            return outcome if type(outcome) is Written else Written(b"", overtaken=True)
+
+        return overtaken_if_refused
+
+    patches.wrap(large_values._Write, "_put_within", make)
 
 
 @add("frameworks: `touch` takes no lock", workload="backends")
