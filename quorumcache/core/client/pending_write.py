@@ -16,13 +16,15 @@ class StampRange(msgspec.Struct):
     """The times that the stamp of a fill may have (§4, write 7).
 
     The first attempt takes `earliest_us`. Floors may raise the time up to `latest_us`. While `is_moving` is set, the
-    driver keeps raising `latest_us`. A rewrite begins earlier than other fills, but gives way to floors sooner.
+    driver keeps raising `latest_us`. A rewrite begins earlier than other fills, but gives way to floors sooner. An
+    unconditional fill only needs a certain time, so it does not give way to the client's own writes.
     """
 
     earliest_us: int
     latest_us: int
     is_moving: bool = False
     is_rewrite: bool = False
+    is_unconditional: bool = False
 
 
 class PendingWrite:

@@ -160,7 +160,6 @@ async def test_a_refused_root_is_overtaken_by_a_rival_or_gets_another_time(
 async def test_a_refused_root_is_not_overtaken_by_a_touch_of_the_old_value(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The root gives way if a `touch` of the same client waits for its slot."""
     client = await client_of(cluster, "default")
     await client.set("k", b"old")
     put_within = large_values._Write._put_within

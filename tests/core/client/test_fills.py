@@ -156,6 +156,25 @@ def test_a_fill_does_not_take_the_place_of_another_one() -> None:
     assert value_of(client, "a") == b"first"
 
 
+def test_an_unconditional_fill_takes_the_place_of_another_one() -> None:
+    client = Cluster().client()
+    loaded = fill(client, stamp_range_after_read(client))
+    root = fill(client, StampRange(START_US, START_US, is_unconditional=True), b"root")
+    assert isinstance(finish(client, root), Written)
+    assert finish(client, loaded) == client.outcomes[root]
+    assert value_of(client, "a") == b"root"
+
+
+def test_an_unconditional_fill_ends_with_a_waiting_write_and_does_not_stand_for_it() -> None:
+    """Nodes would refuse its time, and the other write would be lost with it."""
+    client = Cluster().client()
+    client.set("a", b"old")
+    plain, root = client.write("a", b"new"), fill(client, StampRange(1, 1, is_unconditional=True), b"root")
+    assert isinstance(finish(client, plain), Written)
+    assert isinstance(finish(client, root), Written)
+    assert value_of(client, "a") == b"new"
+
+
 def test_two_fills_with_one_time_have_different_stamps() -> None:
     """A client that signs one stamp twice convicts itself."""
     cluster = Cluster()

@@ -1,0 +1,44 @@
+"""A large plain value is set while the same client keeps writing its key. Time is virtual."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+from collections.abc import Awaitable, Callable
+
+from quorumcache.client import Client
+from quorumcache.testing import LocalCluster
+from tests.support.slow_links import Wire, behind, stay_near
+
+LARGE = os.urandom(1_100_000)
+RIVAL = os.urandom(100_000)
+
+
+async def value_after_large_set(rival: Callable[[Client], Awaitable[object]], calls_per_s: int) -> object:
+    stay_near()
+    draw = random.Random(1)
+    async with (
+        LocalCluster(tls=False, max_skew=1) as cluster,
+        behind(cluster, [Wire(50)] * 4, with_clients=True),
+        await cluster.client() as client,
+    ):
+        await client.set("k", b"old")
+        await asyncio.sleep(8)
+        writing = asyncio.create_task(client.set("k", LARGE))
+        calls = []
+        while not writing.done():
+            calls.append(asyncio.ensure_future(rival(client)))
+            await asyncio.sleep(draw.expovariate(calls_per_s))
+        for call in calls:
+            call.cancel()  # Each waiting touch would write the large value again.
+        await writing
+        return await client.get("k")
+
+
+async def test_a_large_set_does_not_fail_beside_sets_of_its_client() -> None:
+    assert await value_after_large_set(lambda client: client.set("k", RIVAL), 30) in (LARGE, RIVAL)
+
+
+async def test_a_large_set_is_stored_beside_touches_of_its_client() -> None:
+    assert await value_after_large_set(lambda client: client.touch("k", 600), 300) == LARGE
