@@ -141,9 +141,9 @@ class Drills:
         self._expect(_VALUES.keys() - found.keys() <= set(deleted), f"only {list(found)} outlast a node's absence")
         if plan.mode == "quorum" or plan.ack > cluster.shape.f:
             self._expect(not found.keys() & deleted, f"a node brings back {sorted(found.keys() & deleted)}")
-        # One copy is forwarded, and anti-entropy may fetch another.
+        # The primary forwards a copy, and so may its substitute (§10, forward 1). Anti-entropy may fetch another.
         copies = sum(counts) / _BULK_COUNT
-        self._expect(copies <= 2, f"a node gets the writes that it has missed {copies:.1f} times")
+        self._expect(copies <= 3, f"a node gets the writes that it has missed {copies:.1f} times")
 
     async def _refill(self) -> None:
         """The size of the data bounds the time and the traffic of a recovery, also behind the slow link."""
