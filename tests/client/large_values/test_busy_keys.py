@@ -1,4 +1,4 @@
-"""A large plain value is set while the same client keeps writing its key. Time is virtual."""
+"""A large plain value is set while the same client writes its key. Time is virtual."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import asyncio
 import os
 import random
 from collections.abc import Awaitable, Callable
+
+import pytest
 
 from quorumcache.client import Client
 from quorumcache.testing import LocalCluster
@@ -42,3 +44,20 @@ async def test_a_large_set_does_not_fail_beside_sets_of_its_client() -> None:
 
 async def test_a_large_set_is_stored_beside_touches_of_its_client() -> None:
     assert await value_after_large_set(lambda client: client.touch("k", 600), 300) == LARGE
+
+
+@pytest.mark.parametrize("deletes", [False, True])
+async def test_an_earlier_write_that_still_waits_does_not_undo_a_large_set(deletes: bool) -> None:
+    async with LocalCluster(tls=False, max_skew=1) as cluster, await cluster.client() as client:
+        await asyncio.sleep(8)
+        for node in (0, 1):
+            await cluster.kill(node)
+            await cluster.restart(node)
+        await asyncio.sleep(1.2)
+        loading = asyncio.create_task(client.get_or_set("k", lambda: b"loaded", 600))  # Its fill waits for floors.
+        await asyncio.sleep(0.05)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(client.delete("k") if deletes else client.set("k", b"earlier"), 0.2)
+        await client.set("k", LARGE)
+        await loading
+        assert await client.get("k") == LARGE

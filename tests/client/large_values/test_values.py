@@ -153,7 +153,7 @@ async def test_a_refused_root_is_overtaken_by_a_rival_or_gets_another_time(
 
     monkeypatch.setattr(large_values._Write, "_put_within", refused_at_first)
     await client.set_many({"k": FIRST})
-    expected = (b"rival", 0, 1) if has_rival else (FIRST, PARTS, 2)
+    expected = (b"rival", 0, 2) if has_rival else (FIRST, PARTS, 2)
     assert (await client.get("k"), len(await pages_of(client)), len(set(times_us))) == expected
 
 
@@ -162,14 +162,16 @@ async def test_a_refused_root_is_not_overtaken_by_a_touch_of_the_old_value(
 ) -> None:
     client = await client_of(cluster, "default")
     await client.set("k", b"old")
-    put_within = large_values._Write._put_within
+    put_within, ranges = large_values._Write._put_within, []
 
-    async def refused_once(self: Any, stamp_range: StampRange) -> Any:
-        monkeypatch.setattr(large_values._Write, "_put_within", put_within)
+    async def refused_twice(self: Any, stamp_range: StampRange) -> Any:  # The first attempt is repeated in any case.
+        ranges.append(stamp_range)
+        if len(ranges) > 2:
+            return await put_within(self, stamp_range)
         assert await client.touch("k", 600)
         return await put_within(self, StampRange(1, 1))
 
-    monkeypatch.setattr(large_values._Write, "_put_within", refused_once)
+    monkeypatch.setattr(large_values._Write, "_put_within", refused_twice)
     await client.set_many({"k": FIRST})
     assert await client.get("k") == FIRST
 
