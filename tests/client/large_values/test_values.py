@@ -176,6 +176,24 @@ async def test_a_refused_root_is_not_overtaken_by_a_touch_of_the_old_value(
     assert await client.get("k") == FIRST
 
 
+async def test_a_repeated_root_frees_the_value_that_a_small_rival_replaced(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, other = await client_of(cluster, "default"), await client_of(cluster, "default")
+    await other.set("k", SECOND)
+    put_within = large_values._Write._put_within
+
+    async def overtaken_once(self: Any, stamp_range: StampRange) -> Any:
+        monkeypatch.setattr(large_values._Write, "_put_within", put_within)
+        await asyncio.sleep(0.1)
+        await client.set("k", b"small")
+        return await put_within(self, stamp_range)
+
+    monkeypatch.setattr(large_values._Write, "_put_within", overtaken_once)
+    await client.set_many({"k": FIRST})
+    assert (await client.get("k"), len(await pages_of(client))) == (FIRST, PARTS)
+
+
 async def test_a_large_value_replaces_one_whose_time_is_ahead(cluster: LocalCluster) -> None:
     client = await client_of(cluster, "default")
     await client.set("k", b"old")
