@@ -131,3 +131,22 @@ def test_the_checker_excuses_no_acknowledged_orphan_within_f(outcome, loss, is_e
         SimpleNamespace(type="set", outcome=outcome, overtaken=False, base=base, base_header=b"", fields=fields)
     )
     assert (checker._key(base, [cluster.nodes[node] for node in range(4)]) == "") == is_excused
+
+
+def test_an_orphaned_base_below_the_floor_does_not_keep_a_node_from_catching_up() -> None:
+    """Z has dropped a set whose signers are replaced. A later member is complete at the others, and one is down."""
+    cluster = set_after_replacements([0, 4, 5, 3], unfinished=b"0")
+    client, slots, base = cluster.client(), cluster.nodes[Z].slots, base_slot("set")
+    assert isinstance(finish(client, put(client, "set", b"0")), Written)
+    cluster.now_us += 60 * S
+    slots.drop(base, evicted=True)
+    assert isinstance(finish(client, put(client, "set", b"later")), Written)
+    written_us = cluster.now_us
+    cluster.down = {C}
+    keep_up(cluster, 30)
+    assert slots.shard(base).caught_up_us > written_us
+    assert slots.is_stranded(base), "so it gives no evidence against the later member"
+    cluster.down = set()
+    keep_up(cluster, 30)
+    cluster.down = {A}
+    assert value_of(cluster.client(), "set") == {b"0", b"later"}
