@@ -7,6 +7,7 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Missed, Written
 from quorumcache.core.config import amend
+from quorumcache.core.types.digests import bucket_of
 from quorumcache.ops.lone_orphans import lone_orphan_in, may_have_orphans
 from sim.checkers.node_convergence import NodeConvergence
 from sim.world.record import OK, UNKNOWN
@@ -150,3 +151,27 @@ def test_an_orphaned_base_below_the_floor_does_not_keep_a_node_from_catching_up(
     keep_up(cluster, 30)
     cluster.down = {A}
     assert value_of(cluster.client(), "set") == {b"0", b"later"}
+
+
+@pytest.mark.parametrize("nodes", [[0, 4, 5, 3], [0, 4, 2, 3]], ids=["orphaned_base", "ordinary_base"])
+def test_a_field_on_the_second_page_of_a_bucket_strands_its_key(nodes: list[int]) -> None:
+    """Z has dropped a map, and its floor covers the first page. Unless it strands the key, it helps a liar end it."""
+    value = bytes(1_000_000)
+    names = [name for name in (b"%d" % n for n in range(4000)) if bucket_of(slot_at("map", name)) == 0]
+    names.sort(key=lambda name: slot_at("map", name))
+    *first_page, last = names[: m.REPLY_VALUES_BYTES_MAX // len(value) + 1]
+    before = configuration(shards=1)
+    move = Move(with_nodes(before, nodes), before)
+    client = move.old.client()
+    for name in first_page:
+        assert isinstance(finish(client, put(client, "map", name, value)), Written)
+    move.old.now_us += 60 * S
+    cluster = change_epoch(move)
+    cluster.now_us += 60 * S
+    client, slots, base = cluster.client(), cluster.nodes[Z].slots, base_slot("map")
+    slots.drop(base, evicted=True)
+    assert isinstance(finish(client, put(client, "map", last, value)), Written)
+    written_us = cluster.now_us
+    cluster.down = {C}
+    keep_up(cluster, 30)
+    assert (slots.shard(base).caught_up_us > written_us, slots.is_stranded(base)) == (True, True)
