@@ -148,3 +148,8 @@ def _floor_confirms_orphan(patches: Patches) -> None:
         settle(self, target, now_us)
         if self._context.is_orphan(target):
             self._base_holders |= {node for node, view in self._tally.answers.items() if view.base is None}
+
+
+@add("8, rule 12: a comparison reads all pages of a bucket")
+def _bucket_ends_with_first_page(patches: Patches) -> None:
+    patches.set(AntiEntropy, "_want_next_page", lambda self, request, reply: None)
