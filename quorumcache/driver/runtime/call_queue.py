@@ -69,6 +69,14 @@ class Waiter(Protocol):
     #: Under overload, the call is refused after this wait. It may be infinite.
     overload_wait_s: float
 
+    @property
+    def value_bytes(self) -> int:
+        """The bytes of values that the next operation sends. Defined only until the call is done."""
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the next operation only reads, so that it may pass writes. Defined only until the call is done."""
+
     def done(self) -> bool:
         """Return whether the call needs no further place, or its caller has left."""
 
@@ -84,6 +92,9 @@ class Waiter(Protocol):
 
 class QueuedCall:
     """The `Waiter` of a task, which awaits `future` and then has one place."""
+
+    value_bytes = 0
+    is_read = False
 
     def __init__(self, overload_wait_s: float) -> None:
         self.overload_wait_s = overload_wait_s

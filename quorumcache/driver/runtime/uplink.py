@@ -11,7 +11,7 @@ from typing import Any, Final
 from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Failed
 from quorumcache.core.round_trips import fitted
 
-#: The limit until the link has shown that it carries more. The last value that is admitted may exceed it.
+#: The limit until the link has shown that it carries more. The largest value in flight may exceed it.
 UPLINK_BYTES_MIN: Final = 48 << 10
 #: One measurement raises the limit to so many times the measured bytes at most.
 GROWTH_MAX: Final = 64
@@ -32,8 +32,14 @@ class Uplink:
         self._sizes: dict[Any, int] = {}  # by token
 
     def is_full(self, more_bytes: int = 0) -> bool:
-        """Return whether a further value has to wait, once `more_bytes` are in flight too."""
+        """Return whether the limit is reached, once `more_bytes` are in flight too."""
         return self.used_bytes + more_bytes >= self._bytes_max and not self.is_in_outage
+
+    def fits_beside_largest(self, size_bytes: int) -> bool:
+        """Return whether `size_bytes` may join a full uplink, because only its largest value exceeds the limit."""
+        if size_bytes <= LIGHT_BYTES:
+            return True
+        return self.used_bytes - max(self._sizes.values(), default=0) + size_bytes < self._bytes_max
 
     def add(self, token: Any, size_bytes: int) -> None:
         """Count values of `size_bytes` until the operation of `token` ends."""
