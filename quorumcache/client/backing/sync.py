@@ -21,7 +21,10 @@ from quorumcache.client.backing.through import REPAIRS_MAX, ReadThrough, WriteTh
 from quorumcache.client.sync.client import SyncClient
 from quorumcache.client.sync.uwsgi import is_uwsgi_master
 from quorumcache.client.sync.wrappers import blocking, documented_as
+from quorumcache.driver.namespace.bulk_writes import bulk_write
 from quorumcache.driver.values.arguments import Duration, Key
+from quorumcache.driver.values.serialized import Serialized
+from quorumcache.driver.values.serializers import Serializer
 from quorumcache.errors import Misuse, QuorumCacheError
 
 T = TypeVar("T")
@@ -53,7 +56,7 @@ class SyncReadThrough:
         missing_ttl: Duration = 1.0,
         cache_timeout: Duration = 2.0,
     ) -> None:
-        loader = source if isinstance(source, Store) else _in_thread(source)
+        loader = source if isinstance(source, Store) else _in_thread(source, client.serializer)
         self._run = client._run
         self._twin = ReadThrough(client._twin, loader, ttl=ttl, missing_ttl=missing_ttl, cache_timeout=cache_timeout)
 
@@ -120,9 +123,9 @@ class SyncWriteThrough(SyncReadThrough):
         )
 
     set = blocking(WriteThrough.set)
-    set_many = blocking(WriteThrough.set_many)
+    set_many = bulk_write(blocking(WriteThrough.set_many))
     delete = blocking(WriteThrough.delete)
-    delete_many = blocking(WriteThrough.delete_many)
+    delete_many = bulk_write(blocking(WriteThrough.delete_many))
     close = blocking(WriteThrough.close)
 
     @property
@@ -197,22 +200,25 @@ class SyncWriteBehind(SyncReadThrough):
         return self._run(status())
 
     set = blocking(WriteBehind.set)
-    set_many = blocking(WriteBehind.set_many)
+    set_many = bulk_write(blocking(WriteBehind.set_many))
     delete = blocking(WriteBehind.delete)
-    delete_many = blocking(WriteBehind.delete_many)
+    delete_many = bulk_write(blocking(WriteBehind.delete_many))
     flush = blocking(WriteBehind.flush)
     dead_letters = blocking(WriteBehind.dead_letters)
     retry_dead = blocking(WriteBehind.retry_dead)
     drop_dead = blocking(WriteBehind.drop_dead)
 
 
-def _in_thread(source: Callable[[Key], Any]) -> Callable[[Key], Any]:
+def _in_thread(source: Callable[[Key], Any], serializer: Serializer) -> Callable[[Key], Any]:
     """Return an async function that runs `source` in a thread. Raises Misuse unless `source` is a plain function."""
     check_loader(source)
     if inspect.iscoroutinefunction(source):
         raise Misuse("an async source for a blocking client: give a plain function, or use ReadThrough with Client")
 
+    def serialized(key: Key) -> Serialized | None:
+        return None if (value := source(key)) is None else Serialized(serializer, value)
+
     async def load(key: Key) -> Any:
-        return await asyncio.to_thread(source, key)
+        return await asyncio.to_thread(serialized, key)
 
     return load
