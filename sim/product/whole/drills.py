@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 from typing import Final, TypeVar
 
 from quorumcache.client import Client
+from quorumcache.core.client.outcome import is_gone
 from quorumcache.core.model import PUT
 from quorumcache.driver.namespace.outages import begin_probe, outage_of
 from quorumcache.errors import OutcomeUnknown, Unavailable
@@ -21,7 +22,7 @@ from sim.product.plan import OP_TIME_US
 from sim.product.whole.hazards import cut_off
 from sim.product.world.cluster import Cluster
 from sim.product.world.environment import FastKey
-from sim.product.world.nodes import Machine
+from sim.product.world.nodes import Machine, NodeProgram
 from sim.product.world.process import current
 from sim.product.world.stage import HEALING_S_MAX
 
@@ -128,7 +129,7 @@ class Drills:
         await self._in_client(DRILL_SPACE, lambda client: client.set_many(_VALUES))
         await asyncio.sleep(_OP_TIME_S)
         async with self._without([number]):
-            await self._in_client(DRILL_SPACE, self._write_bulk)
+            bulk_slots = await self._in_client(DRILL_SPACE, self._write_bulk)
             await self._in_client(DRILL_SPACE, lambda client: client.delete_many(deleted))
             await asyncio.sleep(_ABSENCE_S)
             counts = list[int]()
@@ -142,8 +143,9 @@ class Drills:
         if plan.mode == "quorum" or plan.ack > cluster.shape.f:
             self._expect(not found.keys() & deleted, f"a node brings back {sorted(found.keys() & deleted)}")
         # The primary forwards a copy, and so may its substitute (§10, forward 1). Anti-entropy may fetch another.
-        copies = sum(counts) / _BULK_COUNT
-        self._expect(copies <= 3, f"a node gets the writes that it has missed {copies:.1f} times")
+        missed_count = sum(cluster.nodes[number] in cluster.group_of(slot) for slot in bulk_slots)
+        problem = f"a node gets {sum(counts)} copies of the {missed_count} writes that it has missed"
+        self._expect(missed_count <= sum(counts) <= 3 * missed_count, problem)
 
     async def _refill(self) -> None:
         """The size of the data bounds the time and the traffic of a recovery, also behind the slow link."""
@@ -173,13 +175,20 @@ class Drills:
         self._expect(is_bounded, f"a recovery of {data_bytes} bytes takes {took_bytes} bytes and {took_s:.1f} s")
 
     async def _doubt_s(self, number: int) -> float:
-        """Wait until a node has recovered, and return for how long it had doubtful slots. Raises TimeoutError."""
+        """Wait until a node has recovered, and return for how long it had doubtful tombstones. Raises TimeoutError."""
         doubt_s = 0.0
+        tombstones = set[bytes]()  # A doubt outlasts the last tombstone, until the node asks again.
         async with asyncio.timeout(HEALING_S_MAX):
             while not (node := self._cluster.nodes[number]).is_recovered:
-                doubt_s += _LOOK_S if node.doubtful else 0
+                tombstones |= self._tombstones_beside(node)
+                doubt_s += _LOOK_S if node.doubtful & tombstones else 0
                 await asyncio.sleep(_LOOK_S)
         return doubt_s
+
+    def _tombstones_beside(self, node: NodeProgram) -> set[bytes]:
+        """Return the exact slots in which another node has a tombstone. An expired entry is one too."""
+        entries = (each for peer in self._cluster.nodes if peer is not node for each in peer.exact_entries.items())
+        return {slot for slot, header in entries if is_gone(header, self._stage.world.now_us)}
 
     @asynccontextmanager
     async def _without(self, numbers: Sequence[int]) -> AsyncIterator[None]:
@@ -199,12 +208,14 @@ class Drills:
         took_s = current().time() - began_s
         self._expect(took_s < _PROMPT_S, f"the first calls of a client take {took_s:.1f} s")
 
-    async def _write_bulk(self, client: Client) -> None:
-        """Write below the client's paging, because the run has lowered the size of a page."""
+    async def _write_bulk(self, client: Client) -> list[bytes]:
+        """Write below the client's paging, because the run has lowered the size of a page. Return the slots."""
         space = client._operations
         await space.open()
-        for number in range(_BULK_COUNT):
-            raise_if_failed(await space.write(space.slot(f"bulk{number}"), PUT, _BULK_VALUE, 0))
+        slots = [space.slot(f"bulk{number}") for number in range(_BULK_COUNT)]
+        for slot in slots:
+            raise_if_failed(await space.write(slot, PUT, _BULK_VALUE, 0))
+        return slots
 
     def _received_bytes(self, number: int) -> int:
         return self._stage.network.received_bytes[self._cluster.nodes[number].process.name]
