@@ -32,6 +32,9 @@ class Progress(Checker):
 
 
 class Invariants(Checker):
-    """After each event, a correct node keeps the rules of quorumcache/core/node/invariants.py."""
+    """After each event, a correct node keeps the rules of quorumcache/core/node/invariants.py.
+
+    A correct client gives no operation a second outcome.
+    """
 
     name = "invariants"

@@ -59,6 +59,11 @@ def _join_sent_read(patches: Patches) -> None:
         original(self, slot, token, full=full)
 
 
+@add("4, read 1i: the round that wins a hedged read stops the other", features=("far", "lateness"), byzantine_nodes=1)
+def _hedged_read_ends_twice(patches: Patches) -> None:
+    patches.set(FullRead, "cancel", lambda self, slot: None)
+
+
 @add("4, read 2: the entry is written back before it is returned", fast=True)
 def _no_write_back(patches: Patches) -> None:
     def mutant(self: FullRead, position: int, now_us: int) -> None:

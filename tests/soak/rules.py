@@ -20,6 +20,7 @@ MUTANTS_BY_WORDS: Final = {
     "**Checks of form**": ("one-signer-many-grants", "bitmaps-ignored", "value-unchecked"),
     "grace time (R)": ("no-grace-in-prepare",),
     "**3. Overtaken**": ("overtaken-does-not-complete", "overtaken-at-once"),
+    "*1i. Hedged read*": ("hedged-read-ends-twice",),
     "*2b. Good set*": ("highest-of-q",),
     "*2d. End*": ("miss-waits-for-all",),
     "*Every change*": ("removals-not-listed", "batches-not-listed"),
