@@ -7,7 +7,9 @@ of the rounds' ratios, and the longest pause of all rounds.
 etcd has three members and its default timeouts. Its leader fails, while the client talks to a follower and retries each
 call after 0.25 s. This needs Linux or macOS. Without `--no-peers`, it also needs etcd, openssl and `pip install aetcd`.
 
-    python -m bench faults [FAULT ...] [--rounds 3] [--seconds S] [--no-peers] [--json PATH]
+A second table compares a lying nearest node with a dead one, on virtual time. `--virtual` prints only that.
+
+    python -m bench faults [FAULT ...] [--rounds 3] [--seconds S] [--no-peers] [--virtual] [--json PATH]
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from typing import Any, Final, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from bench import near_liar
 from bench.cluster import arguments, run_loop, write_json
 from bench.peers import ETCD_ADVICE, VALUE, etcd_client, has_etcd, running_etcd
 from quorumcache.testing import LocalCluster
@@ -168,16 +171,22 @@ def main() -> None:
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"some of {', '.join(FAULTS)}; by default all")
     parser.add_argument("--rounds", type=int, default=3, help="the pairs of phases for each fault")
     parser.add_argument("--no-peers", dest="has_peers", action="store_false", help="leave out etcd")
+    parser.add_argument("--virtual", action="store_true", help="only compare a near liar with a dead node")
     options = parser.parse_args()
     if unknown := sorted(set(options.faults) - set(FAULTS)):
         parser.error(f"no fault is called {unknown[0]}; there are {', '.join(FAULTS)}")
     if options.rounds < 1 or options.seconds < 0.1:
         parser.error("--rounds must be at least 1, and --seconds at least 0.1")
-    if options.has_peers and not has_etcd():
+    if options.has_peers and not options.virtual and not has_etcd():
         parser.error(f"without --no-peers, this {ETCD_ADVICE}")
     logging.getLogger("quorumcache").setLevel(logging.ERROR)  # Warnings about the faulty node would break up the table.
     faults = options.faults or list(FAULTS)
-    rows = run_loop(measure(faults, options.rounds, options.seconds, tls=options.tls, has_peers=options.has_peers))
+    rows: dict[str, Any] = {}
+    if not options.virtual:
+        rows |= run_loop(measure(faults, options.rounds, options.seconds, tls=options.tls, has_peers=options.has_peers))
+        print()
+    if lies := [lie.name for lie in LIES if lie.name in faults]:
+        rows |= near_liar.measure(lies)
     write_json(options.json, rows)
 
 
