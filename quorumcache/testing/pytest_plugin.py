@@ -45,9 +45,20 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Start the test's cluster before its other fixtures. Their setup and cleanup would reach the shell's cluster."""
     _stop_lingering()
     if isinstance(item, pytest.Function | pytest.DoctestItem) and any(name in item.fixturenames for name in _CLUSTERS):
-        definitions = item._fixtureinfo.name2fixturedefs
-        wider = {name for name, found in definitions.items() if found and found[-1].scope != "function"}
+        wider = _wider_fixtures(item)
         item.fixturenames.sort(key=lambda name: (name not in wider, name not in _CLUSTERS))
+
+
+def _wider_fixtures(item: pytest.Function | pytest.DoctestItem) -> set[str]:
+    """Return the test's fixtures that outlast it.
+
+    pytest has no public way to find them. Without the private one, the test's cluster starts before these too.
+    """
+    try:
+        definitions = item._fixtureinfo.name2fixturedefs
+    except AttributeError:
+        return set()
+    return {name for name, found in definitions.items() if found and found[-1].scope != "function"}
 
 
 @pytest.hookimpl(tryfirst=True)

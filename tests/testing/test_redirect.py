@@ -16,7 +16,7 @@ from quorumcache import Misuse, OutcomeUnknown, SyncClient, Unavailable, early_c
 from quorumcache.client.environment import FOLLOWERS
 from quorumcache.core.config import to_toml
 from quorumcache.files.key_files import write_key_file
-from quorumcache.testing import LocalCluster
+from quorumcache.testing import LocalCluster, pytest_plugin
 from quorumcache.testing.redirect import Redirect
 from tests.support.agents import LocalAgent
 
@@ -315,6 +315,13 @@ def test_the_cluster_of_a_doctest_starts_before_its_other_fixtures(shell):
     )
     Path("test_guide.txt").write_text(">>> 1\n1\n")
     run_pytest("-p", PLUGIN)
+
+
+def test_the_cluster_starts_first_without_the_private_attribute_of_pytest():
+    item = object.__new__(pytest.Function)
+    item.fixturenames = ["cleanup", "quorumcache_sync_cluster"]
+    pytest_plugin.pytest_runtest_setup(item)
+    assert item.fixturenames == ["quorumcache_sync_cluster", "cleanup"]
 
 
 def test_a_typed_cached_function_follows_to_a_cluster_with_another_first_namespace(no_shell, monkeypatch):

@@ -57,8 +57,10 @@ def may_let_greenlets_run() -> bool:
     """Return whether other greenlets may share the caller's real thread. One of them may have its loader or lock."""
     if not _has_greenlets_in_real_threads():
         return False
-    hub = sys.modules["gevent.hub"]._get_hub()  # `get_hub` would make one, whose files outlast the thread.
-    return hub is not None and hub is not sys.modules["gevent"].getcurrent()  # A signal's handler may run in the hub.
+    gevent = sys.modules["gevent"]
+    # The public `get_hub` is only the fallback. It makes a hub if the thread has none, whose files outlast the thread.
+    hub = getattr(sys.modules["gevent.hub"], "_get_hub", gevent.get_hub)()
+    return hub is not None and hub is not gevent.getcurrent()  # A signal's handler may run in the hub.
 
 
 def let_greenlets_run() -> None:
