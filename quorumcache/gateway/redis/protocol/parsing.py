@@ -69,6 +69,10 @@ class RequestParser:
     )
 
     def __init__(self) -> None:
+        self.clear()
+
+    def clear(self) -> None:
+        """Drop all bytes that were received."""
         #: True if `next` has used up all bytes, and ended between two requests.
         self.is_empty = True
         self._data = b""
