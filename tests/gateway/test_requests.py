@@ -118,6 +118,61 @@ async def test_a_compressed_body_is_stored_decompressed(port: int) -> None:
         assert await answer_to(port, request("GET", "/v1/default/c")) == (200, expected)
 
 
+@pytest.mark.parametrize(("codings", "status"), [("gzip, chunked", 501), ("Chunked", 204), ("identity, chunked", 204)])
+async def test_only_chunks_are_taken_as_a_transfer_coding(port: int, client: Client, codings: str, status: int) -> None:
+    sent = request("PUT", f"/v1/default/{quote(codings)}", None, f"Transfer-Encoding: {codings}")
+    assert (await answer_to(port, sent + b"1\r\nv\r\n0\r\n\r\n"))[0] == status
+    assert await client.get(codings) == (b"v" if status == 204 else None)
+
+
+EXPECT = "Expect: 100-continue"
+
+
+async def test_a_client_that_asks_first_is_told_to_continue_and_keeps_its_connection(port: int) -> None:
+    async with connected(port, 1) as [(reader, writer)]:
+        writer.write(request("PUT", "/v1/default/asked", None, EXPECT, "Content-Length: 1"))
+        assert await _answer(reader) == (100, b"")
+        writer.write(b"v" + request("GET", "/v1/default/asked"))
+        assert [await _answer(reader), await _answer(reader)] == [(204, b""), (200, b"v")]
+
+
+@pytest.mark.parametrize(
+    ("path", "headers", "status"),
+    [
+        ("/v1/default/k", [f"Content-Length: {640 * MIB}"], 413),
+        ("/v1/default/k", ["Content-Length: 1", "Content-Encoding: br"], 415),
+        ("/v1/default/k", ["Content-Length: 1", "If-Match: *"], 400),
+        ("/v1/default/k?tll=1", ["Content-Length: 1"], 400),
+        ("/v1/maps/k?field=a&field_ttl=soon", ["Content-Length: 1"], 400),
+        ("/default/k", ["Content-Length: 1"], 404),
+        ("/v1/default/", ["Content-Length: 1"], 405),
+        ("/metrics", ["Content-Length: 1"], 405),
+    ],
+)
+async def test_a_certain_refusal_comes_before_the_body(port: int, path: str, headers: list[str], status: int) -> None:
+    async with connected(port, 1) as [(reader, writer)]:
+        writer.write(request("PUT", path, None, EXPECT, *headers))
+        head = await reader.readuntil(b"\r\n\r\n")
+        assert head.startswith(b"HTTP/1.1 %d " % status)
+        assert b"Connection: close" in head
+
+
+async def test_a_gateway_without_a_key_asks_for_no_body() -> None:
+    async with LocalCluster(f=0, tls=False) as cluster, Client(cluster.signed) as reader, serving(reader) as port:
+        assert (await answer_to(port, request("PUT", "/v1/default/k", None, EXPECT, "Content-Length: 1")))[0] == 403
+
+
+async def test_a_client_of_http_1_0_is_not_told_to_continue(port: int) -> None:
+    sent = request("PUT", "/v1/default/old", b"v", EXPECT).replace(b"HTTP/1.1", b"HTTP/1.0")
+    assert await answer_to(port, sent) == (204, b"")
+
+
+async def test_a_get_ignores_conditions_and_ranges(port: int, client: Client) -> None:
+    await client.set("whole", b"value")
+    for header in ("If-None-Match: *", 'If-Match: "1"', "Range: bytes=0-1"):
+        assert await answer_to(port, request("GET", "/v1/default/whole", None, header)) == (200, b"value")
+
+
 GZIP = "Content-Encoding: gzip"
 
 
