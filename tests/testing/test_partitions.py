@@ -1,15 +1,19 @@
 """Partitions and slow links hold on real nodes, for each way to reach a node, and mean the same in the simulator."""
 
 import asyncio
+import math
 import time
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 import sim
 from quorumcache import Misuse, Unavailable
 from quorumcache.testing import LocalCluster
+from quorumcache.testing.display import fault_sentence
+from quorumcache.testing.network import Network
 from quorumcache.testing.relay import Direction
-from quorumcache.testing.timeline import LinkEnds, LinkState, parse_timeline
+from quorumcache.testing.timeline import LinkEnds, LinkState, parse_faults, parse_timeline
 from tests.support.two_writers import result_of
 
 PARTITION = "partition ada n0 | bob n1 n2 n3"
@@ -67,6 +71,40 @@ async def test_one_of_two_async_clients_of_a_writer_is_cut(cluster):
         await asyncio.to_thread(cluster.inject, "heal client 1 n0")
         assert await first.get("k") == b"v"
         assert repr(cluster).endswith("none")
+
+
+@pytest.mark.parametrize("bandwidth", [5_000_000, 50_000_000])
+async def test_a_link_carries_its_rate_although_timers_end_late(monkeypatch, bandwidth):
+    async def sleep_as_epoll(seconds, sleep=asyncio.sleep):
+        await sleep(math.ceil(seconds * 1000) / 1000)
+
+    monkeypatch.setattr(asyncio, "sleep", sleep_as_epoll)
+    source, sink = asyncio.StreamReader(), Mock(is_closing=bool, drain=AsyncMock())
+    source.feed_data(bytes(size := 8 << 20))
+    source.feed_eof()
+    began_s = time.monotonic()
+    await Direction(LinkState(bandwidth=bandwidth)).carry(source, sink)
+    assert size / (time.monotonic() - began_s) == pytest.approx(bandwidth, rel=0.03)
+
+
+@pytest.mark.parametrize("amount", ["to 1000 MB/s", "to 1234567.891 kB/s", "to 999999999 MB/s", "by 1234.567891 s"])
+def test_inject_takes_a_fault_as_it_is_shown(amount):
+    ends = LinkEnds(4, are_real=True)
+    (event,) = parse_faults(f"slow n0 - n1 {amount}", ends, [], [])
+    fault = event.fault
+    assert parse_faults(fault_sentence(fault.kind, fault.target, fault.detail), ends, [], []) == [event]
+
+
+async def test_many_faults_at_once_are_applied_to_each_relay_once(monkeypatch):
+    text = ";".join(f"slow n0 - n1 by {ms} ms" for ms in [*range(1, 601), 600])
+    network, states = Network(2, None), []
+    await network.start()
+    monkeypatch.setattr(Direction, "change", lambda _, state: states.append(state))
+    for event in parse_faults(text, LinkEnds(2, are_real=True), [], []):
+        network.change(event.fault, begins=event.begins)
+    await asyncio.sleep(0)
+    await network.stop()
+    assert sorted(states) == [LinkState()] * 4 + [LinkState(delay_us=1000 * sum(range(601)))] * 4
 
 
 async def test_healing_a_slow_link_frees_the_data_under_way():
