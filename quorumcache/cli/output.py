@@ -6,6 +6,7 @@ must not obey it. So control codes become visible escapes, and nothing becomes a
 
 from __future__ import annotations
 
+import re
 import sys
 import warnings
 from collections.abc import Iterator
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 # The `escape` of rich loses a backslash before "[A", and doubles one at the end. An empty pair of tags after each
 # special character works in any context.
 _LITERAL_MARKUP: Final = str.maketrans({"[": "[[none][/none]", "\\": "\\\\[none][/none]"})
+_AMBIGUOUS_BACKSLASH: Final = re.compile(rb"\\(?=x(?:[89a-f][0-9a-f]|5c))")
 
 
 def shown(foreign: str | bytes, *, keep: str = "") -> str:
@@ -29,6 +31,14 @@ def shown(foreign: str | bytes, *, keep: str = "") -> str:
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() or c in keep else c.encode("unicode_escape").decode() for c in text)
+
+
+def json_text(data: bytes) -> str:
+    r"""Return text that differs for all different bytes. A byte that is not UTF-8 becomes `\xff`, for example.
+
+    A backslash becomes `\x5c` only if it would be taken for such an escape. So ordinary text stays as it is.
+    """
+    return _AMBIGUOUS_BACKSLASH.sub(rb"\\x5c", data).decode("utf-8", "backslashreplace")
 
 
 def shown_lines(foreign: str | bytes) -> str:
