@@ -127,6 +127,14 @@ async def test_stalled_readers_of_a_string_of_zeros_share_one_limit(is_tls: bool
         assert (len(gateway.connections), gateway.slow.ended_count) == (0, 5)
 
 
+async def test_quit_over_tls_logs_no_error(caplog: pytest.LogCaptureFixture) -> None:
+    async with with_big_string(is_tls=True) as gateway, asking(gateway, b"QUIT\r\n") as (reader, _):
+        assert await reader.read() == b"+OK\r\n"
+        await asyncio.sleep(2)
+        assert not gateway.connections
+    assert not caplog.records
+
+
 async def test_an_ended_connection_frees_its_unfinished_request() -> None:
     async with with_big_string(is_tls=False) as gateway:
         with tracing_memory():
