@@ -8,7 +8,7 @@ from typing import Any, Final
 from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.watch import Gap
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
-from sim.product.whole.model import Life, Span, Step, Value
+from sim.product.whole.model import FOR_EVER, Life, Span, Step, Value
 from sim.product.whole.records import COLLECTIONS, NAMED, Key
 from sim.product.world.blocking import is_in_thread, sleep
 
@@ -165,6 +165,7 @@ async def delete(run: ActionRun) -> None:
 @ACTIONS.on(*COLLECTIONS)
 async def _expire(run: ActionRun) -> None:
     given, life = run.ttl()
+    life = FOR_EVER if given is None else life  # The client's default does not apply.
     run.key.note_life(life)
     with run.writing(step := run.may(run.key, f"lives for {life.ttl_s}", lambda old: old and old._replace(life=life))):
         existed = await _handle(run).expire(given)
