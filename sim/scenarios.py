@@ -66,7 +66,8 @@ def parse(text: str, where: str, base: SimConfig | None = None) -> SimConfig:
     try:
         return (base or SimConfig()).but(**fields)
     except BadSetting as problem:
-        raise BadSetting(f"{where}: {problem}") from None
+        # The file has keywords, so a command must not print options in their place.
+        raise BadSetting(f"{where}: {str(problem).replace('`', '')}") from None
 
 
 def _read(path: Path) -> str:

@@ -50,6 +50,8 @@ class Behaviour:
     """
 
     name: ClassVar[str] = "honest"
+    #: The behaviour in a few words, for pictures and menus.
+    deed: ClassVar[str] = "tells the truth"
     lie: ClassVar[str] = "none: it follows the protocol"
     #: How late the result of `frame` leaves the node.
     delay_s = 0.0
@@ -95,6 +97,7 @@ class Silent(Behaviour):
     """Behaves like a crashed node whose sessions stay open."""
 
     name = "silent"
+    deed = "never answers"
     lie = "takes every request and never answers"
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
@@ -105,6 +108,7 @@ class Slow(Behaviour):
     """Answers correctly, but too late to be useful."""
 
     name = "slow"
+    deed = "answers late"
     lie = f"answers truthfully, {1000 * SLOW_S:.0f} ms late"
     delay_s = SLOW_S
 
@@ -117,6 +121,7 @@ class Stale(Behaviour):
     """Shows old entries. Their certificates are valid, so only other nodes' answers reveal the lie."""
 
     name = "stale"
+    deed = "shows an old value"
     lie = "says OK to every write and shows readers old values with their valid certificates"
 
     def __init__(self, sign: Callable[[bytes], bytes]) -> None:
@@ -181,6 +186,7 @@ class ForgedValue(_Forger):
     """Changes values. Header, digest and value fit together, but nobody signed them."""
 
     name = "forged-value"
+    deed = "makes up a value"
     lie = "swaps values for its own, with headers and digests made to fit"
 
     def forge(self, header: bytes, salted: bytes) -> tuple[bytes, bytes]:
@@ -194,6 +200,7 @@ class ForgedStamp(_Forger):
     """Makes old values look like the newest ones."""
 
     name = "forged-stamp"
+    deed = "makes its value look newer"
     lie = "gives every value a stamp an hour ahead, so that its own looks newest"
 
     def forge(self, header: bytes, salted: bytes) -> tuple[bytes, bytes]:
@@ -205,6 +212,7 @@ class CorruptedCertificate(Behaviour):
     """Shows true entries with broken certificates, so that nobody can verify them."""
 
     name = "corrupted-certificate"
+    deed = "damages hashes and proofs"
     lie = "flips a bit in every certificate it shows, and names digests nobody signed"
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
@@ -221,6 +229,7 @@ class EquivocatingGrants(Behaviour):
     """Promises everything to every writer, even if the promises contradict each other."""
 
     name = "equivocating-grants"
+    deed = "promises all to each writer"
     lie = "grants every header, even contradictory ones, and signs every second grant for the wrong batch"
 
     _is_wrong = True
@@ -249,6 +258,7 @@ class RefusesEverything(Behaviour):
     """Refuses every request."""
 
     name = "refuses-everything"
+    deed = "refuses every request"
     lie = "denies every writer the right to write, and rejects every other request as overload"
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
@@ -262,6 +272,7 @@ class WrongAnswers(Behaviour):
     """Sends replies that belong to other requests or other slots."""
 
     name = "wrong-answers"
+    deed = "answers other questions"
     lie = "answers with other slots' entries, with other requests' ids, and with replies of the wrong kind"
 
     def __init__(self, sign: Callable[[bytes], bytes]) -> None:
@@ -290,6 +301,7 @@ class GarbageFrames(Behaviour):
     """Sends random or damaged bytes."""
 
     name = "garbage-frames"
+    deed = "sends random bytes"
     lie = "sends random bytes in place of frames, and frames with bits flipped"
 
     async def frame(self, frame: bytes) -> bytes | None:
@@ -304,6 +316,7 @@ class LyingFloor(Behaviour):
     """Pretends that it has forgotten everything."""
 
     name = "lying-floor"
+    deed = "denies that the key exists"
     lie = "tells readers that no key was ever written, and refuses writes by claiming a floor an hour ahead"
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
@@ -336,6 +349,7 @@ class WithholdsValues(Behaviour):
     """Says which entries it has, but never sends their values."""
 
     name = "withholds-values"
+    deed = "keeps the value to itself"
     lie = "names the right digests and keeps the values to itself"
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:
@@ -348,6 +362,7 @@ class LyingListing(Behaviour):
     """Hides keys from listings, and adds invented keys without end."""
 
     name = "lying-listing"
+    deed = "lies only in lists of keys"
     lie = "drops every second key from listings, or fills them with invented keys; is otherwise honest"
 
     _hides = True
@@ -381,6 +396,7 @@ class LyingClock(Behaviour):
     """Reports a wrong time."""
 
     name = "lying-clock"
+    deed = "reports a wrong time"
     lie = "reports a time that is an hour ahead, then one that is an hour behind"
 
     def twist(self, node: Node, request: m.Request, reply: m.Reply) -> m.Reply | None:

@@ -15,7 +15,6 @@ from quorumcache.core.config.model import CONFIGURATION_TAG
 from quorumcache.core.messages.epochs import Shown, Signed, signed_of
 from quorumcache.core.proofs.seals import Seal, seal_string
 from sim.adversary.liar import Liar
-from sim.adversary.lies import honestly
 
 _BEFORE_MAX: Final = 4
 
@@ -105,6 +104,16 @@ def _old_report(node: Liar, source: int, request: m.Request, honest: m.Reply) ->
     return m.ReportReply(request.id, honest.clock_us, 0, [known[slot][0] for slot in here], False)
 
 
+def _two_epochs(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
+    """Go on answering in epochs that the node has sealed."""
+    return honest
+
+
+def _never_seals(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
+    """Reject each request to seal an epoch, and never ask about later epochs."""
+    return honest
+
+
 EPOCH_LIES: Final[dict[str, Callable[[Liar, int, m.Request, m.Reply], m.Reply | None]]] = {
     "unsealed_step": _unsealed_step,
     "made_up_epoch": _made_up_epoch,
@@ -114,6 +123,6 @@ EPOCH_LIES: Final[dict[str, Callable[[Liar, int, m.Request, m.Reply], m.Reply | 
     "says_sealed": _says_sealed,
     "empty_report": _empty_report,
     "old_report": _old_report,
-    "two_epochs": honestly,
-    "never_seals": honestly,
+    "two_epochs": _two_epochs,
+    "never_seals": _never_seals,
 }

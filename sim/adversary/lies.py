@@ -1,7 +1,7 @@
 """The lies of Byzantine nodes: false answers to reads, prepares, commits and recovery reports.
 
 Each lie is a function that takes the node, the sender's address, the request and the honest reply. It returns the reply
-to send instead, or None to send nothing. Its docstring says what the lie does.
+to send instead, or None to send nothing. Its docstring tells users what the lie does.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from quorumcache.core.model import (
     header_time,
 )
 from quorumcache.core.quorum import bitmap_of, full_bitmap
-from quorumcache.testing.behaviours import LIES, SLOW_S, Behaviour, GarbageFrames, Silent, Slow
+from quorumcache.testing.behaviours import LIES, SLOW_S, Behaviour, GarbageFrames, Slow
 from sim.adversary.liar import Liar, Lie
 from sim.adversary.shared_knowledge import granted_in_full, header_for
 from sim.world.split_requests import slots_in
@@ -295,7 +295,7 @@ def _no_commits(node: Liar, source: int, request: m.Request, honest: m.Reply) ->
 
 
 def _complete(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
-    """Refuse every prepare. nodes.py then asks the other nodes to grant that prepare, and tries to commit it."""
+    """Refuse every prepare. Then ask the other nodes to grant that prepare, and try to commit it."""
     if isinstance(request, m.Prepare):
         bitmap = bitmap_of([], len(request.headers))
         refusals = [m.Refusal(i, m.BELOW_FLOOR, header_time(h) + 1) for i, h in enumerate(request.headers)]
@@ -303,14 +303,21 @@ def _complete(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m
     return honest
 
 
-def honestly(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
-    """Answer honestly. Nodes with this lie misbehave in other ways (nodes.py)."""
+# --- lies that nodes.py carries out -----------------------------------------------------------------------------------
+
+
+def _twins(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
+    """Run two nodes with one key. Each answers about half of the senders, and knows nothing of the other."""
     return honest
 
 
-#: Seeds choose among these lies by position.
-DRAWN_LIES: Final[dict[str, Lie]] = {
-    "silent": _as_real_nodes(Silent),
+def _gossip(node: Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
+    """Answer honestly, but commit old valid entries at other nodes."""
+    return honest
+
+
+REAL_LIES: Final = {kind.name: _as_real_nodes(kind) for kind in LIES}
+PLAIN_LIES: Final[dict[str, Lie]] = {
     "late": _late,
     "selective": _selective,
     "replay": _replay,
@@ -328,11 +335,8 @@ DRAWN_LIES: Final[dict[str, Lie]] = {
     "false_ok": _false_ok,
     "false_evicted": _false_evicted,
     "bad_commit": _bad_commit,
-    "twins": honestly,
-    "gossip": honestly,
+    "twins": _twins,
+    "gossip": _gossip,
     "complete": _complete,
     "no_commits": _no_commits,
 }
-#: The other lies of real nodes. A run has them only if its settings name them.
-REAL_LIES: Final = {kind.name: _as_real_nodes(kind) for kind in LIES if kind.name not in DRAWN_LIES}
-NODE_LIES: Final = DRAWN_LIES | REAL_LIES

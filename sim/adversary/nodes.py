@@ -20,12 +20,11 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.proofs.certificate import Verifier, grant_string
 from quorumcache.core.proofs.seals import Step
 from sim.adversary import anti_entropy_lies
-from sim.adversary.epoch_lies import EPOCH_LIES
+from sim.adversary.catalogue import ALL_LIES
 from sim.adversary.exact import EXACT_LIES
-from sim.adversary.field_lies import KEY_LIES
 from sim.adversary.forgery import Forger
-from sim.adversary.liar import Liar, Lie
-from sim.adversary.lies import NODE_LIES, made_up
+from sim.adversary.liar import Liar
+from sim.adversary.lies import made_up
 from sim.adversary.listings import lie_of
 from sim.adversary.primary import PrimaryLiar
 from sim.adversary.proofs import PROOF_LIES
@@ -34,14 +33,6 @@ from sim.world.split_requests import asked_in, stored_by, told_in, told_together
 
 _FOREIGN_MAX: Final = 64
 _FORMER_MAX: Final = 4
-
-
-def lie_named(name: str) -> Lie:
-    """Return the lie called `name`, of any kind."""
-    for lies in (NODE_LIES, KEY_LIES, EPOCH_LIES, EXACT_LIES):
-        if name in lies:
-            return lies[name]
-    return PROOF_LIES[name]
 
 
 #: These lies work without changing an honest answer, so `Liar.told` never has them.
@@ -181,7 +172,7 @@ class ByzantineNode(Liar):
 
         If the request asks for many votes or locks at once, the lie is applied to each header separately.
         """
-        lie = lie_named(name)
+        lie = ALL_LIES[name]
         if (name not in EXACT_LIES and name not in PROOF_LIES) or not isinstance(message, m.VoteAll | m.LockAll):
             return lie(self, source, message, honest)
         assert isinstance(honest, m.BallotsReply)

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from quorumcache.core import messages as m
 from quorumcache.errors import Misuse
 from quorumcache.testing.behaviours import Stale
+from sim.adversary.catalogue import UNDRAWN_LIES
 from sim.adversary.liar import Lie
-from sim.adversary.lies import REAL_LIES
 from sim.adversary.nodes import ByzantineNode
 from sim.world.nodes import NodeProcess
 
@@ -46,7 +46,7 @@ class OwnLiar(ByzantineNode):
         """Tell nothing, because checkers judge only the answers of correct nodes."""
 
     def _lie(self, name: str, source: int, message: m.Request, honest: m.Reply) -> m.Reply | None:
-        if name in REAL_LIES and isinstance(message, m.Follow | m.SealEpoch):
+        if name in UNDRAWN_LIES and isinstance(message, m.Follow | m.SealEpoch):
             return honest
         if name not in self._own:
             return super()._lie(name, source, message, honest)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from os import PathLike
-from typing import TYPE_CHECKING, TypedDict
+from typing import TYPE_CHECKING, Any, TypedDict
 
 import networkx as nx
 
@@ -27,11 +27,13 @@ class ClusterDescription(TypedDict, total=False):
     grace_ms: int | None
     topology: str | nx.Graph | None
     round_trip_ms: float | None
-    latencies: str | PathLike[str] | Mapping[tuple[str, str], float] | pd.DataFrame | None
+    latencies: str | PathLike[str] | Mapping[tuple[str, str], float] | Mapping[str, Any] | pd.DataFrame | None
     places: Sequence[str | int]
     client_places: Sequence[str | int]
     faults: int | Sequence[Fault]
     lies: Sequence[str | Lie] | Mapping[str, str | Lie] | None
+    liars: int | Sequence[str] | None
+    beyond_f: bool
     byzantine_nodes: int | None
     lie_percent: int | None
     over: bool

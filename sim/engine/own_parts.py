@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace as replace_settings
 from typing import Final
 
 from msgspec.structs import replace
 
 from quorumcache.testing.calls import Call, calls_of
 from quorumcache.testing.timeline import LAST_CALL_US, LOCAL_GRACE_S, OP_TIME_S
-from sim.engine.plan import Plan, plan_of
+from sim.engine.adversary import adversary_of
+from sim.engine.plan import Plan, lack_for_attack, plan_of
 from sim.settings import BadSetting, SimConfig
 from sim.world.topology import Topology
 
@@ -20,31 +22,25 @@ _FEATURE_OF_FAULT: Final = {"kill": "crash", "wipe": "wipe", "pause": "slow", "c
 def plan_for(config: SimConfig, seed: int) -> Plan:
     """Return the plan of a run. Without parts of the user's own, this is `plan_of(config, seed)`."""
     story = config.story
-    drawn = config
-    if config.liars:
-        drawn = drawn.but(lies=config.lies, byzantine_nodes=0 if story else len(config.lies_by_node))
-    if config.is_control and not (config.lies or config.over):
-        drawn = drawn.but(byzantine_nodes=config.byzantine_nodes or 0)
-    if config.is_control and not config.schemes:
-        drawn = drawn.but(byzantine_writers=config.byzantine_writers or 0)
+    adversary = adversary_of(config)
+    drawn = replace_settings(config, liars=(), byzantine_nodes=adversary.liars, byzantine_writers=adversary.attackers)
+    if config.liars and (story is None or not config.lies_by_node):  # The seed draws their lies.
+        drawn = drawn.but(byzantine_nodes=len(set(config.liar_numbers)), timeline=None)
     if story is not None:
-        # The seed adds nothing to a timeline, unless the settings ask for it.
         drawn = drawn.but(
             features=config.features or config.also,
             also=(),
-            byzantine_nodes=config.byzantine_nodes or 0,
-            byzantine_writers=config.byzantine_writers or 0,
             topology="rack" if config.links().distances is None else config.topology,
             op_time_ms=config.op_time_ms or round(1000 * OP_TIME_S),
         )
         if config.grace_ms is None and config.op_time_ms is None and drawn.topology == "rack":
             drawn = drawn.but(grace_ms=round(1000 * LOCAL_GRACE_S))
     plan = plan_of(drawn, seed)
-    told = [(lie, node) for node, lie in config.lies_by_node.items()]
-    told += [(event.lie, node) for event in (story.events if story else ()) if event.lie for node in event.nodes]
-    if liars := sorted({node for _, node in told}):
-        lies = tuple(tuple(dict.fromkeys(lie for lie, teller in told if teller == node)) for node in liars)
-        plan = replace(plan, byzantine=tuple(liars), lies=lies, lie_percent=(100,) * len(liars))
+    if config.liars or config.timeline_liars:
+        plan = _with_named_liars(plan, config)
+    if config.schemes:
+        possible = tuple(attack for attack in config.schemes if not lack_for_attack(plan, attack))
+        plan = replace(plan, schemes=(possible,) * plan.byzantine_writers)
     if config.lie_percent is not None:
         plan = replace(plan, lie_percent=(config.lie_percent,) * len(plan.byzantine))
     if story is None and config.workload is None:
@@ -61,6 +57,17 @@ def plan_for(config: SimConfig, seed: int) -> Plan:
         span_us=span_us,
         faults=tuple((at_us * span_us // plan.span_us, *rest) for at_us, *rest in plan.faults),
     )
+
+
+def _with_named_liars(plan: Plan, config: SimConfig) -> Plan:
+    """Return `plan` with the liars that the settings name, in place of those that the seed has placed."""
+    lies = dict(zip(sorted(set(config.liar_numbers)), plan.lies, strict=False))
+    lies |= {node: (lie,) for node, lie in config.lies_by_node.items()}
+    for event in config.story.events if config.story else ():
+        for node in event.nodes if event.lie else ():
+            lies[node] = tuple(dict.fromkeys((*lies.get(node, ()), event.lie)))
+    liars = tuple(sorted(lies))
+    return replace(plan, byzantine=liars, lies=tuple(lies[node] for node in liars), lie_percent=(100,) * len(liars))
 
 
 def calls_for(config: SimConfig, seed: int) -> list[Call]:

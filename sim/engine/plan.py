@@ -11,13 +11,11 @@ from typing import Final
 
 import msgspec
 
-from sim.adversary.epoch_lies import EPOCH_LIES
-from sim.adversary.exact import EXACT_LIES, EXACT_SCHEMES
+from sim.adversary.catalogue import DRAWN_EPOCH_LIES, DRAWN_EXACT_LIES, DRAWN_KEY_LIES, DRAWN_LIES, DRAWN_PROOF_LIES
+from sim.adversary.exact import EXACT_SCHEMES
 from sim.adversary.exact_batches import BATCH_SCHEMES
 from sim.adversary.field_attacks import KEY_SCHEMES
-from sim.adversary.field_lies import KEY_LIES
-from sim.adversary.lies import DRAWN_LIES
-from sim.adversary.proofs import PROOF_LIES, PROOF_SCHEMES
+from sim.adversary.proofs import PROOF_SCHEMES
 from sim.adversary.schemes import SCHEMES
 from sim.engine.features import DISTURBING, HINDERING, features_of, happens
 from sim.settings import SCRIPT_NEEDS, Needs, SimConfig
@@ -55,7 +53,7 @@ _OUTAGE_SPAN: Final = 12
 _OUTAGE_FAULT_MAX: Final = 4
 _ORDER_US: Final = 500_000
 _TYPES: Final = ("set", "map", "counter", "siblings")
-_FAULTS: Final = ("partition", "one_way", "crash", "wipe", "slow", "clock_step", "client_crash", "ambush")
+FAULT_KINDS: Final = ("partition", "one_way", "crash", "wipe", "slow", "clock_step", "client_crash", "ambush")
 
 
 class Pace(msgspec.Struct, frozen=True):
@@ -103,10 +101,23 @@ class Plan(msgspec.Struct, frozen=True):
     #: How many nodes there are besides those of the first configuration.
     spares: int = 0
 
+    @property
+    def key_count(self) -> int:
+        """The number of keys of all kinds that clients share."""
+        return self.keys + len(self.types) + self.exact + self.primary_keys
+
 
 def liars_in(plan: Plan) -> frozenset[int]:
     """Return the Byzantine nodes that have a lie or a part in a script. The others of `plan.byzantine` are honest."""
     return frozenset(i for i, lies in zip(plan.byzantine, plan.lies, strict=True) if lies or plan.drama)
+
+
+def lack_for_attack(plan: Plan, attack: str) -> str:
+    """Return the feature whose keys an attack needs and the plan lacks, or an empty string."""
+    if attack in KEY_SCHEMES:
+        return "" if plan.types else "types"
+    needs_exact = attack in EXACT_SCHEMES | PROOF_SCHEMES | BATCH_SCHEMES
+    return "exact" if needs_exact and not plan.exact else ""
 
 
 def calm(plan: Plan) -> bool:
@@ -178,7 +189,7 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
     if script:
         wanted = config.f
     byzantine = tuple(sorted(draw.sample(range(config.nodes), min(wanted, most))))
-    lies = tuple(_some(draw, tuple(DRAWN_LIES)) if config.lies is None else config.lies for _ in byzantine)
+    lies = tuple(_some(draw, DRAWN_LIES) if config.lies is None else config.lies for _ in byzantine)
     lie_percent = tuple(draw.choice((100, 100, 60, 30)) for _ in byzantine)
     writers = config.byzantine_writers
     if writers is None:
@@ -215,10 +226,10 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         evil = tuple(number for number in range(config.nodes, config.nodes + spares) if changing.random() < 0.3)
         evil = evil if config.byzantine_nodes is None and config.f and not script else ()
         byzantine += evil
-        lies += tuple(_some(changing, tuple(DRAWN_LIES)) if config.lies is None else config.lies for _ in evil)
+        lies += tuple(_some(changing, DRAWN_LIES) if config.lies is None else config.lies for _ in evil)
         lie_percent += tuple(changing.choice((100, 100, 60, 30)) for _ in evil)
         if config.lies is None:
-            lies = tuple((*some, *_some(changing, tuple(EPOCH_LIES))) for some in lies)
+            lies = tuple((*some, *_some(changing, DRAWN_EPOCH_LIES)) for some in lies)
     pace = msgspec.structs.replace(pace, think_us=think_us)
     types: tuple[str, ...] = ()
     if "types" in features:
@@ -227,7 +238,7 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         types = tuple(typed.choice(_TYPES) for _ in range(typed.choice((1, 1, 2, 3))))
         steps = _typed(typed, steps, types, features)
         if config.lies is None:
-            lies = tuple((*some, *_some(typed, tuple(KEY_LIES))) for some in lies)
+            lies = tuple((*some, *_some(typed, DRAWN_KEY_LIES)) for some in lies)
         if config.schemes is None:
             schemes = tuple((*some, *_some(typed, tuple(KEY_SCHEMES))) for some in schemes)
     exact = 0
@@ -237,12 +248,12 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         expires = "expire" in features or chosen.random() < 0.5
         steps = _on_exact_keys(chosen, steps, exact, expires=expires, share=0.4 if types else 0.7)
         if config.lies is None:
-            lies = tuple((*some, *_some(chosen, tuple(EXACT_LIES))) for some in lies)
+            lies = tuple((*some, *_some(chosen, DRAWN_EXACT_LIES)) for some in lies)
         if config.schemes is None:
             schemes = tuple((*some, *_some(chosen, tuple(EXACT_SCHEMES))) for some in schemes)
         proving = random.Random(f"{seed} proofs")
         if config.lies is None and proving.random() < 0.4:
-            lies = tuple((*some, *PROOF_LIES) for some in lies)
+            lies = tuple((*some, *DRAWN_PROOF_LIES) for some in lies)
         if config.schemes is None and proving.random() < 0.4:
             schemes = tuple((*some, *PROOF_SCHEMES) for some in schemes)
         batching = random.Random(f"{seed} batches")
@@ -424,7 +435,7 @@ def _epoch_times(seed: int, count: int, span_us: int) -> tuple[FaultPlan, ...]:
 def _faults(
     draw: random.Random, config: SimConfig, features: tuple[str, ...], span_us: int, op_time_us: int, kept_us: int
 ) -> tuple[FaultPlan, ...]:
-    kinds = [kind for kind in _FAULTS if kind in features]
+    kinds = [kind for kind in FAULT_KINDS if kind in features]
     faults: list[FaultPlan] = []
     for _ in range(config.faults if kinds else 0):
         kind = draw.choice(kinds)

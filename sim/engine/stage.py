@@ -81,7 +81,7 @@ class Stage:
     def lie(self, node: str | int, lie: str) -> None:
         """Let one of the nodes in `byzantine` tell only this lie. After `heal` it is honest."""
         if self.nodes[node_of(node, len(self.nodes))] not in self.byzantine:
-            raise BadSetting(f"node {node} is correct and cannot lie: set byzantine_nodes, and use stage.byzantine")
+            raise BadSetting(f"node {node} is correct and cannot lie: set `liars`, and use stage.byzantine")
         if lie not in (known := self._config.known_lies):
             raise BadSetting(f"there is no lie {lie!r:.80}; choose from {', '.join(known)}")
         self._begin("lie", [node], lie)

@@ -157,7 +157,7 @@ def config_of(recipe: Recipe, code: Iterable[Any] = (), *, anyway: bool = False)
     if not anyway and (made := recipe.code.partition("+")[0]) != simulator:
         raise OtherCode(
             f"the code differs: this result was made by the simulator {made[:40]}, and this one is {simulator}. "
-            "Install the version that made it, or give --anyway to see whether the result is still the same"
+            "Install the version that made it, or give `anyway=True` to see whether the result is still the same"
         )
     settings = {"no_script": False} | recipe.settings  # A recipe lists defaults too, which nobody has given.
     given = list(code)
@@ -201,7 +201,7 @@ def _find(described: object, given: list[Any], anyway: bool) -> Any:
     same = [each for each in found if source_digest(each) == part.code]
     if not same and not anyway:
         raise OtherCode(
-            f"the code differs: {part.name[:80]} is not the one that made this result. Use that one, or give --anyway "
-            "to see whether the result is still the same"
+            f"the code differs: {part.name[:80]} is not the one that made this result. Use that one, or give "
+            "`anyway=True` to see whether the result is still the same"
         )
     return (same or found)[0]

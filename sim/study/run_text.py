@@ -82,7 +82,7 @@ def _setup(found: Run) -> Iterator[str]:
     if plan.spares:
         yield f"spare nodes, which may join: {', '.join(f'n{config.nodes + x}' for x in range(plan.spares))}"
     yield f"network: {found.network}; a call times out after {plan.op_time_us / 1e6:g} s"
-    keys = _some(plan.keys + len(plan.types) + plan.exact + plan.primary_keys, "shared key")
+    keys = _some(plan.key_count, "shared key")
     length_s = ((found.healed_us or found.end_us) - found.start_us) / 1e6
     calls = _some(len(found.calls), "call")
     yield f"workload: {calls} by {_some(config.clients, 'client')} on {keys}, in {length_s:.1f} s"
@@ -96,7 +96,7 @@ def _setup(found: Run) -> Iterator[str]:
 def _chosen(found: Run) -> Iterable[str]:
     config, plan = found.config, found.plan
     is_free = config.timeline is None
-    names_liars = config.liars or (config.story and config.story.nodes_with("lie"))
+    names_liars = config.liars or config.timeline_liars
     choices = {
         "the script and its settings": plan.drama and config.drama in (None, "any"),
         "the network": is_free and config.links().distances is None,
@@ -105,7 +105,8 @@ def _chosen(found: Run) -> Iterable[str]:
         "the number of shards": config.shards is None,
         "faults": plan.faults,
         "the liars": plan.byzantine and not names_liars,
-        "their lies": any(plan.lies) and config.lies is None and not names_liars,
+        "their lies": any(plan.lies) and config.lies is None and bool(config.liars or not names_liars),
+        "how often they lie": plan.byzantine and config.lie_percent is None and not names_liars,
         "the writers' attacks": any(plan.schemes) and config.schemes is None,
         "the calls": config.workload is None,
         "the jitter of messages": True,
@@ -129,9 +130,12 @@ def _faults(found: Run) -> Iterator[str]:
 def _liars(found: Run, count: LieCount) -> Iterator[str]:
     plan = found.plan
     idle = "only as the script says" if plan.drama else "none chosen"
-    for node, lies in zip(plan.byzantine, plan.lies, strict=True):
+    for node, lies, percent in zip(plan.byzantine, plan.lies, plan.lie_percent, strict=True):
         meaning = f" (it {BEHAVIOURS[lies[0]].lie})" if len(lies) == 1 and lies[0] in BEHAVIOURS else ""
-        yield f"lies of n{node}: {', '.join(lies) or idle}{meaning}"
+        place = found.graph.nodes[node]["place"]
+        where = "" if place in (f"n{node}", "rack") else f" at {place}"
+        often = f", in {percent} % of its answers" if lies and percent < 100 else ""
+        yield f"lies of n{node}{where}{often}: {', '.join(lies) or idle}{meaning}"
     if plan.byzantine:
         unseen = ', not counting the lie "twins"' if any("twins" in lies for lies in plan.lies) else ""
         yield f"{count.lies} of {count.answers} answers by liars were lies (false, late or withheld){unseen}"

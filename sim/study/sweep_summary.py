@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sim.checkers.promises import promise_of
 from sim.engine.features import HINDERING
+from sim.settings import word_for
 from sim.study.percentiles import samples_needed
 from sim.study.run_text import AVAILABILITY, LATENCIES, aligned, figure
 
@@ -15,8 +16,6 @@ if TYPE_CHECKING:
     import pandas as pd
     from matplotlib.figure import Figure
 
-#: The usual words for some settings. The command line takes both.
-WORDS: Final = {"byzantine_nodes": "liars", "schemes": "writer_attacks", "drama": "script", "over": "beyond_f"}
 _COLUMNS: Final = ("runs", "availability", "lowest availability", "read median", "write median", "violated")
 _PANELS: Final = {"available": "availability", "read_p50_ms": "read median (ms)", "write_p50_ms": "write median (ms)"}
 #: The width of the picture and of a line's sample in its legend, in characters.
@@ -48,9 +47,11 @@ def _notes(table: pd.DataFrame) -> Iterator[str]:
     free = table[table["config_timeline"].isna()]
     if count := sum(map(_has_chosen_faults, free.itertuples())):
         yield f"Seeds chose faults, such as crashes, in {count} of {len(table)} runs. --faults 0 switches that off."
-    disturbed = free[(free["config_faults"] > 0) | free["config_features"].notna()]
-    if disturbed["config_byzantine_nodes"].isna().any():
+    disturbed = free[free["config_faults"] > 0]
+    if (disturbed["config_byzantine_nodes"].isna() & (disturbed["config_liars"] == "")).any():
         yield "Seeds chose how many nodes lie. --liars sets that."
+    if ((table["liar_nodes"] != "") & (table["config_liars"] == "") & table["config_timeline"].isna()).any():
+        yield "Seeds chose which nodes lie. Names set that, as in --liars n0, and --out shows it."
     if disturbed["config_byzantine_writers"].isna().any():
         yield "Seeds chose how many writers attack. --byzantine-writers sets that."
     if free["config_features"].isna().any():
@@ -108,7 +109,7 @@ def _combinations(table: pd.DataFrame, names: list[str]) -> list[str]:
 
 
 def _word_for(setting: str) -> str:
-    return WORDS.get(setting, setting).replace("_", "-")
+    return word_for(setting).replace("_", "-")
 
 
 def _text_of(value: object) -> str:

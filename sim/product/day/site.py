@@ -14,7 +14,8 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import header_expires_at, header_is_delete, header_is_mark, header_slot
 from quorumcache.errors import Unavailable
-from quorumcache.testing.behaviours import LIES, Silent
+from quorumcache.testing.behaviours import Silent
+from sim.adversary.catalogue import DRAWN_BEHAVIOURS
 from sim.product.day.loops import ProgramProcess
 from sim.product.day.promises import Write
 from sim.product.world.agents import SimulatedAgent
@@ -75,7 +76,7 @@ class Site:
         elif fault == "hung":
             self.stage.pause(node.process, _HUNG_US)
         else:
-            lie = Silent if fault == "silent" else draw.choice(LIES)
+            lie = Silent if fault == "silent" else draw.choice(DRAWN_BEHAVIOURS)
             node.machine.behaviour = lie(node.machine.key.sign)
             self.stage.report.event(f"node {number} lies: {lie.name}", "lies")
 

@@ -14,6 +14,7 @@ from quorumcache.driver.runtime.node_connection import own_engine
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.testing.timeline import LinkFault
 from sim.engine.description import Description
+from sim.engine.effects import changed_in, no_effect, unused_settings, warn_of
 from sim.mutants.base import Patches
 from sim.product.lab.keys import KEY_KINDS, Basis
 from sim.product.lab.vote import Listener, Meanings, Vote
@@ -25,6 +26,7 @@ from sim.settings import BadSetting, SimConfig
 LAB_WRITERS: Final = ("Ada", "Bob")
 #: The names in a timeline. The reader has a second client, with `verify`, which goes by the same name.
 _CLIENTS: Final = {"Ada": "client 1", "Bob": "client 2", "reader": "client 3"}
+_NOT_IN_LAB: Final = ("writers", "namespaces", "time_s_max", "events_max")
 _CALLS_SHOWN_MAX: Final = 40
 #: After each action, clients get this much time to notice it.
 _NOTICE_S: Final = 0.3
@@ -66,7 +68,7 @@ class LiveCluster:
     """Nodes on virtual time, which passes only during an action. Each action ends with a read."""
 
     def __init__(self, seed: int = 0, *, base: SimConfig | None = None, **settings: Unpack[Description]) -> None:
-        if unfit := settings.keys() & {"writers", "namespaces", "time_s_max", "events_max"}:
+        if unfit := settings.keys() & _NOT_IN_LAB:
             raise BadSetting(f"a lab has its own keys and writers, and no end: leave out {min(unfit)}")
         if isinstance(count := settings.get("faults"), int) and count:
             raise BadSetting("a lab draws no faults: give a timeline, or functions in `faults`")
@@ -75,6 +77,11 @@ class LiveCluster:
         self.config = (base or SimConfig()).but(**{**settings, **own})
         if self.config.nodes != 3 * self.config.f + 1:
             raise BadSetting("a lab shows one group of 3f+1 nodes: give f, and leave out nodes")
+        warn_of(unused_settings(self.config, is_lab=True))
+        ignored = changed_in(base or SimConfig(), *_NOT_IN_LAB, "messages_max", *["faults"] * bool(self.config.faults))
+        warn_of(
+            no_effect(name, "a lab has its own keys and writers, and no end, table or drawn fault") for name in ignored
+        )
         faults = faults_in(self.config, seed)
         if any(fault.kind == "die" or not set(fault.clients) <= set(_CLIENTS.values()) for fault in faults):
             raise BadSetting("a lab has Ada as client 1, Bob as client 2 and the reader as client 3, and kills none")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence, Sized
 from functools import partial
 from itertools import combinations
@@ -14,6 +15,7 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import LockLost, OutcomeUnknown, Unavailable
 from quorumcache.testing.untold_lies import warn_of_untold
 from sim.engine.description import ClusterDescription
+from sim.engine.effects import Doubt, NodeLie, changed_in, no_effect, untold_lies, unused_settings, warn_of
 from sim.mutants.base import Patches
 from sim.product.user.faults import PlannedFault, faults_in
 from sim.product.user.simulation import Simulation
@@ -46,7 +48,8 @@ def check(
     The program is an async function, or a plain one that blocks. A seed runs it without faults, and then with faults
     that are aimed at the calls of that first run. `base` and further keywords describe the run, as for `run`:
 
-    - `f`, `topology`, `round_trip_ms`, `lies`: the cluster's size, its networkx graph or one distance, and its liars.
+    - `f`, `topology`, `round_trip_ms`: the cluster's size, and its networkx graph or one distance.
+    - `liars`, `lies`: how many nodes lie or which ones, and how.
     - `faults`: a seed aims at most so many. With 0, nothing happens that the other settings do not ask for.
     - `timeline`: these faults in place of drawn ones, such as "at 2 s cut n0; at 3 s kill client 1; at 5 s heal".
     - `writers`, `namespaces`: as for `LocalCluster`.
@@ -57,7 +60,8 @@ def check(
     - `trace`: print each call and fault of the run that fails, or else of each seed's run with faults.
 
     Raises AssertionError if the program or one of its tasks fails, or if the program does not end. Raises BadSetting
-    for an invalid argument, and if the program needs something that cannot be simulated.
+    for an invalid argument, and if the program needs something that cannot be simulated. Gives a `NoEffectWarning`
+    if a setting has no effect, or if a part of the program has not been tested.
     """
     __tracebackhide__ = True  # For pytest.
     _check_arguments(program, seeds)
@@ -65,14 +69,17 @@ def check(
     limits = {"time_s_max": time_s_max, "events_max": events_max}
     given = {name: value for name, value in {**settings, **named, **limits}.items() if value is not UNSET}
     trial = Trial((base or SimConfig()).but(program=program, **given))
+    warn_of(unused_settings(trial.config))
+    warn_of(no_effect(name, "sim.check keeps no messages") for name in changed_in(trial.config, "messages_max"))
     values = list[T]()
-    untold = trial.config.named_lies
-    listen = partial(_strike_told_lies, untold)
+    counts = Counter[Doubt]()
+    lasting, told = set[NodeLie](), set[NodeLie]()
+    listen = partial(_note_lies, lasting, told)
     options = {"base": base, **given} if base else given
     with shown("seeds", len(seeds) if isinstance(seeds, Sized) else None) as tell, replaced_functions():
         for seed in map(int, seeds):
             ending = first = trial.run(seed, faults_in(trial.config, seed), listen=listen)
-            trial.check_timeline(first)
+            doubts = trial.doubts_about(first)
             if trial.aims and not first.failure:
                 ending = trial.run(seed, trial.faults_after(first, seed), listen=listen)
             if ending.failure:
@@ -84,23 +91,26 @@ def check(
             if ending.failure:
                 repeats = again.failure == ending.failure and bool(ending.faults or first.failure)
                 raise AssertionError(_report(_name_of(program), seed, ending, options, repeats=repeats))
+            counts.update(dict.fromkeys((*doubts, *ending.doubts), 1))
             values.append(ending.value)
             tell(len(values), "")
     if not values:
         raise BadSetting("`seeds` is empty, so nothing was checked")
-    for node, lie in sorted(untold):
+    warn_of(doubt for doubt, count in counts.items() if count == len(values) or not doubt.fits_some_runs)
+    for node, lie in untold_lies(trial.config, lasting, told):
         warn_of_untold(node, lie)
     return values
 
 
-def _strike_told_lies(untold: set[tuple[int, str]], simulation: Simulation, patches: Patches) -> None:
-    """Remove a node's lie from `untold` as soon as the node tells it."""
+def _note_lies(lasting: set[NodeLie], told: set[NodeLie], simulation: Simulation, patches: Patches) -> None:
+    """Add to `lasting` the lies that nodes have for this whole run, and to `told` each lie that a node tells."""
 
-    def strike(name: str, *_details: object) -> None:
-        untold.discard((simulation.address_of(name), simulation.liars[name].telling))
+    def note(name: str, *_details: object) -> None:
+        told.add((simulation.address_of(name), simulation.liars[name].telling))
 
+    lasting.update((simulation.address_of(name), lie) for name, lie in simulation.lasting_lies.items())
     for name, liar in simulation.liars.items():
-        patches.set(liar, "on_lie", partial(strike, name))
+        patches.set(liar, "on_lie", partial(note, name))
 
 
 def _check_arguments(program: object, seeds: object) -> None:

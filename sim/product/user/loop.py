@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, Final, NoReturn, TypeVar
 
 from quorumcache.driver.runtime.engine import Engine
+from sim.engine.effects import Doubt
 from sim.product.user.idle import IdlingProcess
 from sim.product.user.places import place_of
 from sim.product.user.threads import Worker, running_worker
@@ -67,6 +68,8 @@ class ProgramLoop(IdlingProcess):
         self.iterations_count = 0
         #: The first thing that could not be simulated. It ends the run, even if the program catches it.
         self.refusal: Exception | None = None
+        #: The reasons why a part of the program has not been tested.
+        self.doubts: list[Doubt] = []
         #: Called before the program can see a later time.
         self.on_time: Callable[[], object] = lambda: None
         #: The waiting callbacks of each paused client.

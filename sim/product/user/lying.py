@@ -10,10 +10,12 @@ from typing import NoReturn, cast
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.node.node import Node
-from quorumcache.testing.behaviours import BEHAVIOURS, LIES, Behaviour, Stale
+from quorumcache.testing.behaviours import BEHAVIOURS, Behaviour, Stale
+from sim.adversary.catalogue import DRAWN_REAL_LIES
 from sim.adversary.false_values import ChosenValue, FalseValues
 from sim.adversary.liar import Liar
 from sim.adversary.own_lies import reply_of
+from sim.engine.adversary import adversary_of
 from sim.product.world.environment import FastKey
 from sim.settings import BadSetting, SimConfig, name_of
 from sim.world.clock import World
@@ -21,14 +23,12 @@ from sim.world.clock import World
 
 def lasting_lies(config: SimConfig, seed: int) -> dict[str, str]:
     """Return the lie of each node that lies for the whole run."""
-    if config.liars:
-        return {f"n{number}": lie for number, lie in config.lies_by_node.items()}
+    if by_node := config.lies_by_node:
+        return {f"n{number}": lie for number, lie in by_node.items()}
     draw = random.Random(f"{seed} liars")
-    count = config.byzantine_nodes
-    if count is None:
-        count = config.f if config.lies and config.timeline is None else 0
-    lies = [lie.name for lie in LIES] if config.lies is None else config.lies
-    return {f"n{number}": draw.choice(lies) for number in draw.sample(range(config.nodes), count) if lies}
+    numbers = config.liar_numbers or draw.sample(range(config.nodes), adversary_of(config).liars or 0)
+    lies = DRAWN_REAL_LIES if config.lies is None else config.lies
+    return {f"n{number}": draw.choice(lies) for number in numbers if lies}
 
 
 class ProgramLiar(Behaviour, FalseValues):

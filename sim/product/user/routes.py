@@ -29,7 +29,9 @@ class RoutedNetwork(Network):
     """Carries messages as `links` says, and none from or to the nodes and clients in `cut_off`."""
 
     def __init__(self, world: World, links: Links) -> None:
-        super().__init__(world, plan_of(world.seed))
+        super().__init__(world, plan := plan_of(world.seed))
+        #: The mean round trip that the seed has chosen, or None if `links` has the distances.
+        self.chosen_round_trip_ms = 2 * plan.latency_us / 1000 if links.distances is None else None
         if links.distances is not None:
             self.set_latency(0)
         self.links = links

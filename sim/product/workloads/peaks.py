@@ -10,7 +10,7 @@ from statistics import fmean
 from typing import Final
 
 from quorumcache.redis_store.structures import long_string
-from quorumcache.testing.byzantine import LIES
+from sim.adversary.catalogue import DRAWN_BEHAVIOURS
 from sim.product.checkers import overload
 from sim.product.checkers.overload import RECOVERY_S, Call
 from sim.product.workloads.crowds import CALL_KINDS, LARGE_PAGE_BYTES, SMALL_VALUE, Caller, Crowd
@@ -132,7 +132,7 @@ class _Peaks:
             self._report.event(f"node {number} becomes {factor} times as slow", "slow nodes")
         elif self._plan.peak_variant == "lying-node":
             machine = self._cluster.nodes[number].machine
-            machine.behaviour = self._draw.choice(LIES)(machine.key.sign)
+            machine.behaviour = self._draw.choice(DRAWN_BEHAVIOURS)(machine.key.sign)
             self._report.event(f"node {number} lies: {machine.behaviour.name}", "lies")
 
     async def _quiet_calls(self, duration_s: float) -> list[Call]:

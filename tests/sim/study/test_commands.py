@@ -96,10 +96,11 @@ def test_run_counts_the_lies_of_the_table_and_changes_nothing(capsys):
 
 @pytest.mark.parametrize("faults", [0, 5])
 def test_a_sweep_says_what_its_seeds_chose(tmp_path, capsys, faults):
-    words = f"sweep --liars 0 --faults {faults} --also crash --operations 10 --count 1 --out"
+    also = ["crash" if faults else "delete"]
+    words = f"sweep --liars 0 --faults {faults} --also {also[0]} --operations 10 --count 1 --out"
     assert main([*words.split(), str(tmp_path / "runs.csv")]) == 0
     assert ("--faults 0 switches that off" in capsys.readouterr().out) == bool(faults)
-    plan = sim.run(byzantine_nodes=0, faults=faults, also=["crash"], operations=10).plan
+    plan = sim.run(byzantine_nodes=0, faults=faults, also=also, operations=10).plan
     (row,) = sim.read_table(tmp_path / "runs.csv").itertuples()
     assert (row.chosen_topology, row.chosen_features) == (plan.topology, ",".join(plan.features))
 

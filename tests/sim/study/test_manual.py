@@ -32,7 +32,7 @@ def run_page(name: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> dict[s
 def test_own_experiments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.cpu_count", lambda: 1)  # One worker is enough.
     table = run_page("simulator/own-parts.md", tmp_path, monkeypatch)["table"].query("lies == 'deny'")
-    assert table.groupby("byzantine_nodes")["violations"].min().to_dict() == {1: 0, 3: 1}
+    assert table.groupby("liars")["violations"].min().to_dict() == {1: 0, 3: 1}
     assert main(["replay", "attack.csv"]) == 2
     assert main(["replay", "attack.csv", "--code", "example"]) == 0
 

@@ -12,7 +12,7 @@ import pytest
 import sim
 from quorumcache.testing.behaviours import LIES
 from sim import messages as m
-from sim.adversary.lies import NODE_LIES
+from sim.adversary.lies import REAL_LIES
 from sim.adversary.schemes import SCHEMES
 from sim.engine.own_parts import plan_for
 from sim.engine.plan import plan_of
@@ -23,7 +23,7 @@ SMALL = sim.SimConfig(operations=20, features=(), byzantine_nodes=0, byzantine_w
 
 
 def my_stale(node: sim.Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
-    return NODE_LIES["stale"](node, source, request, honest)
+    return REAL_LIES["stale"](node, source, request, honest)
 
 
 def my_subset(writer: sim.ByzantineWriter) -> None:
@@ -53,7 +53,7 @@ def test_nodes_with_an_own_lie_tell_no_other() -> None:
 
 def test_the_parameters_of_an_own_part_are_columns_of_a_sweep() -> None:
     loads = [partial(sim.steady, seconds=0.1, rate=rate) for rate in (50, 200)]
-    table = sim.sweep({"workload": loads}, [0], base=SMALL, jobs=1)
+    table = sim.sweep({"workload": loads}, [0], faults=0, features=[], jobs=1)
     assert list(table["rate"]) == [50, 200]
     assert table["ops"][0] < table["ops"][1]
 
@@ -66,9 +66,7 @@ def test_own_functions_do_not_change_what_seeds_draw() -> None:
 
 
 def test_each_setting_is_a_typed_keyword() -> None:
-    assert set(Settings.__annotations__) == {
-        x for x in sim.SimConfig.__dataclass_fields__ if not x.startswith(("own_", "liars"))
-    }
+    assert set(Settings.__annotations__) == {x for x in sim.SimConfig.__dataclass_fields__ if not x.startswith("own_")}
 
 
 def test_the_constructor_and_but_take_the_same_functions() -> None:
@@ -130,7 +128,7 @@ def test_deletes_and_expiries_of_a_workload_raise_no_false_alarm() -> None:
         for tick in range(60):
             yield sim.Call(tick / 50, draw.choice(("fetch", "read", "delete")), "k", client=1, ttl_s=0.01)
 
-    run = sim.run(SMALL, workload=load)
+    run = sim.run(faults=0, features=[], workload=load)
     assert not run.violations
     during = run.ops.query("phase == 'faults'")
     assert set(during["client"]) == {1}
@@ -168,7 +166,7 @@ def stale(*_arguments: object) -> str:
         ({"workload": calling(sim.Call(float("nan"), "read", "k"))}, "must be numbers"),
         ({"workload": calling(sim.Call(0, "read", "k", client=5))}, "from 0 to 4"),
         ({"timeline": "at 1 s corrupt n0; at 2 s heal; at 3 s corrupt n1"}, "more than f = 1"),
-        ({"timeline": "at 1 s corrupt n0", "byzantine_nodes": 1}, "leave out byzantine_nodes"),
+        ({"timeline": "at 1 s corrupt n0", "liars": 2, "beyond_f": True}, "leave out `liars=2`"),
     ],
 )
 def test_a_mistake_gets_a_clear_error(settings: Any, says: str) -> None:

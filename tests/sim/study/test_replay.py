@@ -89,7 +89,8 @@ def test_the_printed_command_replays_own_code_and_notices_a_change(tmp_path: Pat
     monkeypatch.setattr(sys, "path", list(sys.path))
     Path("trace").write_text("a\nb\na\n")
     lie = partial(defined(tmp_path, "attack", ATTACK), late_us=7)
-    run = sim.run(TINY, 1, lies=[lie], workload=sim.CacheTrace("trace"), latencies={("a", "b"): 2}, mutant="no-salt")
+    config = sim.SimConfig(clients=1, features=(), liars=1, byzantine_writers=0)
+    run = sim.run(config, 1, lies=[lie], workload=sim.CacheTrace("trace"), latencies={("a", "b"): 2}, mutant="no-salt")
     command = shlex.split(run.command)[3:]
     assert command[-2:] == ["--code", "attack"]
     assert main(command) == 0

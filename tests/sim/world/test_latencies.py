@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,8 @@ import pandas as pd
 import pytest
 
 import sim
+from quorumcache.errors import Misuse
+from sim.world.latencies import latencies_of
 
 PAIRS = {("a", "b"): 12.5, ("a", "c"): 30, ("b", "c"): 20}
 
@@ -99,16 +102,48 @@ def test_processes_take_their_places_in_turn_and_each_direction_has_its_time() -
     ("settings", "says"),
     [
         ({"latencies": "aws"}, "no such file"),
-        ({"latencies": 7}, "a CSV file, a DataFrame"),
+        ({"latencies": 7}, "a CSV or JSON file, a DataFrame"),
         ({"latencies": {}}, "1 to 100 places"),
         ({"latencies": {("a", "b"): -1}}, "not a number from 0"),
         ({"latencies": {("a", "b"): "1,200"}}, "read in two ways"),
         ({"latencies": [("a", "b", 1), ("a", "b", 2)]}, "two different times"),
         ({"latencies": {("a", "b"): 1, ("a", "c"): 1}}, "no time between 'b' and 'c'"),
         ({"latencies": PAIRS, "places": ["d"]}, "'d' does not exist"),
-        ({"places": ["a"]}, "need a table of latencies"),
+        ({"places": ["a"]}, "or a table of latencies"),
     ],
 )
 def test_a_bad_table_gets_a_clear_error(settings: Any, says: str) -> None:
     with pytest.raises(sim.BadSetting, match=says):
         sim.SimConfig().but(**settings)
+
+
+NESTED = {"home": {"home": None, "office": 12, "cloud": 30.5}, "office": {"cloud": 20}}
+IN_SECONDS = {"home": {"office": 0.012, "cloud": 0.0305}, "office": {"cloud": 0.02}}
+
+
+@pytest.mark.parametrize(
+    "matrix",
+    [NESTED, {"metadata": {"unit": "milliseconds"}, "data": NESTED}, {"metadata": {"unit": "s"}, "data": IN_SECONDS}],
+)
+def test_a_matrix_may_be_a_nested_dict_or_a_json_file(matrix, tmp_path):
+    (file := tmp_path / "matrix.json").write_text(json.dumps(matrix, indent=1), encoding="utf-8-sig")
+    expected = (("home", "office", 12), ("home", "cloud", 30.5), ("office", "cloud", 20))
+    assert latencies_of(matrix).round_trips == latencies_of(file).round_trips == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ('{"a": {"b": 1,}}', "not valid JSON.*line 1"),
+        ('{"a": 80}', "give each place its round trips"),
+        ("[[0, 80]]", "give each place its round trips"),
+        ('{"a": {"b": -1}}', "from 'a' to 'b'.*not a number"),
+        ('{"a": {"b": true}}', "not a number"),
+        ('{"a": {"b": 1}, "a": {"c": 2}}', "'a' stands twice"),
+        ('{"metadata": {"unit": "km"}, "data": {"a": {"b": 1}}}', "the unit 'km' is unknown"),
+    ],
+)
+def test_a_bad_json_matrix_is_refused_with_its_cause(text, problem, tmp_path):
+    (file := tmp_path / "matrix.json").write_text(text, encoding="utf-8")
+    with pytest.raises(Misuse, match=problem):
+        latencies_of(file)

@@ -123,7 +123,7 @@ def test_only_errors_that_nobody_handles_fail_a_run() -> None:
         await asyncio.wait([task := asyncio.create_task(fail())])
         return handles and str(task.exception())
 
-    assert sim.check(partial(program, handles=True), [0]) == ["forgotten"]
+    assert sim.check(partial(program, handles=True), [0], faults=0) == ["forgotten"]
     assert "Failed: forgotten" in report_of(partial(program, handles=False))
 
 
@@ -216,7 +216,7 @@ async def test_the_seed_decides_random_numbers_also_inside_another_loop() -> Non
         return random.getstate(), time.time, monotonic, asyncio.current_task(), threading.enumerate()
 
     before = process()
-    first, again, other = sim.check(draw, [1, 1, 2])
+    first, again, other = sim.check(draw, [1, 1, 2], faults=0)
     assert first == again
     assert set(first).isdisjoint(other)
     assert process() == before
