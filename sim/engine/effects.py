@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterable, Iterator, Set
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence, Set
 from typing import Final, NamedTuple
 
 from sim.adversary.nodes import UNCOUNTED_LIES
@@ -35,6 +36,12 @@ def warn_of(doubts: Iterable[Doubt], stacklevel: int = 3) -> None:
     """Give one warning for each different doubt. By default, it names the line that has called the caller."""
     for text in dict.fromkeys(doubt.text for doubt in doubts):
         warnings.warn(text, NoEffectWarning, stacklevel=stacklevel)
+
+
+def doubts_of_all(runs: Sequence[Collection[Doubt]]) -> list[Doubt]:
+    """Return the doubts about several runs. One that fits some runs counts only if all of them have it."""
+    counts = Counter(doubt for doubts in runs for doubt in dict.fromkeys(doubts))
+    return [doubt for doubt, count in counts.items() if count == len(runs) or not doubt.fits_some_runs]
 
 
 def no_effect(setting: str, reason: str, *, fits_some_runs: bool = False) -> Doubt:

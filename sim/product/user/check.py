@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence, Sized
 from functools import partial
 from itertools import combinations
@@ -15,7 +14,16 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import LockLost, OutcomeUnknown, Unavailable
 from quorumcache.testing.untold_lies import warn_of_untold
 from sim.engine.description import ClusterDescription
-from sim.engine.effects import Doubt, NodeLie, changed_in, no_effect, untold_lies, unused_settings, warn_of
+from sim.engine.effects import (
+    Doubt,
+    NodeLie,
+    changed_in,
+    doubts_of_all,
+    no_effect,
+    untold_lies,
+    unused_settings,
+    warn_of,
+)
 from sim.mutants.base import Patches
 from sim.product.user.faults import PlannedFault, faults_in
 from sim.product.user.simulation import Simulation
@@ -72,7 +80,7 @@ def check(
     warn_of(unused_settings(trial.config))
     warn_of(no_effect(name, "sim.check keeps no messages") for name in changed_in(trial.config, "messages_max"))
     values = list[T]()
-    counts = Counter[Doubt]()
+    doubts_by_seed: list[list[Doubt]] = []
     lasting, told = set[NodeLie](), set[NodeLie]()
     listen = partial(_note_lies, lasting, told)
     options = {"base": base, **given} if base else given
@@ -91,12 +99,12 @@ def check(
             if ending.failure:
                 repeats = again.failure == ending.failure and bool(ending.faults or first.failure)
                 raise AssertionError(_report(_name_of(program), seed, ending, options, repeats=repeats))
-            counts.update(dict.fromkeys((*doubts, *ending.doubts), 1))
+            doubts_by_seed.append(doubts + ending.doubts)
             values.append(ending.value)
             tell(len(values), "")
     if not values:
         raise BadSetting("`seeds` is empty, so nothing was checked")
-    warn_of(doubt for doubt, count in counts.items() if count == len(values) or not doubt.fits_some_runs)
+    warn_of(doubts_of_all(doubts_by_seed))
     for node, lie in untold_lies(trial.config, lasting, told):
         warn_of_untold(node, lie)
     return values

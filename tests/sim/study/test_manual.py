@@ -53,7 +53,7 @@ def test_timelines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.thorough
 def test_fault_injection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     seen = run_page("simulator/fault-injection.md", tmp_path, monkeypatch)["seen"]
-    assert list(seen.faults["kind"]) == ["lie", "kill"]
+    assert list(seen.faults["kind"]) == ["lie", "kill", "split", "slow", "slow"]
 
 
 @pytest.mark.thorough

@@ -64,7 +64,7 @@ def test_a_dask_cluster_gives_the_same_rows_by_address_client_and_cluster(plain:
         by_address = sim.sweep(GRID, range(2), base=BASE, executor=cluster.scheduler_address, progress=False)
         with distributed.Client(cluster, set_as_default=False) as client:
             by_client = sim.sweep({"nodes": [4]}, [0], base=BASE, executor=client, progress=False)
-            own = sim.sweep({"lies": [[deny]]}, [0], base=BASE, executor=client, **parts)
+            own = sim.sweep({"lies": [[deny]]}, [0], features=[], executor=client, **parts)
         by_cluster = sim.sweep({"nodes": [4]}, [0], base=BASE, executor=cluster, progress=False)
     assert by_address.drop(columns="wall_s").equals(plain.drop(columns="wall_s"))
     assert by_client["digest"].equals(by_cluster["digest"])

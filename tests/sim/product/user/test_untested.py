@@ -80,7 +80,7 @@ def test_ctrl_c_in_a_blocking_program_raises_keyboard_interrupt(calls_before):
             for number in range(1000):
                 if number == calls_before:
                     signal.pthread_kill(main_thread, signal.SIGINT)
-                    sum(range(300_000))  # The thread still works when the simulation gets the signal.
+                    sum(x for x in range(500_000))  # The thread still works when the simulation gets the signal.
                 cache.set("stock", b"1")
                 time.sleep(1)
         finally:
