@@ -68,7 +68,7 @@ def test_a_dask_cluster_gives_the_same_rows_by_address_client_and_cluster(plain:
         by_cluster = sim.sweep({"nodes": [4]}, [0], base=BASE, executor=cluster, progress=False)
     assert by_address.drop(columns="wall_s").equals(plain.drop(columns="wall_s"))
     assert by_client["digest"].equals(by_cluster["digest"])
-    assert own["digest"][0] == sim.run(BASE, lies=[deny], **parts).digest
+    assert own["digest"][0] == sim.run(features=[], lies=[deny], **parts).digest
     assert own["violated"][0] == "mine"
 
 
