@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.node import Node
-from quorumcache.testing.behaviours import LIES, Behaviour, Stale
+from quorumcache.testing.behaviours import Behaviour, Stale
 from quorumcache.testing.false_replies import with_entries
+from sim.adversary.catalogue import DRAWN_BEHAVIOURS
 from sim.adversary.garbling import Garbler
 from sim.product.plan import OP_TIME_US, log_uniform
 from sim.product.world.cluster import Cluster
@@ -76,7 +77,7 @@ class Hazards:
         self._cluster = cluster
         self._stage = cluster.stage
         self._draw = draw = cluster.stage.world.random("hazards")
-        cluster.lies = (*LIES, Frozen, *[_OtherValues] * 4, *[partial(_Garbling, Garbler(draw))] * 2)
+        cluster.lies = (*DRAWN_BEHAVIOURS, Frozen, *[_OtherValues] * 4, *[partial(_Garbling, Garbler(draw))] * 2)
         cluster.lie_s = (0.1, 1)
 
     def aim_at(self, process: Process, *, is_exact: bool) -> None:

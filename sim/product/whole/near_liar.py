@@ -14,7 +14,7 @@ from typing import Final
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import OutcomeUnknown, Unavailable
-from quorumcache.testing.byzantine import LIES
+from sim.adversary.catalogue import DRAWN_BEHAVIOURS
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import Stage
 
@@ -63,7 +63,7 @@ async def play_near_liar(stage: Stage) -> None:
     liar = cluster.nodes[0].machine
     far = cluster.nodes[-1].process
     far.distance_us = stage.plan.far_ms * 1000 // 2
-    for lie in stage.world.random("near liar").sample(LIES, _LIES_COUNT):
+    for lie in stage.world.random("near liar").sample(DRAWN_BEHAVIOURS, _LIES_COUNT):
         liar.behaviour = lie(liar.key.sign)
         stage.report.event(f"the nearest node lies: {lie.name}", "near liars")
         await stage.run_in(stage.process("near"), partial(_use_all, cluster, lie.name))
