@@ -1,5 +1,8 @@
 """After the error of a bulk write, each of its keys is either stored or in `error.failed`."""
 
+import gc
+import weakref
+
 import pytest
 
 from quorumcache import Client, InvalidKey, InvalidValue, Misuse, QueueFull, SqliteStore, Unavailable, WriteBehind
@@ -86,3 +89,25 @@ def test_a_closed_blocking_client_fails_all_keys():
             with pytest.raises(Misuse, match="closed") as raised:
                 write(cache, PRICES)
             assert list(raised.value.failed) == list(PRICES), name
+
+
+class Page(dict):
+    """A value that a weak reference can follow."""
+
+
+async def test_a_failed_write_frees_its_values_without_the_garbage_collector():
+    async with LocalCluster(tls=False) as cluster:
+        cache = await cluster.client(serializer="pickle")
+        await cluster.kill(0)
+        await cluster.kill(1)
+        gc.disable()
+        try:
+            for target in (cache, cache.map_("pages")):
+                pages = {"home": Page()}
+                page = weakref.ref(pages["home"])
+                with pytest.raises(Unavailable):
+                    await target.set_many(pages)
+                del pages
+                assert page() is None, target
+        finally:
+            gc.enable()
