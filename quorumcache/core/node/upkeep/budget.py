@@ -16,3 +16,9 @@ class Budget:
         earned = self.bytes_per_s * (now_us - self._refilled_us) / 1e6
         self.left_bytes = min(float(self.bytes_per_s), self.left_bytes + earned)
         self._refilled_us = now_us
+
+    def cancel_debt_us(self) -> int:
+        """Raise an overdrawn budget to 0. Return the time in which it would have earned that much."""
+        debt_bytes = max(0.0, -self.left_bytes)
+        self.left_bytes += debt_bytes
+        return int(debt_bytes * 1e6 / self.bytes_per_s)

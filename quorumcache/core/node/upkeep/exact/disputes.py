@@ -20,6 +20,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.exact.entries_beside_locks import EntriesBesideLocks, take_below_floor
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import check_entry
+from quorumcache.core.node.upkeep.room import still_lacks_room
 from quorumcache.core.quorum import reached_by
 
 
@@ -98,6 +99,9 @@ class Disputes(Question):
             elif slot in node.slots.current:
                 self._drop_if_obsolete(slot, answers, now_us)
             elif digest := held_by_quorum(answers, q):
+                if still_lacks_room(node, slot, digest, now_us):
+                    node.slots.note_exact_lack(now_us)
+                    continue
                 holders = sorted(peer for peer, fences in self._answers.items() if fences[at].digest == digest)
                 wanted.setdefault(holders[turn % len(holders)], []).append((slot, digest))
             elif may_be_held_beside_locks(answers, q):

@@ -39,8 +39,11 @@ def replace_node(group: Group, index: int) -> None:
 
 
 def accept_loss(group: Group) -> None:
+    """Do what the epoch does that accepts a loss. Each epoch begins its own recoveries."""
     for index in group.nodes:
         group.instances(index).accept_loss()
+    for index in group.recoveries:
+        group.recoveries[index] = ExactRecovery(group.nodes[index], group.now_us, first_id=1 << 41)
 
 
 def assert_blocked(group: Group) -> None:
