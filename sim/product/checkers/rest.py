@@ -21,18 +21,23 @@ _KEY_BYTES_PER_S_MAX: Final = 400
 #: A killed gateway starts again, and goes on sweeping.
 _SWEEP_BYTES_PER_S_MAX: Final = 10_000
 _BYTES: Final = "bytes sent"
+_DIALS: Final = "connection attempts"
 
 
-async def check_rest(cluster: Cluster) -> None:
-    """Give the verdict `rest`. All nodes have to run, and all programs have to be gone."""
+async def check_rest(cluster: Cluster, *, has_dead_node: bool = False, report_bytes: int = 0) -> None:
+    """Give the verdict `rest`. All programs have to be gone.
+
+    Nodes may go on dialling only if one of them is dead. A node that cannot recover may fetch `report_bytes` once.
+    """
     stage = cluster.stage
-    bytes_max = _QUIET_S * sum(map(_idle_bytes_per_s_max, stage.clusters))
+    allowed = {_BYTES, _DIALS} if has_dead_node else {_BYTES}
+    bytes_max = report_bytes + _QUIET_S * sum(map(_idle_bytes_per_s_max, stage.clusters))
     totals = deque([_work_so_far(cluster)], maxlen=_QUIET_S + 1)
     for second in range(1, _SETTLING_S_MAX + 1):
         await asyncio.sleep(1)
         totals.append(_work_so_far(cluster))
         work = totals[-1] - totals[0]
-        is_idle = work.keys() <= {_BYTES} and work[_BYTES] <= bytes_max
+        is_idle = work.keys() <= allowed and work[_BYTES] <= bytes_max
         if second >= _QUIET_S and is_idle:
             stage.report.event(f"the cluster rests, at {work[_BYTES] / bytes_max:.0%} of the allowed traffic")
             stage.report.verdict("rest")
@@ -53,7 +58,7 @@ def _work_so_far(cluster: Cluster) -> Counter[str]:
     sharing = {x for group in configuration.shard_groups if configuration.f for x in group.members}
     polling = {node.process.name for number, node in enumerate(cluster.nodes) if number not in sharing}
     dial_count = sum(count for name, count in network.dial_counts.items() if name not in polling)
-    work = Counter({"connection attempts": dial_count, _BYTES: network.received_bytes.total()})
+    work = Counter({_DIALS: dial_count, _BYTES: network.received_bytes.total()})
     for node in cluster.nodes:
         repair = node.lifecycle.anti_entropy
         work["evictions"] += node.node.slots.evictor.evicted_count

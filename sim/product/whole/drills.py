@@ -44,7 +44,7 @@ _VALUES: Final = {f"drill{number}": b"%d" % number for number in range(12)}
 _BULK_COUNT: Final = 20
 _BULK_VALUE: Final = bytes(10_000)
 #: Beside its value, an entry needs at most this much on the network for each signer of its certificate.
-_SIGNER_BYTES: Final = 350
+SIGNER_BYTES: Final = 350
 
 
 class Drills:
@@ -154,7 +154,7 @@ class Drills:
         await self._in_client(DRILL_SPACE, self._write_bulk)
         await asyncio.sleep(2 * _OP_TIME_S)
         configuration = cluster.signed.configuration
-        proof_bytes = configuration.q * _SIGNER_BYTES
+        proof_bytes = configuration.q * SIGNER_BYTES
         sizes = [{slot: len(x.salted) + proof_bytes for slot, x in node.node.slots} for node in cluster.nodes]
         data_bytes = max(sum(each.values()) for each in sizes)
         exact_bytes = max(sum(each[slot] for slot in filter(configuration.is_exact, each)) for each in sizes)

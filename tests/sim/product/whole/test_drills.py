@@ -9,6 +9,7 @@ from sim.product.runner import run_seed
 
 CALM = {"duels_count": 1, "admin_command": "nothing", "node_fault": "correct", "node_fault_s": 0, "long_chance": 0}
 PLAIN = {"shape": "four", "mode": "quorum", "ack": 1, "ballast_kib": 0, "link_mbit": 0, "focus": "plain"}
+PLAIN |= {"lasting_fault": "none"}
 CASES = {
     "full-primary": {"drill": "absence", "mode": "primary", "ballast_kib": 2048},
     "missed-deletions": {"drill": "absence", "mode": "primary", "ack": 2},
@@ -28,6 +29,13 @@ def test_a_cluster_bears_its_drill_and_rests(case: str) -> None:
     result = run_seed(0, "whole", **CALM | PLAIN | CASES[case])
     assert not result.violations, result.replay
     assert result.verdicts >= {"drill", "rest"}
+
+
+@pytest.mark.parametrize("fault", ["dead", "lying"])
+def test_a_node_catches_up_and_rests_beside_a_lasting_fault(fault: str) -> None:
+    result = run_seed(0, "whole", **CALM | PLAIN | {"drill": "none", "lasting_fault": fault})
+    assert not result.violations, result.replay
+    assert result.verdicts >= {"catch-up", "rest"}
 
 
 def test_seeds_choose_each_shape_and_half_have_four_nodes() -> None:
