@@ -1,7 +1,7 @@
 """Measures large values, recovery and idle traffic behind a slow link.
 
 Each row starts four node processes with SQLite and TLS. A proxy puts a client, or the node n3, behind one link that all
-its connections share. All rows take about 35 minutes. They mostly wait, so several commands can run side by side.
+its connections share. All rows take about 40 minutes. They mostly wait, so several commands can run side by side.
 
     python -m bench links [--only ROW,ROW] [--peers-python PATH] [--json PATH]
 """
@@ -43,6 +43,8 @@ ROW_S_MAX: Final = 600
 #: Idle traffic is the mean of `IDLE_S`, after a wait of `SETTLING_S`.
 SETTLING_S: Final = 70
 IDLE_S: Final = 380
+#: The same for a node that cannot recover.
+WAITING_S: Final = 60
 
 
 class RowError(Exception):
@@ -127,6 +129,12 @@ class Site:
             for key, value in values.items():
                 await client.set(key, value)
 
+    async def load_map(self, name: str, fields: dict[str, bytes]) -> None:
+        """Do `load` for the fields of a map."""
+        async with Client(self._signed, key=self._writer) as client:
+            for field, value in fields.items():
+                await client.map_(name).set(field, value)
+
     async def client(self) -> Client:
         """Limit the link, and return a new client that has all its sessions."""
         self.slow_down()
@@ -201,11 +209,23 @@ async def _after_failure(site: Site) -> float:
 async def _returning(site: Site) -> float:
     await site.kill(EDGE)
     await site.load(values := _values(12, MB))
+    return await _catch_up(site, len(values))
+
+
+async def _returning_maps(site: Site) -> float:
+    await site.kill(EDGE)
+    for number in range(4):
+        await site.load_map(f"map{number}", _values(160, 100_000))
+    return await _catch_up(site, await site.entries_count(0))
+
+
+async def _catch_up(site: Site, entries_count: int) -> float:
+    """Start the node behind the link, and return the seconds until it has so many entries."""
     await asyncio.sleep(6)  # The writes are older than op_time then, as after a real outage.
     site.slow_down()
     await site.start_node(EDGE)
     began_s = time.monotonic()
-    while await site.entries_count(EDGE) < len(values):  # noqa: ASYNC110 - only the status tells
+    while await site.entries_count(EDGE) < entries_count:  # noqa: ASYNC110 - only the status tells
         await asyncio.sleep(0.25)
     return time.monotonic() - began_s
 
@@ -214,6 +234,20 @@ async def _empty(site: Site) -> float:
     await site.kill(EDGE)
     site.wipe(EDGE)
     return await _returning(site)
+
+
+async def _beside_dead_peer(site: Site) -> float:
+    """Return the Mbit/s that an empty node downloads while it waits for the report of a dead peer."""
+    await site.load(_values(12, MB))
+    await site.kill(EDGE)
+    site.wipe(EDGE)
+    await site.kill(0)
+    site.slow_down()
+    await site.start_node(EDGE)
+    await asyncio.sleep(SETTLING_S)
+    site.down.carried_bytes = 0
+    await asyncio.sleep(WAITING_S)
+    return site.down.carried_bytes * 8 / 1e6 / WAITING_S
 
 
 async def _idle(site: Site) -> float:
@@ -259,6 +293,8 @@ ROWS: Final = {
     "after-failure": Row("small get after a failed large one", "client", 1, _after_failure),
     "returning": Row("a returning node fetches 12 MB", "node", 10, _returning),
     "returning-1": Row("a returning node fetches 12 MB", "node", 1, _returning),
+    "returning-maps": Row("a returning node fetches 4 x 16 MB", "node", 10, _returning_maps),
+    "dead-peer": Row("an empty node beside a dead peer", "node", 10, _beside_dead_peer, "Mbit/s"),
     "empty": Row("an empty node fetches 3 x 12 MB", "node", 1, _empty),
     "download": Row("HTTP GET of 12 MB", "browser", 1, _download),
     "upload": Row("HTTP PUT of 6 MB", "browser", 1, _upload),
