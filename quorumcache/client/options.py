@@ -3,25 +3,14 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import TypedDict
 
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.driver.namespace.tracing import Trace
-from quorumcache.driver.values.arguments import Duration
+from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.keyring import DataKeysSource
 from quorumcache.driver.values.serializers import SerializerSource
 from quorumcache.wire.keys import SigningKey
-
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    #: The type of a client's values. A plain `Client` is a `Client[Any]`.
-    V = TypeVar("V", default=Any)
-else:  # Before Python 3.13, type variables have no default.
-    from typing import TypeVar
-
-    V = TypeVar("V")
-
 
 ClusterSource = str | os.PathLike[str] | SignedConfiguration | None
 KeySource = str | os.PathLike[str] | SigningKey | None
@@ -57,3 +46,13 @@ class NamespaceOptions(TypedDict, total=False):
     attempts: int | None
     trace: Trace | None
     strict: bool | None
+
+
+class WatchOptions(TypedDict, total=False):
+    """The options of `Client.watch`, except `prefix`."""
+
+    key: Key | None
+    resume: str | None
+    values: bool
+    interval: Duration
+    expired: bool

@@ -46,6 +46,55 @@ names.namespace("other").set("k", 7)  # wrong
 async def main(typed: Client[bytes], plain: Client) -> None:
     await typed.set("k", "text")  # wrong
     await plain.set_many(items)
+
+from dataclasses import dataclass, replace
+from typing import cast
+from quorumcache.client import Transaction, WatchEvent
+
+@dataclass
+class Item:
+    count: int
+
+def more(item: Item) -> Item: return Item(item.count + 1)
+def most(values: list[Item]) -> Item: return max(values, key=lambda item: item.count)
+async def later(item: Item | None) -> Item: return item or Item(0)
+async def move(t: Transaction[Item]) -> None:
+    t.set("b", await t.get("a"))
+    t.set("b", 7)  # wrong
+    (await t.get("a")).cuont  # wrong
+
+async def values(stock: Client[Item], plain: Client, raw: Client[bytes]) -> int:
+    await stock.update("k", more)
+    await stock.update("k", later)
+    await stock.update("k", lambda item: replace(item, count=item.count + 1))
+    await stock.update("k", lambda item: item.count)  # wrong
+    (await stock.update("k", more)).cuont  # wrong
+    await stock.map_("k").set("a", 7)  # wrong
+    (await stock.map_("k").get("a")).count
+    cast(dict[str, Item], await stock.map_("k").items())
+    await stock.siblings("k", merge=most).write(7)  # wrong
+    stock.siblings("k", merge=len)  # wrong
+    (await stock.siblings("k").values())[0].cuont  # wrong
+    await stock.transact(move)
+    await raw.transact(move)  # wrong
+    async for change in stock.watch(values=True):
+        if isinstance(change, WatchEvent):
+            change.value.cuont  # wrong
+    async for event in raw.namespace("counters").watch(values=True):
+        if isinstance(event, WatchEvent):
+            event.value + 1
+    return await plain.update("k", lambda count: count + 1)
+
+def blocking(stock: SyncClient[Item]) -> Item:
+    stock.update("k", lambda item: "")  # wrong
+    stock.map_("k").set("a", 7)  # wrong
+    stock.map_("k")["a"] = 7  # wrong
+    stock.map_("k").items()["a"].cuont  # wrong
+    stock.siblings("k", merge=most).update(lambda item: 7)  # wrong
+    stock.transact(lambda t: t.set("k", 7))  # wrong
+    if isinstance(change := next(stock.map_("k").watch()), WatchEvent):
+        change.value.cuont  # wrong
+    return stock.update("k", more)
 """
 
 
