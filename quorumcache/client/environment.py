@@ -77,7 +77,7 @@ def connect(
 def _connect_now(outside: _Connector) -> Connection:
     limits, _, verifies = outside.args[4:]
     if (sandbox := current_sandbox()) is not None:
-        return sandbox.connection(outside.args[2], limits, verifies)
+        return sandbox.connection(outside.args[2] or variable(VARIABLES["key"]), limits, verifies)
     try:
         return outside()
     except QuorumCacheError as error:  # Its calls raise the error. The end of a test must not.

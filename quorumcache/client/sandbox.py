@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NoReturn
@@ -24,6 +25,8 @@ from quorumcache.wire.keys import SigningKey
 
 #: Commands find it there. In a variable, it would also reach the commands that name another cluster.
 KEY_FILE: Final = Path(KEYS_DIRECTORY, "writer-default.key")
+#: Has the key of each writer. Beside `KEY_FILE`, these would leave commands without a default.
+WRITERS_DIRECTORY: Final = Path("writers")
 #: They protect only the data of tests.
 DATA_KEYS: Final = DataKeys([bytes(32)], names=bytes(32))
 
@@ -38,14 +41,20 @@ class Sandbox:
     #: The event loop of the nodes, if the test runs in it too.
     nodes_loop: asyncio.AbstractEventLoop | None = None
     reason: str = f"the environment's cluster is hidden by {HIDE_OPTION}, or by a test. To name another, give a Path"
+    #: The keys of all writers, by the usual name of their file.
+    key_files: Mapping[str, SigningKey] = field(default_factory=dict)
     #: Parts of clients. If a test drops a client without closing it, the test's end does that.
     kept: list[object] = field(default_factory=list)
 
     def connection(self, key: object, limits: tuple[float, int], verifies: bool) -> Connection:
-        """Return a connection to the cluster. It writes with `key` if the cluster knows that."""
+        """Return a connection to the cluster. It writes as the writer that `key` names, if the cluster has that."""
         if self.signed is None:
             return without_cluster(self.reason, limits)
-        own = key if isinstance(key, SigningKey) and self.signed.configuration.is_client(key.public) else self.key
+        own = self.key
+        if isinstance(key, SigningKey) and self.signed.configuration.is_client(key.public):
+            own = key
+        elif isinstance(key, str | os.PathLike):
+            own = self.key_files.get(Path(key).name, own)
         connection = to_nodes(self.signed, None, own, limits, compress=False, verifies=verifies)
         connection.keyring = _TestKeyring(DATA_KEYS)
         return connection
@@ -63,7 +72,9 @@ def current_sandbox() -> Sandbox | None:
         return None
     if not (key_file := Path(directory, KEY_FILE)).exists():
         return Sandbox()
-    return Sandbox(load_cluster(directory)[0], read_key_file(key_file, role="writer"), Path(directory))
+    key_files = {path.name: read_key_file(path) for path in Path(directory, WRITERS_DIRECTORY).glob("*.key")}
+    key = read_key_file(key_file, role="writer")
+    return Sandbox(load_cluster(directory)[0], key, Path(directory), key_files=key_files)
 
 
 def without_cluster(reason: str, limits: tuple[float, int]) -> Connection:

@@ -22,7 +22,7 @@ from weakref import WeakKeyDictionary
 from quorumcache.client.connecting import VARIABLES
 from quorumcache.client.environment import FOLLOWERS, HIDDEN_VARIABLE, names_cluster
 from quorumcache.client.outbox.couriers import Couriers
-from quorumcache.client.sandbox import DATA_KEYS, KEY_FILE, SANDBOXES, Sandbox
+from quorumcache.client.sandbox import DATA_KEYS, KEY_FILE, SANDBOXES, WRITERS_DIRECTORY, Sandbox
 from quorumcache.core.config import SignedConfiguration, to_toml
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.files.data_keys import write_data_keys
@@ -48,7 +48,8 @@ class Redirect:
         """`nodes_loop`: the event loop of the nodes, if the test runs in it too."""
         key = writers.get("default") or next(iter(writers.values()), SigningKey(bytes(32)))
         directory = Path(tempfile.gettempdir(), f"quorumcache-test-{secrets.token_hex(8)}")
-        self.sandbox = Sandbox(signed, key, directory, nodes_loop)
+        key_files = {f"writer-{name}.key": each for name, each in writers.items()}
+        self.sandbox = Sandbox(signed, key, directory, nodes_loop, key_files=key_files)
         #: The state of each connection before the test. Its sessions stay open.
         self._before: WeakKeyDictionary[Connection, dict[str, Any]] = WeakKeyDictionary()
         self._variables: dict[str, str] = {}
@@ -127,6 +128,9 @@ class Redirect:
         files["cluster"].write_text(to_toml(signed), encoding="utf-8")
         (directory / KEYS_DIRECTORY).mkdir(mode=0o700)
         write_key_file(directory / KEY_FILE, key, role="writer")
+        (directory / WRITERS_DIRECTORY).mkdir(mode=0o700)
+        for name, each in self.sandbox.key_files.items():
+            write_key_file(directory / WRITERS_DIRECTORY / name, each, role="writer")
         if any(info.encryption == "client" for info in signed.configuration.namespaces):
             write_data_keys(files.setdefault("data_keys", directory / "data.keys"), DATA_KEYS)
         return {option: str(path) for option, path in files.items()}

@@ -221,7 +221,23 @@ def test_the_examples_for_pytest_pass(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text(settings, encoding="utf-8")
     (tmp_path / "test_guide.py").write_text(_code_of(guide, START), encoding="utf-8")
     (tmp_path / "test_reference.py").write_text(_code_of(DOCS / "reference/pytest.md"), encoding="utf-8")
-    assert "2 passed" in _run_python(tmp_path, "-m", "pytest", "-q")
+    (tmp_path / "test_rights.py").write_text(_code_of(guide, "Test rights"), encoding="utf-8")
+    assert "3 passed" in _run_python(tmp_path, "-m", "pytest", "-q")
+
+
+@pytest.mark.thorough
+def test_mypy_accepts_the_examples_with_values_in_handles_transactions_and_watches(tmp_path: Path) -> None:
+    names = ("client", "counters", "locks", "recipes", "transactions", "typed-values", "watching")
+    for page in (*(DOCS / f"python/{name}.md" for name in names), DOCS / "reference/rights.md"):
+        code = _code_of(page)
+        start = "" if "SyncClient(" in code else "from quorumcache import *; cache = SyncClient(serializer='json')"
+        (tmp_path / f"page_{page.stem.replace('-', '_')}.py").write_text(start + code, encoding="utf-8")
+    strict = ("--strict", "--allow-untyped-defs", "--allow-untyped-calls")  # The examples have no annotations.
+    done = subprocess.run([sys.executable, "-m", "mypy", *strict, tmp_path], capture_output=True, text=True)
+    errors = [line for line in done.stdout.splitlines() if ": error: " in line]
+    # The guide on watches takes one result for an event, without a test for a gap.
+    assert [line for line in errors if 'Gap | None" has no attribute "key"' not in line] == []
+    assert "checked 8 source files" in done.stdout or "no issues found in 8" in done.stdout
 
 
 #: By the page: the code that a site has before the page's examples, and a check that prints True after them.

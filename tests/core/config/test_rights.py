@@ -141,10 +141,10 @@ def put(client: Client, name: str, *, namespace: str = "test", kind: int = PUT, 
 @pytest.mark.parametrize(
     ("writer", "namespace", "name", "kind", "words"),
     [
-        ("w2", "test", "k", PUT, "w2 has no right to write in namespace test and has read for this key"),
+        ("w2", "test", "k", PUT, "w2 has no right to write in namespace test for the key 'k'. Its rights there: "),
         ("w2", "test", "mine/k", PUT, ""),
-        ("w2", "test", "mine/k", DELETE, "w2 has no right to delete in namespace test and has read, write"),
-        ("w3", "closed", "k", PUT, "w3 has no right to write in namespace closed and has delete for this key"),
+        ("w2", "test", "mine/k", DELETE, "w2 has no right to delete in namespace test for the key 'mine/k'"),
+        ("w3", "closed", "k", PUT, "w3 has no right to write in namespace closed for the key 'k'"),
         ("w3", "closed", "k", DELETE, ""),
         ("w2", "closed", "shared/k", PUT, ""),
         ("w1", "closed", "k", PUT, ""),
