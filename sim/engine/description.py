@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 import networkx as nx
 
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.testing.rights import RightTexts
 from sim.adversary.liar import Lie
 from sim.engine.stage import Fault
 from sim.world.costs import Costs
@@ -48,5 +49,6 @@ class Description(ClusterDescription, total=False):
     timeline: str | None
     writers: Sequence[str]
     namespaces: Sequence[NamespaceInfo] | None
+    rights: RightTexts
     time_s_max: float
     events_max: float

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.config import NamespaceInfo, RightInfo
 from quorumcache.testing.calls import steady
 from sim.checkers import ALL
 from sim.engine.plan import Plan
@@ -97,7 +97,7 @@ def settings_of(config: SimConfig) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
-    if isinstance(value, Topology | NamespaceInfo | Costs):
+    if isinstance(value, Topology | NamespaceInfo | RightInfo | Costs):
         return json.loads(msgspec.json.encode(value))
     if value == float("inf"):
         return sys.float_info.max  # JSON has no infinity.

@@ -1,12 +1,16 @@
 """A refused fault gets the nearest right sentence as advice, and a node can be slowed as a whole."""
 
+import networkx as nx
 import pytest
 
+import sim
 from quorumcache.errors import Misuse
 from quorumcache.testing.timeline import LinkEnds, LinkState, parse_faults, parse_timeline
 
 ENDS = LinkEnds(4, range(1, 3), writers=("ada", "bob"), are_real=True)
 LIES = ("stale", "forged-value")
+GRAPH = nx.complete_graph(["n0", "n1", "n2", "n3"])
+nx.set_edge_attributes(GRAPH, 10, "round_trip_ms")
 
 
 @pytest.mark.parametrize(
@@ -51,3 +55,13 @@ def test_a_slow_node_has_only_slow_links_until_it_is_healed():
     assert [LinkState.of([slow], *way).delay_us for way in ways] == [200_000, 200_000, 0]
     healing = parse_faults("heal n1", ENDS, LIES, [], [slow])[0]
     assert (healing.fault, healing.begins) == (slow, False)
+
+
+@pytest.mark.parametrize("network", [{"round_trip_ms": 10}, {"topology": GRAPH}])
+def test_a_read_waits_for_a_slow_node_in_both_directions(network):
+    def read_ms(faults):
+        calls = [sim.Call(1, "read", "k")]
+        run = sim.run(timeline=f"at 0 s {faults}; at 3 s heal", workload=lambda draw: calls, **network)
+        return run.ops.query("phase == 'faults'").latency_ms.item()
+
+    assert read_ms("slow n1 n2 by 200 ms") - read_ms("slow n1 n2 by 100 ms") == pytest.approx(200, abs=10)

@@ -5,7 +5,8 @@ import sys
 
 import pytest
 
-from quorumcache import Misuse, PermissionDenied, SyncClient
+import sim
+from quorumcache import Client, Misuse, PermissionDenied, SyncClient
 from quorumcache.client import DataKeys
 from quorumcache.core.config import NamespaceInfo, RightInfo
 from quorumcache.testing import LocalCluster
@@ -89,3 +90,21 @@ def test_rights_close_only_what_they_name_and_the_user_has_not_described():
 def test_a_wrong_right_is_refused(rights):
     with pytest.raises(Misuse, match=r"write|eat"):
         LocalCluster(rights=rights)
+
+
+async def _zeta_writes(cluster):
+    stock = await cluster.client("zeta", namespace="stock")
+    await stock.set("zeta/tea", b"3")
+    with pytest.raises(PermissionDenied, match="for the key 'acme/tea'"):
+        await Client(key="keys/writer-zeta.key", namespace="stock").set("acme/tea", b"0")
+    await Client(key="keys/writer-acme.key", namespace="stock").set("acme/tea", b"4")
+    return await stock.get("acme/tea")
+
+
+def test_the_simulator_takes_the_same_rights():
+    assert sim.check(_zeta_writes, [0], faults=0, rights=RIGHTS) == [b"4"]
+    run = sim.run(program=_zeta_writes, faults=0, rights=RIGHTS)
+    assert sim.SimConfig().but(program=_zeta_writes, rights=run.recipe.settings["rights"]).rights == run.config.rights
+    for wrong in ({"zeta": ["write"]}, {"zeta": ["eat:stock"]}):
+        with pytest.raises((sim.BadSetting, Misuse), match=r"write|eat"):
+            sim.check(_zeta_writes, [0], rights=wrong)

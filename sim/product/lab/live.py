@@ -26,7 +26,7 @@ from sim.settings import BadSetting, SimConfig
 LAB_WRITERS: Final = ("Ada", "Bob")
 #: The names in a timeline. The reader has a second client, with `verify`, which goes by the same name.
 _CLIENTS: Final = {"Ada": "client 1", "Bob": "client 2", "reader": "client 3"}
-_NOT_IN_LAB: Final = ("writers", "namespaces", "time_s_max", "events_max")
+_NOT_IN_LAB: Final = ("writers", "namespaces", "rights", "time_s_max", "events_max")
 _CALLS_SHOWN_MAX: Final = 40
 #: After each action, clients get this much time to notice it.
 _NOTICE_S: Final = 0.3
@@ -72,7 +72,7 @@ class LiveCluster:
             raise BadSetting(f"a lab has its own keys and writers, and no end: leave out {min(unfit)}")
         if isinstance(count := settings.get("faults"), int) and count:
             raise BadSetting("a lab draws no faults: give a timeline, or functions in `faults`")
-        own = {"program": type(self), "writers": LAB_WRITERS, "namespaces": None}
+        own = {"program": type(self), "writers": LAB_WRITERS, "namespaces": None, "rights": {}}
         #: The description of the cluster.
         self.config = (base or SimConfig()).but(**{**settings, **own})
         if self.config.nodes != 3 * self.config.f + 1:

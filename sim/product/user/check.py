@@ -12,6 +12,7 @@ from msgspec import UNSET, UnsetType
 
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import LockLost, OutcomeUnknown, Unavailable
+from quorumcache.testing.rights import RightTexts
 from quorumcache.testing.untold_lies import warn_of_untold
 from sim.engine.description import ClusterDescription
 from sim.engine.effects import (
@@ -45,6 +46,7 @@ def check(
     timeline: str | UnsetType | None = UNSET,
     writers: Sequence[str] | UnsetType = UNSET,
     namespaces: Sequence[NamespaceInfo] | UnsetType | None = UNSET,
+    rights: RightTexts | UnsetType = UNSET,
     time_s_max: float | UnsetType = UNSET,
     events_max: float | UnsetType = UNSET,
     base: SimConfig | None = None,
@@ -60,7 +62,7 @@ def check(
     - `liars`, `lies`: how many nodes lie or which ones, and how.
     - `faults`: a seed aims at most so many. With 0, nothing happens that the other settings do not ask for.
     - `timeline`: these faults in place of drawn ones, such as "at 2 s cut n0; at 3 s kill client 1; at 5 s heal".
-    - `writers`, `namespaces`: as for `LocalCluster`.
+    - `writers`, `namespaces`, `rights`: as for `LocalCluster`.
     - `memory_mib`: the memory of each node, as for `quorumcache node --memory-mib`. It may be a fraction.
     - `costs`, `cores`: the time that work takes, and how many cores all nodes and clients share.
     - `time_s_max`, `events_max`: a run fails after so many virtual seconds, or so many messages and timers. The
@@ -73,7 +75,7 @@ def check(
     """
     __tracebackhide__ = True  # For pytest.
     _check_arguments(program, seeds)
-    named = {"timeline": timeline, "writers": writers, "namespaces": namespaces}
+    named = {"timeline": timeline, "writers": writers, "namespaces": namespaces, "rights": rights}
     limits = {"time_s_max": time_s_max, "events_max": events_max}
     given = {name: value for name, value in {**settings, **named, **limits}.items() if value is not UNSET}
     trial = Trial((base or SimConfig()).but(program=program, **given))
