@@ -20,14 +20,23 @@ def fault_sentence(kind: str, target: str, detail: str) -> str:
     target = re.sub(r"^node (?=\d+$)", "n", target)
     if kind == "lie":
         return f"let {target} lie {detail}"
-    return f"{'partition' if kind == 'split' else kind} {target} {detail}".rstrip()
+    return f"{verb_of(kind)} {target} {detail}".rstrip()
+
+
+def verb_of(kind: str) -> str:
+    """Return the usual word for a `kind` in the table `faults`."""
+    return "partition" if kind == "split" else kind
+
+
+def key_in(row: Mapping[str, Any]) -> str:
+    """Return the key of a row of `ops`, with its namespace and field if it has any."""
+    key: str = row["key"] if row["namespace"] == "default" else f"{row['namespace']}/{row['key']}"
+    return f"{key}[{row['field'][1:]}]" if row["field"].startswith("=") else key
 
 
 def short_row(row: Mapping[str, Any], callers: Mapping[int, str], verdict: Verdict) -> tuple[object, ...]:
     """Return the row of `CALLS_TABLE` for a row of `ops`."""
-    key = row["key"] if row["namespace"] == "default" else f"{row['namespace']}/{row['key']}"
-    if row["field"].startswith("="):
-        key += f"[{row['field'][1:]}]"
+    key = key_in(row)
     caller = callers.get(row["client"], f"client {row['client']}")
     outcome = verdict.marks.get(row["id"], "").upper() or row["outcome"]
     latency_ms = None if row["latency_ms"] is None else round(row["latency_ms"], 1)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import math
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import combinations
 from types import SimpleNamespace
 
@@ -16,6 +18,9 @@ from matplotlib.axes import Axes
 from matplotlib.text import Text
 
 import sim
+from quorumcache import Unavailable
+from quorumcache.testing import Played
+from quorumcache.testing.history import Verdict
 from sim.study.figures import plot_latency, plot_sweep
 from sim.study.percentiles import percentile, samples_needed
 from sim.study.plots import latency_of
@@ -147,7 +152,10 @@ def test_a_percentile_needs_five_samples_on_each_side() -> None:
 
 @pytest.mark.parametrize(("count", "names"), [(9, ""), (49, "median"), (499, "median p90"), (500, "median p90 p99")])
 def test_a_plot_shows_only_percentiles_with_enough_samples(count: int, names: str) -> None:
-    assert legend_of(plot_latency(result_of([i / 100 for i in range(count)]))) == {"operation", *names.split()}
+    assert legend_of(plot_latency(result_of([i / 100 for i in range(count)]))) == {
+        "read",
+        *(f"read {name}" for name in names.split()),
+    }
 
 
 def test_an_interval_with_few_samples_has_no_step() -> None:
@@ -173,6 +181,56 @@ def test_faults_that_overlap_get_their_names_in_rows(monkeypatch: pytest.MonkeyP
     faults = [(1, 4, "cut", "node 0"), (1, 4, "cut", "node 1"), (2, 3, "kill", "node 2"), (9.9, 10, "pause", "node 3")]
     ax = plot_latency(result_of([0, 5, 10], faults))
     assert {"cut n0 n1", "kill n2", "pause n3"} <= {text.get_text() for text in drawn_texts(ax, monkeypatch)}
+
+
+def test_the_whole_name_of_a_partition_is_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+    sides = "client 1 ada n0 | client 2 client 3 bob n1 n2 n3"
+    ax = plot_latency(result_of([0, 5, 10], [(1, 4, "split", sides)]))
+    assert f"partition {sides}" in {text.get_text().replace("\n", " ") for text in drawn_texts(ax, monkeypatch)}
+
+
+def test_more_reads_do_not_hide_that_reads_and_writes_have_slowed() -> None:
+    calls = [("read", 1), ("write", 10), ("write", 10)] * 15 + [("read", 2), ("read", 2), ("write", 20)] * 15
+    result = result_of([i / 10 for i in range(90)], [(4.45, 9, "cut", "node 0")])
+    result.ops[["kind", "latency_ms"]] = calls
+    result.ops["latency_ms"] = result.ops["latency_ms"].astype(float)
+    _, reads, _, writes, *_ = plot_latency(result, quantiles=[0.5]).lines
+    assert [[ms for ms in line.get_ydata() if ms > 0] for line in (reads, writes)] == [[1, 1, 2, 2], [10, 10, 20, 20]]
+
+
+async def _two_writers(cluster: sim.SimulatedCluster) -> None:
+    ada, bob = await cluster.client("ada"), await cluster.client("bob")
+    await ada.set("stock", b"$3^$")
+    await bob.get("stock")
+    await asyncio.sleep(2)
+    with suppress(Unavailable):
+        await ada.get("stock")
+
+
+def test_a_short_history_has_lanes_values_outcomes_and_faults(monkeypatch: pytest.MonkeyPatch) -> None:
+    timeline = "at 1 s partition ada n0 | n1 n2 n3; at 30 s heal"
+    ax = sim.run(program=_two_writers, writers=["ada", "bob"], timeline=timeline).plot()
+    texts = {text.get_text().replace("\n", " "): text for text in drawn_texts(ax, monkeypatch)}
+    assert "partition ada n0 | n1 n2 n3" in texts
+    calls = [texts[text] for text in (r"write stock = \$3^\$", r"read stock = \$3^\$", "read stock: failed")]
+    (left, first), (right, second), (left_again, third) = (call.get_position() for call in calls)
+    assert left == left_again < texts["ada"].get_position()[0] < right < texts["bob"].get_position()[0]
+    assert first < second < third
+
+
+@pytest.mark.parametrize("count", [0, 3, 20_000])
+def test_a_history_of_any_length_is_readable_and_shows_a_wrong_read(
+    count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    same = {"kind": "read", "namespace": "default", "key": "k", "field": "", "value": "v", "outcome": "ok"}
+    rows = [{"id": i, "client": i % 30, "start_us": 900 * i, "end_us": 900 * i + 500, **same} for i in range(count)]
+    faults = [(0, 1000, "kill", f"node {node}", "") for node in (0, 1)]
+    ax = Played(rows, faults, [], Verdict(marks={1: "stale"})).plot()
+    texts = {text.get_text() for text in drawn_texts(ax, monkeypatch)}
+    assert "kill n0 n1" in texts
+    assert ("wrong result" in texts, "read k = v: STALE" in texts) == (count > 0, count == 3)
+    assert len(ax.patches) < 7000
+    assert ax.figure.get_figheight() < 4
 
 
 def test_a_sweep_shows_the_mean_of_its_runs() -> None:
