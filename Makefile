@@ -43,7 +43,7 @@ up: $(RUNS)  ## Run a local 4-node cluster until Ctrl-C.
 
 # Jupyter refuses to run as root unless it is told to, and containers often have no other user.
 lab: $(LAB)  ## Install JupyterLab and open the notebooks, beginning with the simulated lab.
-	$(PY) -m jupyterlab --allow-root --LabApp.default_url=/lab/tree/notebooks/00_live_cluster.ipynb $(ARGS)
+	$(PY) -m jupyterlab --allow-root --LabApp.default_url=/lab/tree/notebooks/00_simulated_lab.ipynb $(ARGS)
 
 # Tests with processes wait at times, so three workers keep two cores busy.
 # Without root certificates, processes start faster.

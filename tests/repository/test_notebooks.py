@@ -25,7 +25,7 @@ def test_notebooks_are_saved_with_outputs(path: Path) -> None:
     outputs = [output for cell in cells for output in cell["outputs"]]
     hint = "run `make notebooks-save`"
     assert [cell["execution_count"] for cell in cells] == list(range(1, len(cells) + 1)), hint
-    drawing = [cell for cell in cells if re.search(r"\.plot_\w+\(|subplots\(|\n(lab|grade)$", "".join(cell["source"]))]
+    drawing = [cell for cell in cells if re.search(r"\.plot\w*\(|subplots\(|\n(lab|grade)$", "".join(cell["source"]))]
     assert drawing
     assert all(any("image/png" in output.get("data", {}) for output in cell["outputs"]) for cell in drawing), hint
     assert not [output for output in outputs if output["output_type"] == "error" or output.get("name") == "stderr"], (

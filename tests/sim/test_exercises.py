@@ -22,8 +22,8 @@ def solutions(notebook: str, name: str):
     return [each[name] for each in found]
 
 
-commonest, model_rule = solutions("11_write_a_reader", "decide")
-UnionCart, ModelCart = solutions("12_write_a_cart", "Cart")
+commonest, model_rule = solutions("07_write_a_reader", "decide")
+UnionCart, ModelCart = solutions("10_write_a_cart", "Cart")
 
 
 def newest(answers):

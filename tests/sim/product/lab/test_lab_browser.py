@@ -69,7 +69,7 @@ def test_a_reader_sees_the_controls_and_the_vote(address: str, browser: webdrive
 
         def is_saved(_browser: object) -> bool:
             browser.execute_script("return jupyterapp.shell.currentWidget.context.save()")
-            return text in (tmp_path / "00_live_cluster.ipynb").read_text()
+            return text in (tmp_path / "00_simulated_lab.ipynb").read_text()
 
         WebDriverWait(browser, 120).until(is_saved)
         browser.save_screenshot(tmp_path / f"{name}.png")
@@ -82,7 +82,7 @@ def test_a_reader_sees_the_controls_and_the_vote(address: str, browser: webdrive
     def tick(label: str) -> None:
         find(browser, f"//label[contains(., '{label}')]/input").click()
 
-    open_on_a_laptop(browser, address.format("00_live_cluster.ipynb"))
+    open_on_a_laptop(browser, address.format("00_simulated_lab.ipynb"))
     find(browser, PICTURE)
     browser.save_screenshot(tmp_path / "saved.png")
     browser.execute_script("jupyterapp.commands.execute('notebook:run-all-cells')")
@@ -113,7 +113,7 @@ def test_a_reader_sees_the_controls_and_the_vote(address: str, browser: webdrive
     see("3 of 4 nodes agree. The reader gets 4.", "split")
 
 
-@pytest.mark.parametrize("name", ["11_write_a_reader", "12_write_a_cart"])
+@pytest.mark.parametrize("name", ["07_write_a_reader", "10_write_a_cart"])
 def test_a_student_sees_the_failing_run_and_passes_with_the_answer(
     name: str, address: str, browser: webdriver.Chrome, tmp_path: Path
 ) -> None:
@@ -132,7 +132,7 @@ def test_a_student_sees_the_failing_run_and_passes_with_the_answer(
 
 
 def test_the_split_graph_and_its_table_fit_one_screen(address: str, browser: webdriver.Chrome, tmp_path: Path) -> None:
-    open_on_a_laptop(browser, address.format("13_split.ipynb"))
+    open_on_a_laptop(browser, address.format("09_partition.ipynb"))
     browser.set_script_timeout(120)
     browser.execute_script("return jupyterapp.commands.execute('notebook:run-all-cells')")
     table = find(browser, "//table[contains(., 'after the healing')]")
@@ -144,7 +144,7 @@ def test_the_split_graph_and_its_table_fit_one_screen(address: str, browser: web
 def test_the_stepper_fits_the_screen_and_jumps_to_the_lie(
     address: str, browser: webdriver.Chrome, tmp_path: Path
 ) -> None:
-    open_on_a_laptop(browser, address.format("02_lying_nodes.ipynb"))
+    open_on_a_laptop(browser, address.format("04_lying_nodes.ipynb"))
     browser.execute_script("jupyterapp.commands.execute('notebook:run-all-cells')")
     frame = find(browser, "//iframe[@srcdoc]")
     browser.execute_script("arguments[0].scrollIntoView({block: 'center'})", frame)
@@ -170,7 +170,7 @@ def test_real_nodes_outlive_an_interrupted_cell(address: str, browser: webdriver
         WebDriverWait(browser, 180).until(lambda _: text in browser.execute_script(f"return JSON.stringify({outputs})"))
         browser.save_screenshot(tmp_path / f"{text}.png")
 
-    open_on_a_laptop(browser, address.format("08_real_faults.ipynb"))
+    open_on_a_laptop(browser, address.format("02_real_faults.ipynb"))
     command("notebook:clear-all-cell-outputs")
     waiting = {"cell_type": "code", "source": "import time; print('waiting', flush=True); time.sleep(600)"}
     browser.execute_script("jupyterapp.shell.currentWidget.model.sharedModel.insertCell(3, arguments[0])", waiting)
