@@ -159,7 +159,8 @@ def test_a_long_run_remembers_its_early_outage():
     assert cells(run, "read_messages read_p50_ms") == pytest.approx(
         cells(on_core(calls, **outage), "read_messages read_p50_ms")
     )
-    assert [len(line.get_xdata()) for line in sim.plot_latency(run).lines[:2]] == [100, 100]
+    marked = [line for line in sim.plot_latency(run).lines if line.get_marker() in (".", "x")]
+    assert [len(line.get_xdata()) for line in marked] == [100, 100]
 
 
 def test_many_keys_are_no_violation():
