@@ -7,7 +7,7 @@ from typing import TypedDict
 
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.driver.namespace.tracing import Trace
-from quorumcache.driver.values.arguments import Duration, Key
+from quorumcache.driver.values.arguments import Duration
 from quorumcache.driver.values.keyring import DataKeysSource
 from quorumcache.driver.values.serializers import SerializerSource
 from quorumcache.wire.keys import SigningKey
@@ -46,13 +46,3 @@ class NamespaceOptions(TypedDict, total=False):
     attempts: int | None
     trace: Trace | None
     strict: bool | None
-
-
-class WatchOptions(TypedDict, total=False):
-    """The options of `Client.watch`, except `prefix`."""
-
-    key: Key | None
-    resume: str | None
-    values: bool
-    interval: Duration
-    expired: bool

@@ -67,8 +67,8 @@ async def values(stock: Client[Item], plain: Client, raw: Client[bytes]) -> int:
     await stock.update("k", more)
     await stock.update("k", later)
     await stock.update("k", lambda item: replace(item, count=item.count + 1))
-    await stock.update("k", lambda item: item.count)  # wrong
-    (await stock.update("k", more)).cuont  # wrong
+    await stock.update("k", lambda item: int(item.count))  # wrong
+    await stock.update("k", number)  # wrong
     await stock.map_("k").set("a", 7)  # wrong
     (await stock.map_("k").get("a")).count
     cast(dict[str, Item], await stock.map_("k").items())
@@ -77,7 +77,7 @@ async def values(stock: Client[Item], plain: Client, raw: Client[bytes]) -> int:
     (await stock.siblings("k").values())[0].cuont  # wrong
     await stock.transact(move)
     await raw.transact(move)  # wrong
-    async for change in stock.watch(values=True):
+    async for change in stock.map_("k").watch(values=True):
         if isinstance(change, WatchEvent):
             change.value.cuont  # wrong
     async for event in raw.namespace("counters").watch(values=True):
@@ -95,6 +95,47 @@ def blocking(stock: SyncClient[Item]) -> Item:
     if isinstance(change := next(stock.map_("k").watch()), WatchEvent):
         change.value.cuont  # wrong
     return stock.update("k", more)
+
+from typing import TypedDict
+
+class Row(TypedDict):
+    count: int
+
+async def counters(stock: Client[Item], blocking: SyncClient[Item]) -> None:
+    async for event in stock.namespace("counters").watch(values=True):
+        if isinstance(event, WatchEvent):
+            event.value + 1
+    for event in blocking.namespace("siblings").watch(values=True):
+        if isinstance(event, WatchEvent):
+            len(event.value)
+
+async def narrower(mixed: Client[Item | str], blocking: SyncClient[Item | str], rows: SyncClient[Row]) -> Item:
+    item: Item = blocking.update("k", more)
+    item = await mixed.siblings("k").update(more)
+    item = blocking.siblings("k").update(more)
+    rows.update("k", lambda row: {"count": 1})
+    other = await mixed.update("k", lambda old: Item(old.count + 1))
+    other = item
+    return await mixed.update("k", more)
+
+def computed(stock: SyncClient[Item], counts: SyncClient[int], lists: SyncClient[list[int]], way: int) -> int:
+    if way == 1: return stock.update("k", more).count
+    if way == 2: return counts.update("k", lambda _: 1) * 2 - 1
+    if way == 3: return counts.update("k", lambda _: 1) > 10
+    if way == 4: return counts.update("k", lambda _: 1) == 1
+    if way == 5: return lists.update("k", lambda _: [1])[0]
+    if way == 6: return lists.update("k", lambda _: [1]).pop()
+    if way == 7: return sum(lists.update("k", lambda _: [1]))
+    return max(lists.update("k", lambda _: [1]))
+
+async def buffers(raw: Client[bytes], blocking: SyncClient[bytes], data: bytearray) -> bytearray:
+    blocking.update("k", lambda _: data)
+    blocking.siblings("k", merge=lambda _: data).write(data)
+    blocking.transact(lambda t: t.set("k", data))
+    await raw.siblings("k").update(lambda _: data)
+    async with raw.transaction() as t:
+        t.set("k", memoryview(data))
+    return await raw.update("k", lambda _: data)
 """
 
 
