@@ -20,12 +20,7 @@ def fault_sentence(kind: str, target: str, detail: str) -> str:
     target = re.sub(r"^node (?=\d+$)", "n", target)
     if kind == "lie":
         return f"let {target} lie {detail}"
-    return f"{verb_of(kind)} {target} {detail}".rstrip()
-
-
-def verb_of(kind: str) -> str:
-    """Return the usual word for a `kind` in the table `faults`."""
-    return "partition" if kind == "split" else kind
+    return f"{'partition' if kind == 'split' else kind} {target} {detail}".rstrip()
 
 
 def key_in(row: Mapping[str, Any]) -> str:

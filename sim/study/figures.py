@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
+from quorumcache.testing.timeline import says_partition
 from sim.study.study import Study
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ def plot_latency(result: Tables, ax: Axes | None = None, **options: Any) -> Axes
         return result.plot_latency(ax, **options)
     if verdict := getattr(result, "verdict", None):
         options.setdefault("wrong", result.ops[result.ops["id"].isin(verdict.marks)])
-    return plots.latency_of(result.ops[result.ops["phase"] == "faults"], result.faults, ax, **options)
+    return plots.latency_of(result.ops[result.ops["phase"] == "faults"], _faults_of(result), ax, **options)
 
 
 def plot_sweep(table: pd.DataFrame, x: str, y: str, by: str | None = None, ax: Axes | None = None) -> Axes:
@@ -49,4 +50,13 @@ def mark_faults(result: Tables, ax: Axes) -> None:
     """Shade and name the faults in your own plot, whose x axis counts seconds. Call this after you draw the data."""
     from sim.study import plots
 
-    plots.mark_faults(ax, result.faults)
+    plots.mark_faults(ax, _faults_of(result))
+
+
+def _faults_of(result: Tables) -> pd.DataFrame:
+    """Return the faults in the user's words."""
+    from sim.study import plots
+
+    if isinstance(result, Study):
+        return plots.as_written(result.faults, says_partition(result.raw.config.timeline))
+    return plots.as_written(result.faults, getattr(result, "says_partition", False))

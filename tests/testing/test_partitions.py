@@ -44,6 +44,7 @@ def test_a_partition_holds_for_a_busy_client_in_a_new_epoch_and_for_explain(clus
     assert not ada.explain("colour").has_quorum
     assert bob.explain("colour").votes == 3
     assert bob.set_("cart").members() == {"milk"}
+    assert cluster.history().says_partition
 
     cluster.inject("heal")
     outbox.flush(timeout=60)

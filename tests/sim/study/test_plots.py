@@ -186,7 +186,14 @@ def test_faults_that_overlap_get_their_names_in_rows(monkeypatch: pytest.MonkeyP
 def test_the_whole_name_of_a_partition_is_shown(monkeypatch: pytest.MonkeyPatch) -> None:
     sides = "client 1 ada n0 | client 2 client 3 bob n1 n2 n3"
     ax = plot_latency(result_of([0, 5, 10], [(1, 4, "split", sides)]))
-    assert f"partition {sides}" in {text.get_text().replace("\n", " ") for text in drawn_texts(ax, monkeypatch)}
+    assert f"split {sides}" in {text.get_text().replace("\n", " ") for text in drawn_texts(ax, monkeypatch)}
+
+
+@pytest.mark.parametrize("verb", ["split", "partition"])
+def test_a_partition_has_the_users_word(verb: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    run = sim.run(timeline=f"at 0.1 s {verb} n0 | n1 n2 n3; at 0.3 s end  # a partition", clients=1)
+    assert f"{verb} n0 | n1 n2 n3" in {text.get_text() for text in drawn_texts(plot_latency(run), monkeypatch)}
+    assert list(run.faults["kind"]) == ["split"]
 
 
 def test_more_reads_do_not_hide_that_reads_and_writes_have_slowed() -> None:
