@@ -15,6 +15,7 @@ import pandas as pd
 import pytest
 from matplotlib import pyplot
 from matplotlib.axes import Axes
+from matplotlib.figure import Figure
 from matplotlib.text import Text
 
 import sim
@@ -223,6 +224,12 @@ def test_a_short_history_has_lanes_values_outcomes_and_faults(monkeypatch: pytes
     (left, first), (right, second), (left_again, third) = (call.get_position() for call in calls)
     assert left == left_again < texts["ada"].get_position()[0] < right < texts["bob"].get_position()[0]
     assert first < second < third
+
+
+def test_a_narrow_history_keeps_the_name_of_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+    ax = Figure(figsize=(4, 3), layout="constrained").add_subplot()
+    Played([], [(0, 1000, "lie", f"node {node}", "stale") for node in range(3)], [], Verdict()).plot(ax)
+    assert "let n0 n1 n2 lie stale" in {text.get_text() for text in drawn_texts(ax, monkeypatch)}
 
 
 @pytest.mark.parametrize("count", [0, 3, 20_000])
