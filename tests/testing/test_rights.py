@@ -66,6 +66,15 @@ async def test_a_denial_of_a_collection_or_a_read_names_its_key():
                 await call()
 
 
+async def test_a_denial_does_not_pass_a_long_or_binary_key_off_as_another():
+    async with LocalCluster(rights=RIGHTS, tls=False) as cluster:
+        stock = await cluster.client("zeta", namespace="stock")
+        for key, shown in (("x" * 900, f"'{'x' * 100}'..."), (b"\xff", r"b'\xff'")):
+            with pytest.raises(PermissionDenied) as denied:
+                await stock.set(key, b"")
+            assert f"for the key {shown}. Its" in str(denied.value)
+
+
 async def test_a_denial_does_not_show_the_hash_of_a_hidden_key():
     private = NamespaceInfo("private", writers=(), encryption="client", hide_keys=True)
     async with LocalCluster(namespaces=[private], tls=False) as cluster:
