@@ -95,6 +95,11 @@ def test_rights_close_only_what_they_name_and_the_user_has_not_described():
     assert spaces(rights=[RightInfo(("default",), "exact", ("write",), "a/")]) == spaces()
 
 
+def test_rights_from_a_generator_are_kept():
+    right = RightInfo(("default",), "exact", ("write",), "a/")
+    assert LocalCluster(rights=iter([right])).configuration.rights == (right,)
+
+
 @pytest.mark.parametrize("rights", [["zeta:write:stock"], {"zeta": ["write"]}, {"zeta": ["eat:stock"]}, {"zeta": 7}])
 def test_a_wrong_right_is_refused(rights):
     with pytest.raises(Misuse, match=r"write|eat"):
