@@ -12,6 +12,8 @@ from typing import Final
 from quorumcache.testing.behaviours import BEHAVIOURS
 from sim.checkers.promises import MEANINGS, by_promise, promise_of
 from sim.results import Run
+from sim.scripts import SCRIPTS
+from sim.settings import FEATURE_MEANINGS
 from sim.study import tables
 from sim.study.percentiles import samples_needed
 from sim.tracing import LieCount
@@ -21,6 +23,7 @@ _WIDTH: Final = 100
 _FAULTS_SHOWN_MAX: Final = 20
 #: The times of a fault already show this part of its detail.
 _DURATION: Final = re.compile(r"^for [\d.]+ ms(, )?")
+_LINK: Final = re.compile(r"(?:^|(?<=[:,] ))(\d+) to (\d+)(?=,|$)")
 _FAULT_WORDS: Final = {
     "split": "network partition",
     "partition": "network partition",
@@ -86,10 +89,10 @@ def _setup(found: Run) -> Iterator[str]:
     length_s = ((found.healed_us or found.end_us) - found.start_us) / 1e6
     calls = _some(len(found.calls), "call")
     yield f"workload: {calls} by {_some(config.clients, 'client')} on {keys}, in {length_s:.1f} s"
-    if features := [name for name in plan.features if name != "repair"]:
-        yield f"features (kinds of faults, keys and calls): {', '.join(features)}"
+    yield from (f"feature {name}: {FEATURE_MEANINGS[name]}" for name in plan.features if name != "repair")
     if plan.drama:
-        yield f"script (a fixed order of events that tests the protocol): {plan.drama}"
+        story = (SCRIPTS[plan.drama].__doc__ or "").partition("\n")[0]
+        yield f"script {plan.drama}, a fixed order of events: {story}"
     yield f"the seed chose: {', '.join(_chosen(found))}"
 
 
@@ -119,12 +122,21 @@ def _faults(found: Run) -> Iterator[str]:
     for start_us, end_us, kind, target, detail in rows[:_FAULTS_SHOWN_MAX]:
         when = f"{start_us / 1e6:.2f} s" + (f" to {end_us / 1e6:.2f} s" if end_us > start_us else "")
         whom = " and ".join(f"[{side}]" for side in target.split(" | ")) if kind == "split" else tables.label_of(target)
-        parts = _FAULT_WORDS.get(kind, kind.replace("_", " ")), whom, _DURATION.sub("", detail)
+        parts = _FAULT_WORDS.get(kind, kind.replace("_", " ")), whom, _with_names(found, _DURATION.sub("", detail))
         yield f"{when}: {', '.join(filter(None, parts))}"
     if len(rows) > _FAULTS_SHOWN_MAX:
         yield f"... and {len(rows) - _FAULTS_SHOWN_MAX} more. In Python, `sim.run(...).faults` has them all"
     if not rows:
         yield "no crash or partition"
+
+
+def _with_names(found: Run, detail: str) -> str:
+    """Return a fault's `detail` with names in place of the addresses of links, as in "client 0 to n1"."""
+
+    def name_of(address: str) -> str:
+        return str(found.graph.nodes.get(int(address), {}).get("name", address))
+
+    return _LINK.sub(lambda link: f"{name_of(link[1])} to {name_of(link[2])}", detail)
 
 
 def _liars(found: Run, count: LieCount) -> Iterator[str]:

@@ -82,25 +82,22 @@ def save_plot(table: pd.DataFrame, varied: Sequence[str], path: Path) -> None:
         picture, axes = pyplot.subplots(1, len(_PANELS), figsize=(8, 2.6), layout="constrained")
         for ax, (column, label) in zip(axes, _PANELS.items(), strict=True):
             if table[column].notna().any():
-                plots.sweep(table, x, column, by, ax)
+                plots.sweep(table, x, column, by, ax, has_legend=False)
                 ax.set_ylim(0, 1.05 * (table[column].max() or 1))
             else:
                 ax.set_title("no run has this figure")
             ax.set(xlabel=_word_for(x), ylabel=label)
-        _join_legends(picture)
+        if by:
+            _add_legend(picture)
         picture.savefig(path, dpi=150)
     pyplot.close(picture)
 
 
-def _join_legends(picture: Figure) -> None:
-    """Replace the equal legends of the panels by one above them. A panel is too narrow for its own."""
-    legends = [legend for ax in picture.axes if (legend := ax.get_legend()) is not None]
-    if legends:
-        labels = [text.get_text() for text in legends[0].get_texts()]
-        columns = max(1, _LEGEND_CHARS // (max(map(len, labels)) + _HANDLE_CHARS))
-        picture.legend(legends[0].get_lines(), labels, loc="outside upper left", ncols=columns, frameon=False)
-    for legend in legends:
-        legend.remove()
+def _add_legend(picture: Figure) -> None:
+    """Draw one legend above all panels. A panel is too narrow for its own."""
+    if lines := {str(line.get_label()): line for ax in picture.axes for line in ax.lines}:
+        columns = max(1, _LEGEND_CHARS // (max(map(len, lines)) + _HANDLE_CHARS))
+        picture.legend(lines.values(), lines, loc="outside upper left", ncols=columns, frameon=False)
 
 
 def _combinations(table: pd.DataFrame, names: list[str]) -> list[str]:

@@ -203,3 +203,24 @@ async def test_a_gateway_with_ttl_s_max_says_why_a_collection_cannot_grow(tmp_pa
         assert await redis_command(site.bob, "rpush", "list", "second") == 2
         with pytest.raises(ErrorReply, match="needs pages"):
             await redis_command(site.bob, "rpush", "list", *[bytes(100)] * 100)
+
+
+async def test_only_a_denial_for_a_time_to_live_mentions_it(tmp_path):
+    async with tenants(tmp_path, exact=OWNED) as site:
+        await redis_command(site.alice, "rpush", "list", "first")
+        await redis_command(site.alice, "expire", "list", 30)
+        await site.change(amend.set_limits, "bob", {"ttl_s_max": 60})
+        await site.change(amend.add_right, RightInfo(("bob",), "exact", ALL, "list"))
+        with pytest.raises(ErrorReply, match="no right") as raised:
+            await redis_command(site.bob, "rpush", "list", *[bytes(100)] * 100)
+        assert "time to live" not in str(raised.value)
+
+
+async def test_the_role_admin_frees_pages_from_the_ttl_limit_of_their_writer(tmp_path):
+    async with tenants(tmp_path) as site:
+        await site.change(amend.set_limits, "bob", {"ttl_s_max": 5})
+        await site.change(amend.add_right, RightInfo(("bob",), "exact", ("admin",)))
+        exact = site.client("bob").namespace("exact")
+        await exact.set("film", film := bytes(range(256)) * 5000)
+        await asyncio.sleep(10)
+        assert await exact.get("film") == film

@@ -44,6 +44,7 @@ def test_a_live_cluster_revokes_while_a_node_is_down(monkeypatch):
             unrecorded.set("e", b"3")
         assert ada.get("e") == b"3"
         assert "the writer eve never wrote" in str(cluster.history().verdict)
+        assert cluster.history().ops.writer_name.iloc[-1] == ""
 
         cluster.inject("kill n0; kill n1")
         with monkeypatch.context() as patch:
@@ -52,5 +53,6 @@ def test_a_live_cluster_revokes_while_a_node_is_down(monkeypatch):
                 cluster.revoke("eve")
         cluster.inject("heal n1")
         cluster.revoke("eve")
+        assert "s: revoke eve" in str(cluster.history())
         cluster.inject("heal; kill n2")
         assert cluster.sync_client("ada").get_many(["a", "e"]) == {"a": b"1"}
