@@ -112,6 +112,27 @@ def test_a_large_map_travels_once_over_a_slow_link():
     assert took_s < 1.3 * 48
 
 
+def test_quick_answers_about_small_maps_do_not_keep_a_large_one_from_a_slow_link():
+    """Each round begins with the small maps, which widen the window."""
+
+    async def program(cluster):
+        stop()
+        client = await cluster.client()
+        await client.map_("the large map").set_many(values(150, 100_000))
+        await wait(8)
+        (slot,) = slots_of(HEALTHY).keys
+        client_name = world().loop.name
+        world().network.partition(200_000_000, lambda *names: NODE in names and client_name in names)
+        for turn in range(10):
+            await asyncio.gather(*(client.map_(f"small{number}").set("field", b"%d" % turn) for number in range(60)))
+            if turn == 0:
+                start(mbit=2)
+            await wait(10, lambda: has(slot))
+        assert has(slot)
+
+    run(program, shards=1)
+
+
 def test_many_small_maps_share_a_round_trip():
     async def write(client):
         await asyncio.gather(*(client.map_(f"map{number}").set("field", b"1") for number in range(800)))
