@@ -145,6 +145,7 @@ def test_the_buckets_of_a_large_set_share_a_round_trip():
 
 
 @pytest.mark.parametrize(("buckets", "limit_s"), [([7] * 256, 10), (range(256), 25)], ids=["repeated", "all"])
+@pytest.mark.filterwarnings("ignore:`lies` has no effect")  # The program itself lets a node lie.
 def test_the_buckets_of_a_liar_do_not_keep_a_node_from_its_other_peers(buckets, limit_s):
     def pads(liar, source, request, reply):
         keys = liar.node.slots.keys
