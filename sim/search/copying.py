@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from quorumcache.core.client.exact.draft import Creating
+from quorumcache.core.client.hedged_read import HedgedReads
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.messages import Lock, LockAll, Locked, Vote, VoteAll
 from quorumcache.core.model import Entry
@@ -74,7 +75,7 @@ def _clone(thing: Any, memo: dict[int, Any]) -> Any:
         return known
     copy: Any
     kind = type(thing)
-    if kind in (dict, OrderedDict, Counter):
+    if kind in (dict, OrderedDict, Counter, HedgedReads):
         copy = memo[id(thing)] = kind()
         for key, value in thing.items():
             copy[_clone(key, memo)] = _clone(value, memo)
