@@ -82,8 +82,8 @@ def _clone(thing: Any, memo: dict[int, Any]) -> Any:
     elif kind is list:
         copy = memo[id(thing)] = []
         copy += [_clone(item, memo) for item in thing]
-    elif kind is tuple:
-        copy = tuple(_clone(item, memo) for item in thing)
+    elif isinstance(thing, tuple):
+        copy = tuple.__new__(kind, (_clone(item, memo) for item in thing))
         memo[id(thing)] = copy
     elif kind in (set, frozenset, bytearray):
         copy = memo[id(thing)] = kind(thing)
