@@ -12,15 +12,15 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorumcache import Client, OutcomeUnknown, Unavailable
-from sim.mutants.base import Patches
+from sim.base.clock import World
+from sim.base.patches import Patches
+from sim.base.self_check import SelfCheck
+from sim.machines.environment import replace_machine
+from sim.machines.nodes import NodeProgram
 from sim.product.plan import plan_of
 from sim.product.report import Report, Result
 from sim.product.world.cluster import Cluster
-from sim.product.world.environment import replace_machine
-from sim.product.world.nodes import NodeProgram
 from sim.product.world.stage import Stage
-from sim.world.clock import World
-from sim.world.self_check import SelfCheck
 
 #: The abandoned call -> for each node, the requests of the dying worker that never arrive.
 LOST: Final = {

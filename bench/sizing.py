@@ -125,7 +125,7 @@ def predict(costs: Any, f: int, kind: str, shape: str) -> Measured:
 def beside_costs(load: Callable[[], Measured], options: argparse.Namespace) -> tuple[Measured, Any]:
     """Return the result of `load`, and the costs of that moment."""
     import sim  # Not at the top, because each client process imports this module.
-    from sim.product.user.calibration import costs_in_passes
+    from sim.programs.calibration import costs_in_passes
 
     costs = sim.Costs.reference() if options.reference else costs_in_passes(options.storage, 1)
     return load(), costs

@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 from quorumcache.core.model import SALT_BYTES, VALUE_HASH_AT, value_hash_of
 from quorumcache.testing.behaviours import ForgedValue
-from sim.product.lab.live import LiveCluster
-from sim.product.lab.picture import png_of
+from sim.lab.live import LiveCluster
+from sim.lab.picture import png_of
 
 PICTURE: Final = Path(__file__).resolve().parents[1] / "simulator" / "vote.png"
 _ITEMS: Final = {"Ada": "tea", "Bob": "milk"}

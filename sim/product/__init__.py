@@ -1,9 +1,4 @@
-"""Simulates the whole product: clients, gateways and their background jobs (docs/internals/simulator-product.md).
+"""For our own tests: seeds that try the whole product, with its clients, gateways and background jobs.
 
-Call `sim.product.runner.run_seed`, or run `python -m sim.product`.
+See docs/internals/simulator-product.md. Call `sim.product.runner.run_seed`, or run `python -m sim.product`.
 """
-
-from quorumcache.moved import install
-from sim.product.moved import MOVED
-
-install(__name__, MOVED)

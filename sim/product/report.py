@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import NamedTuple
 
-from sim.checkers.base import EXCUSES_SEPARATOR
-from sim.world.clock import START_US, World
+from sim.base.clock import START_US, World
+from sim.protocol.checkers.base import EXCUSES_SEPARATOR
 
 
 class Violation(NamedTuple):

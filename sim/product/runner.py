@@ -9,20 +9,21 @@ from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any, Final
 
-from sim.mutants.base import Patches
+from sim.base.clock import START_US, World
+from sim.base.patches import Patches
+from sim.base.self_check import SelfCheck
+from sim.machines.environment import replace_machine
+from sim.machines.process import running
 from sim.product.checkers.final_phase import check_writable
 from sim.product.checkers.pages import forbid_damage
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.plan import plan_of
 from sim.product.report import Report, Result
 from sim.product.workloads import PARTS_OF_WHOLE, WITH_REAL_LIMITS, WORKLOADS, workload_of
-from sim.product.world.environment import lower_limits, replace_machine
 from sim.product.world.gateways import simulate_gateways
+from sim.product.world.limits import lower_limits
 from sim.product.world.operator import Operator
-from sim.product.world.process import running
 from sim.product.world.stage import HEALING_S_MAX, Stage
-from sim.world.clock import START_US, World
-from sim.world.self_check import SelfCheck
 
 #: A run that needs more virtual time or more events than this is stuck.
 _RUN_US_MAX: Final = 600_000_000

@@ -1,1 +1,1 @@
-"""Tables, plots, sweeps and reports for researchers."""
+"""For researchers: tables, plots, sweeps and reports."""

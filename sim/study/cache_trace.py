@@ -12,7 +12,7 @@ from typing import Final
 from quorumcache.cli.trace import TraceOperation, read_trace
 from quorumcache.errors import Misuse
 from quorumcache.testing.calls import WORKLOAD_CALLS_MAX, Call, CallKind
-from sim.settings import BadSetting
+from sim.protocol.settings import BadSetting
 
 _KIND_OF_REQUEST: Final[dict[TraceOperation, CallKind]] = {
     TraceOperation.GET: "fetch",

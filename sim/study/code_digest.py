@@ -39,8 +39,9 @@ _DECIDING: Final = {
         "testing/timeline.py",
     ),
     _SIMULATOR: (
-        *("adversary", "checkers", "engine", "mutants", "scripts", "world", "results.py", "runner.py", "settings.py"),
-        *("call_costs.py", "variants.py", "study/cache_trace.py", "study/percentiles.py", "study/tables.py"),
+        *(f"protocol/{name}" for name in ("adversary", "checkers", "engine", "mutants", "scripts", "world")),
+        *(f"protocol/{name}.py" for name in ("call_costs", "results", "runner", "settings", "variants")),
+        *("base", "study/cache_trace.py", "study/percentiles.py", "study/tables.py"),
     ),
 }
 _SCALARS: Final = (type(None), bool, int, float, str, bytes)
@@ -48,9 +49,14 @@ _SCALARS: Final = (type(None), bool, int, float, str, bytes)
 
 def deciding_files() -> dict[str, Path]:
     """Return the source files that decide a run and its figures, by a name that is the same on each machine."""
-    paths = [(root, root / name) for root, names in _DECIDING.items() for name in names]
+    return _files_in(_DECIDING)
+
+
+def _files_in(names_by_root: dict[Path, tuple[str, ...]]) -> dict[str, Path]:
+    """A name that is no folder counts as a file. So the digest of a path that has moved fails, and skips nothing."""
+    paths = [(root, root / name) for root, names in names_by_root.items() for name in names]
     files = [(root, file) for root, path in paths for file in (path.rglob("*.py") if path.is_dir() else [path])]
-    return dict(sorted((file.relative_to(root.parent).as_posix(), file) for root, file in files if file.is_file()))
+    return dict(sorted((file.relative_to(root.parent).as_posix(), file) for root, file in files))
 
 
 def _digest_of_files(files: dict[str, Path]) -> str:
@@ -67,12 +73,12 @@ SIMULATOR_DIGEST: Final = _digest_of_files(deciding_files())
 @cache
 def client_digest() -> str:
     """Return a digest of the further code that decides the run of a program: the whole product, and its simulation."""
-    files = {
-        file.relative_to(root.parent).as_posix(): file
-        for root in (_PACKAGE, _SIMULATOR / "product")
-        for file in root.rglob("*.py")
-    }
-    return _digest_of_files(dict(sorted(files.items())))
+    return _digest_of_files(client_files())
+
+
+def client_files() -> dict[str, Path]:
+    """Return the source files of `client_digest`, by a name that is the same on each machine."""
+    return _files_in({_PACKAGE: (".",), _SIMULATOR: ("lab", "machines", "programs")})
 
 
 def source_digest(part: object) -> str:

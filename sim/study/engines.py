@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from sim import call_costs, results, tracing
-from sim.engine.plan import Plan
-from sim.settings import BadSetting, SimConfig
+from sim.protocol import call_costs, results, tracing
+from sim.protocol.engine.plan import Plan
+from sim.protocol.settings import BadSetting, SimConfig
 
 
 def run_of(config: SimConfig, seed: int, plan: Plan | None = None) -> results.Run:
@@ -18,7 +18,7 @@ def run_of(config: SimConfig, seed: int, plan: Plan | None = None) -> results.Ru
         return results.run(config, seed, plan=plan, prepare=call_costs.measure)
     if plan is not None:
         raise BadSetting("a run has either a program or a plan: leave one of them out")
-    from sim.product.user.recorded_run import record_program
+    from sim.programs.recorded_run import record_program
 
     return record_program(config, seed).run
 
@@ -27,7 +27,7 @@ def trace_of(found: results.Run, watch: Callable[[tracing.Sent], None] | None = 
     """Do `tracing.trace` for a run of either engine."""
     if found.config.program is None:
         return tracing.trace(found, watch)
-    from sim.product.user.recorded_run import record_program
+    from sim.programs.recorded_run import record_program
 
     again = record_program(found.config, found.seed, watch)
     if again.run.digest != found.digest:

@@ -15,12 +15,12 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorumcache.core.model import TIME_US_MAX, slot_parts
-from sim.checkers.serializability import until_loss
-from sim.results import Run
-from sim.settings import BadSetting
+from sim.base.record import FAILED, MISS, OK, Access, Op
+from sim.protocol.checkers.serializability import until_loss
+from sim.protocol.results import Run
+from sim.protocol.settings import BadSetting
+from sim.protocol.world.exact_client import EXACT
 from sim.study.recipe import Recipe
-from sim.world.exact_client import EXACT
-from sim.world.record import FAILED, MISS, OK, Access, Op
 
 #: For Porcupine, an operation with an unknown outcome returns after all others.
 _NEVER_NS: Final = 1 << 62

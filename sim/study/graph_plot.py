@@ -11,13 +11,13 @@ import networkx as nx
 import numpy as np
 
 from quorumcache.testing.timeline import LinkSpan, Span, label_of
-from sim.engine.plan import liars_in
-from sim.results import Run
-from sim.settings import BadSetting
+from sim.base.links import Links
+from sim.protocol.engine.plan import liars_in
+from sim.protocol.results import Run
+from sim.protocol.settings import BadSetting
 from sim.study.canvas import canvas, font_points, short
 from sim.study.graph_layout import by_hops, moved_apart
 from sim.study.tables import process_name
-from sim.world.links import Links
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

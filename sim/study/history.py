@@ -15,11 +15,11 @@ import msgspec
 
 from quorumcache.core.model import slot_parts
 from quorumcache.version import VERSION
-from sim.results import Run
-from sim.settings import BadSetting
+from sim.base.record import MISS, OK, PENDING, UNKNOWN, Access, Op
+from sim.protocol.results import Run
+from sim.protocol.settings import BadSetting
 from sim.study import foreign_histories
 from sim.study.recipe import Recipe, command_for
-from sim.world.record import MISS, OK, PENDING, UNKNOWN, Access, Op
 
 FORMAT: Final = "quorumcache-history-1"
 #: Values longer than this appear as their digest.

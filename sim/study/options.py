@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from quorumcache.testing.calls import Workload
-from sim.adversary.writers import Scheme
-from sim.checkers import Checker
-from sim.engine.description import Description
-from sim.mutants.base import Patches
+from sim.base.patches import Patches
+from sim.protocol.adversary.writers import Scheme
+from sim.protocol.checkers import Checker
+from sim.protocol.engine.description import Description
 
 
 class Settings(Description, total=False):

@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
-from sim.settings import BadSetting
+from sim.protocol.settings import BadSetting
 
 #: A percentile needs this many samples on each of its sides.
 SAMPLES_BEYOND_MIN: Final = 5

@@ -20,14 +20,14 @@ import msgspec
 
 from quorumcache.core.config import NamespaceInfo, RightInfo
 from quorumcache.testing.calls import steady
-from sim.checkers import ALL
-from sim.engine.plan import Plan
-from sim.settings import BadSetting, SimConfig, name_of
+from sim.base.costs import Costs
+from sim.base.latencies import Latencies
+from sim.base.topology import Topology
+from sim.protocol.checkers import ALL
+from sim.protocol.engine.plan import Plan
+from sim.protocol.settings import BadSetting, SimConfig, name_of
 from sim.study.cache_trace import CacheTrace
 from sim.study.code_digest import SIMULATOR_DIGEST, client_digest, source_digest
-from sim.world.costs import Costs
-from sim.world.latencies import Latencies
-from sim.world.topology import Topology
 
 _OWN_SETTINGS: Final = ("own_lies", "own_schemes", "own_faults", "checkers", "workload", "program", "variant")
 _INCLUDED_PARTS: Final[dict[str, Any]] = {name_of(part): part for part in (*ALL, steady)}

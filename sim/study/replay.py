@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from sim.settings import BadSetting
+from sim.protocol.settings import BadSetting
 from sim.study import saved
 from sim.study.recipe import Recipe, config_of
 from sim.study.sweep import Point, table_of

@@ -10,14 +10,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from quorumcache.testing.behaviours import BEHAVIOURS
-from sim.checkers.promises import MEANINGS, by_promise, promise_of
-from sim.results import Run
-from sim.scripts import SCRIPTS
-from sim.settings import FEATURE_MEANINGS
+from sim.base.record import group_of
+from sim.protocol.checkers.promises import MEANINGS, by_promise, promise_of
+from sim.protocol.results import Run
+from sim.protocol.scripts import SCRIPTS
+from sim.protocol.settings import FEATURE_MEANINGS
+from sim.protocol.tracing import LieCount
 from sim.study import tables
 from sim.study.percentiles import samples_needed
-from sim.tracing import LieCount
-from sim.world.record import group_of
 
 _WIDTH: Final = 100
 _FAULTS_SHOWN_MAX: Final = 20

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from quorumcache.files.text_file import NotText, read_text
-from sim.settings import BadSetting
+from sim.protocol.settings import BadSetting
 from sim.study import tables
 from sim.study.recipe import Recipe, parse_recipe
 

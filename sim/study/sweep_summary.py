@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from sim.checkers.promises import promise_of
-from sim.engine.features import HINDERING
-from sim.settings import word_for
+from sim.protocol.checkers.promises import promise_of
+from sim.protocol.engine.features import HINDERING
+from sim.protocol.settings import word_for
 from sim.study.percentiles import samples_needed
 from sim.study.run_text import AVAILABILITY, LATENCIES, aligned, figure
 

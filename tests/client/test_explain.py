@@ -17,7 +17,7 @@ from quorumcache.net.epoch_change import move
 from quorumcache.net.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.testing import LocalCluster, behaviours
-from sim.product.world.cluster import signed_by_admin
+from sim.machines.environment import signed_by_admin
 from tests.support.two_writers import WRITERS, result_of
 
 #: The value of the key "k" in each namespace, after `fill`.

@@ -14,7 +14,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.types.siblings import Siblings
 from quorumcache.net.epoch_change import move
 from quorumcache.wire import codec
-from sim.product.world.cluster import signed_by_admin
+from sim.machines.environment import signed_by_admin
 
 
 def union(carts):

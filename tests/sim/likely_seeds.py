@@ -13,11 +13,11 @@ from concurrent.futures import Executor, ProcessPoolExecutor, as_completed
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from sim.mutants import MUTANTS
-from sim.mutants.hunt import hunt_one
+from sim.base.progress import counted, shown
 from sim.product.hunt import hunt
 from sim.product.mutants import PRODUCT_MUTANTS
-from sim.progress import counted, shown
+from sim.protocol.mutants import MUTANTS
+from sim.protocol.mutants.hunt import hunt_one
 from tests.sim import ways
 from tests.sim.product.scripted import SCRIPTED
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from sim.engine.administrators import Administrators
-from sim.engine.plan import plan_of
-from sim.runner import Engine
-from sim.settings import SimConfig
-from sim.world.record import FAILED
+from sim.base.record import FAILED
+from sim.protocol.engine.administrators import Administrators
+from sim.protocol.engine.plan import plan_of
+from sim.protocol.runner import Engine
+from sim.protocol.settings import SimConfig
 
 #: The seeds that are not marked as slow. In each, the joining node refuses stamps as below its floor, and a second
 #: node refuses them for a moment: the key has another generation (10), the node is still sealed (14), or clients

@@ -14,23 +14,23 @@ from quorumcache.core.config import amend
 from quorumcache.core.model import encode_header, slot_of, stamp_of
 from quorumcache.core.proofs.evidence import Equivocation, SignedHeader
 from quorumcache.core.types.base import field_slot, generation_of
-from sim.checkers import ALL
-from sim.checkers.confirmed import Confirmed
-from sim.checkers.convergence import Convergence
-from sim.checkers.durability import Durability
-from sim.checkers.evidence import NoFalseAccusation
-from sim.checkers.field_convergence import ConvergedKeys
-from sim.checkers.floors import Floors
-from sim.checkers.freshness import Freshness
-from sim.checkers.integrity import Integrity
-from sim.checkers.liveness import Liveness
-from sim.checkers.revocation import Revocation
-from sim.checkers.stamps import OneValuePerStamp
-from sim.engine.plan import plan_of
-from sim.runner import Engine
-from sim.settings import SimConfig
-from sim.world.crypto import Suite
-from sim.world.record import FAILED, MISS, OK, PENDING, UNKNOWN, Op
+from sim.base.crypto import Suite
+from sim.base.record import FAILED, MISS, OK, PENDING, UNKNOWN, Op
+from sim.protocol.checkers import ALL
+from sim.protocol.checkers.confirmed import Confirmed
+from sim.protocol.checkers.convergence import Convergence
+from sim.protocol.checkers.durability import Durability
+from sim.protocol.checkers.evidence import NoFalseAccusation
+from sim.protocol.checkers.field_convergence import ConvergedKeys
+from sim.protocol.checkers.floors import Floors
+from sim.protocol.checkers.freshness import Freshness
+from sim.protocol.checkers.integrity import Integrity
+from sim.protocol.checkers.liveness import Liveness
+from sim.protocol.checkers.revocation import Revocation
+from sim.protocol.checkers.stamps import OneValuePerStamp
+from sim.protocol.engine.plan import plan_of
+from sim.protocol.runner import Engine
+from sim.protocol.settings import SimConfig
 from tests.support.sim_views import ALICE, EVE, SLOT, View, judge
 
 
@@ -216,7 +216,7 @@ def test_no_false_accusation() -> None:
 
 
 def test_no_false_accusation_rejects_a_proof_against_a_correct_writer() -> None:
-    from sim.adversary.shared_knowledge import Proposal, header_for
+    from sim.protocol.adversary.shared_knowledge import Proposal, header_for
 
     engine, _ = finished_run()
     key = Suite("fake").key("writer 0")
@@ -238,7 +238,7 @@ def test_no_false_accusation_rejects_a_proof_against_a_correct_writer() -> None:
 
 
 def test_every_request_has_a_reply_in_the_record() -> None:
-    from sim.world.record import KIND_OF
+    from sim.base.record import KIND_OF
 
     assert {*m.TABLE, *m.TABLE.values(), m.Reject} == set(KIND_OF)
 

@@ -2,10 +2,10 @@
 
 from itertools import combinations
 
-from sim import scenarios
-from sim.engine.features import features_of
-from sim.engine.plan import plan_of
-from sim.settings import FEATURES, SimConfig
+from sim.protocol import scenarios
+from sim.protocol.engine.features import features_of
+from sim.protocol.engine.plan import plan_of
+from sim.protocol.settings import FEATURES, SimConfig
 from tests.sim import ways
 
 

@@ -7,10 +7,10 @@ import random
 import msgspec
 import pytest
 
-from sim import scenarios
-from sim.engine.plan import plan_of
-from sim.runner import Engine
-from sim.settings import SimConfig
+from sim.protocol import scenarios
+from sim.protocol.engine.plan import plan_of
+from sim.protocol.runner import Engine
+from sim.protocol.settings import SimConfig
 
 
 @pytest.mark.thorough

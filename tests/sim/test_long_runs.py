@@ -9,13 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import sim
-from sim.checkers.integrity import Integrity
-from sim.checkers.linearizability import NO_VALUE, Event, Linearizability, search
-from sim.engine import plan
-from sim.mutants import applied
-from sim.results import run
-from sim.settings import BadSetting, SimConfig
-from sim.world.record import MISS, OK, PENDING, Op
+from sim.base.record import MISS, OK, PENDING, Op
+from sim.protocol.checkers.integrity import Integrity
+from sim.protocol.checkers.linearizability import NO_VALUE, Event, Linearizability, search
+from sim.protocol.engine import plan
+from sim.protocol.mutants import applied
+from sim.protocol.results import run
+from sim.protocol.settings import BadSetting, SimConfig
 from tests.support.sim_views import View
 
 LONG = SimConfig(operations=300, operations_kept=100)

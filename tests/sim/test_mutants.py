@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 import sim
-from sim.mutants import MUTANTS, applied, hunt
-from sim.mutants.hunt import hunt_one
-from sim.settings import SimConfig
+from sim.protocol.mutants import MUTANTS, applied, hunt
+from sim.protocol.mutants.hunt import hunt_one
+from sim.protocol.settings import SimConfig
 
 
 def test_seeds_that_fail_without_the_mutant_catch_nothing(monkeypatch: pytest.MonkeyPatch) -> None:

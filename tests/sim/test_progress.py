@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from sim import progress
+from sim.base import progress
 
 ROOT = Path(__file__).parents[2]
 

@@ -12,8 +12,8 @@ import pytest
 
 import sim
 from quorumcache.core.model import slot_parts
-from sim import results
-from sim.settings import SimConfig
+from sim.protocol import results
+from sim.protocol.settings import SimConfig
 
 matplotlib.use("Agg")
 ROOT = Path(__file__).resolve().parents[2]

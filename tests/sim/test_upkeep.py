@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 
 from quorumcache.core.model import slot_of
-from sim import scenarios
-from sim.checkers.node_convergence import NodeConvergence
-from sim.checkers.rolling_restart import Lasting, LastingKeys
-from sim.engine import final_phase
-from sim.engine.plan import plan_of
-from sim.results import run
-from sim.runner import Engine
-from sim.settings import SimConfig
-from sim.world.record import MESSAGE_KINDS, MISS
+from sim.base.record import MESSAGE_KINDS, MISS
+from sim.protocol import scenarios
+from sim.protocol.checkers.node_convergence import NodeConvergence
+from sim.protocol.checkers.rolling_restart import Lasting, LastingKeys
+from sim.protocol.engine import final_phase
+from sim.protocol.engine.plan import plan_of
+from sim.protocol.results import run
+from sim.protocol.runner import Engine
+from sim.protocol.settings import SimConfig
 
 
 def engine_of(seed: int, **settings: object) -> Engine:

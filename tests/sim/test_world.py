@@ -3,9 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sim import scenarios
-from sim.results import run
-from sim.world.clock import Stopwatch, World
+from sim.base.clock import Stopwatch, World
+from sim.protocol import scenarios
+from sim.protocol.results import run
 
 
 @given(

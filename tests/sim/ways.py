@@ -22,10 +22,10 @@ import quorumcache.core.node
 from quorumcache.core.node.store.removal.evictor import Evictor
 from quorumcache.core.node.store.removal.reaper import Reaper
 from quorumcache.core.node.store.slots import Slots
-from sim.mutants.base import Patches
-from sim.progress import Tell
-from sim.results import run
-from sim.settings import SimConfig
+from sim.base.patches import Patches
+from sim.base.progress import Tell
+from sim.protocol.results import run
+from sim.protocol.settings import SimConfig
 
 LISTED: Final = Path(__file__).with_name("way_seeds.toml")
 #: The ways that need stored data which a simulated disk never has.

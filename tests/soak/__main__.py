@@ -19,7 +19,7 @@ from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
 from typing import Final
 
-from sim.progress import shown
+from sim.base.progress import shown
 from tests.soak import worker
 from tests.soak.page import Page, failure_text
 from tests.soak.runs import Outcome, run_processes, run_simulated

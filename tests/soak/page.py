@@ -6,9 +6,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final
 
-from sim.adversary.shared_knowledge import FORGED_PARTS
-from sim.campaign import Verdicts
-from sim.world.record import MESSAGE_KINDS
+from sim.base.record import MESSAGE_KINDS
+from sim.protocol.adversary.shared_knowledge import FORGED_PARTS
+from sim.protocol.campaign import Verdicts
 from tests.soak import rules
 from tests.soak.lines import LineCoverage
 from tests.soak.runs import Outcome

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final, NamedTuple
 
-from sim.mutants import MUTANTS, SEARCHED, TESTED
 from sim.product.mutants import PRODUCT_MUTANTS
+from sim.protocol.mutants import MUTANTS, SEARCHED, TESTED
 from tests.soak.lines import ROOT
 
 _MARK: Final = "(R)"

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Final
 
-from sim import scenarios
-from sim.checkers import ALL
-from sim.engine.own_parts import plan_for
+from sim.base.record import MESSAGE_COLUMNS, MESSAGE_KINDS
 from sim.product.runner import run_seed
-from sim.results import engine_for
-from sim.settings import SimConfig
-from sim.world.record import MESSAGE_COLUMNS, MESSAGE_KINDS
+from sim.protocol import scenarios
+from sim.protocol.checkers import ALL
+from sim.protocol.engine.own_parts import plan_for
+from sim.protocol.results import engine_for
+from sim.protocol.settings import SimConfig
 from tests.soak import lines, processes
 
 _KIND_AT: Final = MESSAGE_COLUMNS.index("kind")

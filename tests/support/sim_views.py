@@ -6,10 +6,10 @@ from types import SimpleNamespace
 from typing import Any
 
 from quorumcache.core.model import slot_of, stamp_of
-from sim.checkers import Checker
-from sim.world.clock import World
-from sim.world.record import OK, Op
-from sim.world.room import Room
+from sim.base.clock import World
+from sim.base.record import OK, Op
+from sim.protocol.checkers import Checker
+from sim.protocol.world.room import Room
 
 SLOT = slot_of(b"sim", b"key 0")
 ALICE, EVE = b"a" * 32, b"e" * 32

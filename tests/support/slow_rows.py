@@ -5,7 +5,7 @@ import asyncio
 import sim
 from quorumcache.driver.runtime import single_flight
 from quorumcache.driver.runtime.single_flight import KEEP_S_MAX
-from sim.mutants.base import patched
+from sim.base.patches import patched
 
 
 def calmly(program, **settings):

@@ -31,7 +31,7 @@ from quorumcache.files.key_files import write_key_file
 from quorumcache.files.proof import PROOF_FORMAT, check_proof
 from quorumcache.wire import codec, handshake
 from quorumcache.wire.frame import Sealer
-from sim.adversary.former_keys import FormerKeys
+from sim.product.world.former_keys import FormerKeys
 from tests.support.batches import Draft
 from tests.support.cluster import START_US, configuration_of, key_of
 from tests.support.exact import Hand

@@ -2,7 +2,7 @@
 
 `History` sends commands and records their times and replies. It then searches for an order in which redis_model.py
 gives the same replies. The search is that of Wing & Gong, with Lowe's cache of visited states (see
-sim/checkers/linearizability.py).
+sim/protocol/checkers/linearizability.py).
 
 Clocks differ, so expiry is not one moment. A call may see a key as expired if it ends after the earliest such moment,
 and as live if it begins before the latest. Between these moments, one read may thus see the key as expired, and a later
@@ -16,11 +16,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from sim.base.clock import START_US
 from sim.product.checkers import redis_model as model
 from sim.product.plan import CLOCK_SKEW_US
 from sim.product.world.gateways import Error, Gateway, Gateways, Words, words
 from sim.product.world.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
-from sim.world.clock import START_US
 
 NEVER: Final = 1 << 62
 _STEPS_MAX: Final = 100_000

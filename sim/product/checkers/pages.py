@@ -18,7 +18,8 @@ from quorumcache.redis_store.keyspace.view import Name
 from quorumcache.redis_store.listings import stored_keys
 from quorumcache.redis_store.records import HIDDEN, PAGE_PREFIX, id_in
 from quorumcache.redis_store.salts import NO_LOSSES, losses_of
-from sim.product.world.cluster import Cluster, until_available
+from sim.machines.environment import until_available
+from sim.product.world.cluster import Cluster
 from sim.product.world.stage import HEALING_S_MAX, Stage
 
 _LOOK_S: Final = 2.0

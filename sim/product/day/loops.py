@@ -8,7 +8,7 @@ import types
 from collections.abc import Coroutine, Generator
 from typing import Any, TypeVar
 
-from sim.product.world.process import Process
+from sim.machines.process import Process
 
 T = TypeVar("T")
 

@@ -11,7 +11,8 @@ from quorumcache.driver.exact.transaction import WAIT_S, Retries
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime import engine
 from quorumcache.driver.runtime.window import Window
-from sim.mutants.base import Patches, add
+from sim.base.patches import Patches
+from sim.protocol.mutants.base import add
 
 _add = partial(add, workload="day")
 

@@ -15,14 +15,14 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import header_expires_at, header_is_delete, header_is_mark, header_slot
 from quorumcache.errors import Unavailable
 from quorumcache.testing.behaviours import Silent
-from sim.adversary.catalogue import DRAWN_BEHAVIOURS
+from sim.base.clock import START_US
+from sim.machines.nodes import NodeProgram
 from sim.product.day.loops import ProgramProcess
 from sim.product.day.promises import Write
 from sim.product.world.agents import SimulatedAgent
 from sim.product.world.cluster import Cluster
-from sim.product.world.nodes import NodeProgram
 from sim.product.world.stage import Stage
-from sim.world.clock import START_US
+from sim.protocol.adversary.catalogue import DRAWN_BEHAVIOURS
 
 T = TypeVar("T")
 
@@ -57,7 +57,7 @@ class Site:
         self.trip_s = (1 + _JITTER) * self.plan.round_trip_ms / 1000 + _BATCH_S
         self.writes: list[Write] = []
         self._one_way_us = round(self.plan.round_trip_ms * 500)
-        stage.network.set_latency(round(_JITTER * self._one_way_us))
+        stage.network.latency_us = round(_JITTER * self._one_way_us)
         self._cluster = Cluster(stage, more=[NamespaceInfo("siblings", type="siblings")], has_real_times=True)
         stage.patches.wrap(NodeProgram, "_answer", self._noting_writes)
         self._draw_agent = draw = stage.world.random("agents")

@@ -5,7 +5,6 @@ report a broken guarantee for some random seed. Each seed chooses the settings o
 of `add` restrict the search to seeds with those settings.
 """
 
-from sim.mutants.base import mutants_in
 from sim.product.day import mutants as day
 from sim.product.mutants import (
     agents,
@@ -25,6 +24,7 @@ from sim.product.mutants import (
     shapes,
     verify,
 )
+from sim.protocol.mutants.base import mutants_in
 
 PRODUCT_MUTANTS = mutants_in(
     checkpoints,

@@ -21,8 +21,9 @@ from quorumcache.driver.runtime.requests import ReadCopy
 from quorumcache.driver.worker import engine
 from quorumcache.driver.worker.channel import AgentChannel
 from quorumcache.driver.worker.view import AgentView
-from sim.mutants.base import Patches, add
-from sim.product.world.process import current
+from sim.base.patches import Patches
+from sim.machines.process import current
+from sim.protocol.mutants.base import add
 
 _add = partial(add, workload="agents")
 

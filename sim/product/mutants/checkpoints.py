@@ -37,7 +37,8 @@ from quorumcache.core.types.ranges import contents_at
 from quorumcache.ops import shared_keys
 from quorumcache.ops.revocation import Keeper
 from quorumcache.redis_store.keyspace.sets import Members
-from sim.mutants.base import Patches, add
+from sim.base.patches import Patches
+from sim.protocol.mutants.base import add
 
 _add = partial(add, workload="wear")
 

@@ -7,7 +7,8 @@ import asyncio
 from quorumcache.client.backing.behind import WriteBehind
 from quorumcache.client.backing.order import Rank
 from quorumcache.client.backing.rivals import Rivals
-from sim.mutants.base import Patches, add
+from sim.base.patches import Patches
+from sim.protocol.mutants.base import add
 
 
 @add("database: no write in the cache counts as later than a worker's own", workload="behind")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from quorumcache.core.poll import Judgement, KeyState, Poll, Voter
-from sim.mutants.base import Patches, add
+from sim.base.patches import Patches
+from sim.protocol.mutants.base import add
 
 
 @add("explain calls each outvoted node a liar", workload="whole", action="explanations.explain", route="direct")

@@ -15,7 +15,8 @@ from quorumcache.driver.runtime import call_queue, window
 from quorumcache.driver.runtime.bulk import QueuedBulk
 from quorumcache.driver.runtime.delay import Delay
 from quorumcache.driver.runtime.pacing import Pace
-from sim.mutants.base import Patches, add
+from sim.base.patches import Patches
+from sim.protocol.mutants.base import add
 
 _add = partial(add, workload="peaks")
 add_to_high_peak = partial(_add, peak_factor=10, peak_variant="crowd", crowd_size=16)

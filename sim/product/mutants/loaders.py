@@ -15,7 +15,8 @@ from quorumcache.client.loaders.run import LoaderRun
 from quorumcache.driver.namespace.lease import Lease
 from quorumcache.driver.runtime.loader_limit import LoaderLimit
 from quorumcache.driver.runtime.single_flight import SingleFlight
-from sim.mutants.base import Patches, add
+from sim.base.patches import Patches
+from sim.protocol.mutants.base import add
 
 _add = partial(add, workload="cached")
 

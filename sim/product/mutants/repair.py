@@ -7,7 +7,8 @@ from quorumcache.core.node.store.unstored import Unstored
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.core.node.upkeep.rests import Rests
 from quorumcache.core.node.upkeep.shard_reports import ReportCollector
-from sim.mutants.base import Patches, add
+from sim.base.patches import Patches
+from sim.protocol.mutants.base import add
 
 
 @add("8, rule 8: a node asks at once for each bucket that a peer names", workload="whole", lasting_fault="lying")

@@ -15,7 +15,8 @@ from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.node.handlers import commit, listing
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.upkeep import epoch_state
-from sim.mutants.base import Patches, add, patched
+from sim.base.patches import Patches, patched
+from sim.protocol.mutants.base import add
 
 
 @add("6, read 2: a node that has reaped an ended key counts for no good set", workload="interrupted")

@@ -13,7 +13,8 @@ from quorumcache.core.client.verifying.authors import AuthorVerifier
 from quorumcache.core.client.verifying.coordinator import VerifyingCoordinator
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types.digests import slot_in
-from sim.mutants.base import Patches, add
+from sim.base.patches import Patches
+from sim.protocol.mutants.base import add
 
 
 @add("4, verified reads 2: a fast read does not check the writer's signature", workload="takeover")

@@ -18,12 +18,12 @@ from quorumcache.driver.namespace.outages import begin_probe, outage_of
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.redis_store.executor.store import raise_if_failed
+from sim.machines.environment import FastKey
+from sim.machines.nodes import Machine, NodeProgram
+from sim.machines.process import current
 from sim.product.plan import OP_TIME_US
 from sim.product.whole.hazards import cut_off
 from sim.product.world.cluster import Cluster
-from sim.product.world.environment import FastKey
-from sim.product.world.nodes import Machine, NodeProgram
-from sim.product.world.process import current
 from sim.product.world.stage import HEALING_S_MAX
 
 T = TypeVar("T")

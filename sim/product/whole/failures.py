@@ -15,7 +15,7 @@ from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Committed, Dec
 from quorumcache.driver.runtime import requests as r
 from quorumcache.driver.runtime.engine import Engine
 from quorumcache.driver.runtime.tokens import NOBODY, Token
-from sim.product.world.process import current
+from sim.machines.process import current
 from sim.product.world.stage import Stage
 
 #: The name of a count in the report.

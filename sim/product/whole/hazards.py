@@ -12,13 +12,14 @@ from quorumcache.core import messages as m
 from quorumcache.core.node.node import Node
 from quorumcache.testing.behaviours import Behaviour, Stale
 from quorumcache.testing.false_replies import with_entries
-from sim.adversary.catalogue import DRAWN_BEHAVIOURS
-from sim.adversary.garbling import Garbler
-from sim.product.plan import OP_TIME_US, log_uniform
+from sim.machines.nodes import NodeProgram
+from sim.machines.process import Process
+from sim.machines.stops import log_uniform
+from sim.product.plan import OP_TIME_US
 from sim.product.world.cluster import Cluster
-from sim.product.world.nodes import NodeProgram
-from sim.product.world.process import Process
 from sim.product.world.stage import Stage
+from sim.protocol.adversary.catalogue import DRAWN_BEHAVIOURS
+from sim.protocol.adversary.garbling import Garbler
 
 _PLAIN_STEPS: Final = ("Read", "Prepare", "Commit", "Commit")
 _EXACT_STEPS: Final = ("Read", "Vote", "Lock", "Lock", "Commit", "Commit")

@@ -14,12 +14,12 @@ from quorumcache.core import messages as m
 from quorumcache.core.node.handlers.reports import SUM_BYTES
 from quorumcache.core.node.node import Node
 from quorumcache.testing.byzantine import Behaviour, ForgedValue
+from sim.machines.nodes import Machine
 from sim.product.checkers.final_phase import end_clients, wait_for_repair
 from sim.product.checkers.rest import check_rest
 from sim.product.plan import OP_TIME_US
 from sim.product.whole.drills import SIGNER_BYTES
 from sim.product.world.cluster import Cluster
-from sim.product.world.nodes import Machine
 
 #: These fields are too many bytes for one outline, so nodes compare their map by buckets.
 _FIELDS: Final = {f"field{number}": bytes(4000) for number in range(70)}

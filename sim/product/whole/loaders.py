@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from quorumcache.driver.runtime.single_flight import Abandoned
-from sim.product.plan import log_uniform
+from sim.machines.stops import log_uniform
 from sim.product.whole import listings
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import FOR_EVER, Life, Span, Step

@@ -13,9 +13,9 @@ from heapq import heappop, heappush
 from itertools import product
 from typing import Any, Final, NamedTuple
 
+from sim.base.clock import START_US
 from sim.product.checkers.history import NEVER
 from sim.product.plan import CLOCK_SKEW_US
-from sim.world.clock import START_US
 
 #: The clocks of the writer and of the reader both count.
 MARGIN_US: Final = 2 * CLOCK_SKEW_US

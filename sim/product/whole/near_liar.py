@@ -14,9 +14,9 @@ from typing import Final
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import OutcomeUnknown, Unavailable
-from sim.adversary.catalogue import DRAWN_BEHAVIOURS
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import Stage
+from sim.protocol.adversary.catalogue import DRAWN_BEHAVIOURS
 
 _LIES_COUNT: Final = 3
 _WRITES_COUNT: Final = 2

@@ -10,13 +10,13 @@ from typing import Any, TypeVar, cast
 
 from quorumcache.client import Client, DataKeys, SyncClient
 from quorumcache.errors import QuorumCacheError
+from sim.machines.environment import FastKey
+from sim.machines.process import Process, current
 from sim.product.whole.as_async import AsAsync
 from sim.product.whole.records import Records
 from sim.product.world.agents import SimulatedAgent
 from sim.product.world.blocking import ThreadedProcess, finish, is_in_thread
 from sim.product.world.cluster import DATA_SECRETS, Cluster
-from sim.product.world.environment import FastKey
-from sim.product.world.process import Process, current
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from quorumcache.client import Client
 from quorumcache.errors import Unavailable
-from sim.product.plan import log_uniform
+from sim.machines.stops import log_uniform
 from sim.product.whole.action_run import ActionRun, Actions
 
 ACTIONS: Final = Actions()

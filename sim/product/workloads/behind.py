@@ -19,10 +19,11 @@ from quorumcache.client.backing.store import Change, Store
 from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.driver.values.arguments import Key
 from quorumcache.errors import StoreFailed
+from sim.machines.process import current
+from sim.machines.stops import log_uniform
 from sim.product.checkers.registers import Registers
-from sim.product.plan import CLOCK_SKEW_US, log_uniform
+from sim.product.plan import CLOCK_SKEW_US
 from sim.product.world.cluster import Cluster
-from sim.product.world.process import current
 from sim.product.world.programs import Programs
 from sim.product.world.stage import Stage
 

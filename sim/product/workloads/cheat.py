@@ -12,9 +12,9 @@ from quorumcache.core.types import FieldType
 from quorumcache.core.types.base import is_base_slot
 from quorumcache.driver.runtime import increments
 from quorumcache.ops.revocation import Trust
+from sim.machines.environment import FastKey
 from sim.product.world.backups import BackupFile
 from sim.product.world.cluster import Cluster
-from sim.product.world.environment import FastKey
 from sim.product.world.programs import until_done
 from sim.product.world.stage import Stage
 

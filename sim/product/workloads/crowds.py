@@ -18,10 +18,10 @@ from quorumcache.client import Client
 from quorumcache.driver.exact.transaction import Transaction
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.gateway.redis.settings import Settings
+from sim.machines.process import Process
 from sim.product.checkers.overload import Call
 from sim.product.world.cluster import Cluster
 from sim.product.world.gateways import Error, Gateway, words
-from sim.product.world.process import Process
 from sim.product.world.stage import HEALING_S_MAX
 
 SMALL_VALUE: Final = b"v" * 128

@@ -10,12 +10,12 @@ import math
 from typing import Final
 
 from quorumcache.errors import QuorumCacheError
+from sim.machines.stops import log_uniform
 from sim.product.day import promises
 from sim.product.day.actions import ACTIONS, COMMIT, Action, Use, WrongResult, incr, plain_set
 from sim.product.day.loops import Cancellation
 from sim.product.day.promises import Call
 from sim.product.day.site import Server, Site
-from sim.product.plan import log_uniform
 from sim.product.world.stage import Stage
 
 #: The tasks of a small program repeat their calls, until they have made about so many.

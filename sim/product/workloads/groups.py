@@ -7,9 +7,9 @@ from itertools import count
 from typing import Any, Final
 
 from quorumcache.redis_store.structures import long_string
+from sim.machines.stops import log_uniform
 from sim.product.checkers.history import History
 from sim.product.checkers.pages import check_pages
-from sim.product.plan import log_uniform
 from sim.product.world.cluster import Cluster
 from sim.product.world.gateways import Gateways, Words, words
 from sim.product.world.stage import Stage

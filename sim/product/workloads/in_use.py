@@ -17,9 +17,9 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import slot_of
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.testing.behaviours import BEHAVIOURS
+from sim.machines.nodes import Machine, NodeProgram
 from sim.product.world.cluster import Cluster
 from sim.product.world.gateways import Gateways, Words, words
-from sim.product.world.nodes import Machine, NodeProgram
 from sim.product.world.stage import HEALING_S_MAX, Stage
 
 _NODE_BYTES: Final = 600 << 10

@@ -18,9 +18,9 @@ from quorumcache.core.model import header_writer
 from quorumcache.core.node.node import Node
 from quorumcache.errors import OutcomeUnknown, PermissionDenied, Unavailable
 from quorumcache.testing.behaviours import Behaviour
+from sim.machines.environment import FastKey
 from sim.product.plan import OP_TIME_US
 from sim.product.world.cluster import Cluster
-from sim.product.world.environment import FastKey
 from sim.product.world.stage import Stage
 
 _CHECKER: Final = "no-blocked-key"

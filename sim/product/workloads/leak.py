@@ -11,12 +11,12 @@ from quorumcache.client import Client
 from quorumcache.core.config import amend
 from quorumcache.ops.restore import revoked_in
 from quorumcache.ops.revocation import Trust
+from sim.machines.environment import FastKey
 from sim.product.checkers.history import History
 from sim.product.checkers.pages import check_pages
 from sim.product.workloads.groups import COLLECTION_KINDS, Group
 from sim.product.world.backups import BackupFile
 from sim.product.world.cluster import Cluster
-from sim.product.world.environment import FastKey
 from sim.product.world.gateways import Gateways, words
 from sim.product.world.programs import until_done
 from sim.product.world.stage import Stage

@@ -19,13 +19,13 @@ from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.core.types.counter import encode_totals
 from quorumcache.driver.runtime.requests import WriteSlot
 from quorumcache.errors import OutcomeUnknown, Unavailable
+from sim.machines.environment import FastKey
+from sim.machines.outbox_files import simulate_outboxes
+from sim.machines.process import AWAIT, Process, current
 from sim.product.workloads.outbox_clones import DIGITS, Clones, digit
 from sim.product.workloads.outbox_scripts import Scripts
 from sim.product.world.agents import SimulatedAgent
 from sim.product.world.cluster import Cluster
-from sim.product.world.environment import FastKey
-from sim.product.world.outbox_files import simulate_outboxes
-from sim.product.world.process import AWAIT, Process, current
 from sim.product.world.programs import Programs
 from sim.product.world.stage import HEALING_S_MAX, Stage
 

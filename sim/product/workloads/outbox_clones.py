@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from quorumcache.client.outbox.outbox import Outbox
+from sim.machines.outbox_files import clone_outbox
 from sim.product.world.cluster import Cluster
-from sim.product.world.outbox_files import clone_outbox
 from sim.product.world.programs import Programs
 
 #: Each add has its own digit of the sum in base 4, so the sum shows how often it has counted.

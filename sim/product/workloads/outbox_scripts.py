@@ -10,10 +10,10 @@ from typing import Any, Final
 from quorumcache.client import Client
 from quorumcache.client.outbox.outbox import Outbox
 from quorumcache.client.outbox.rounds import Round
+from sim.machines.outbox_files import clone_outbox
+from sim.machines.process import Process, current
 from sim.product.workloads.outbox_clones import NOTICE_US
 from sim.product.world.cluster import Cluster
-from sim.product.world.outbox_files import clone_outbox
-from sim.product.world.process import Process, current
 
 _TTL_S: Final = 10
 _DAY_US: Final = 86_400_000_000

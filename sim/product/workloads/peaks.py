@@ -10,13 +10,13 @@ from statistics import fmean
 from typing import Final
 
 from quorumcache.redis_store.structures import long_string
-from sim.adversary.catalogue import DRAWN_BEHAVIOURS
+from sim.machines.processor import FiniteProcess
 from sim.product.checkers import overload
 from sim.product.checkers.overload import RECOVERY_S, Call
 from sim.product.workloads.crowds import CALL_KINDS, LARGE_PAGE_BYTES, SMALL_VALUE, Caller, Crowd
 from sim.product.world.cluster import Cluster
-from sim.product.world.processor import FiniteProcess
 from sim.product.world.stage import Stage
+from sim.protocol.adversary.catalogue import DRAWN_BEHAVIOURS
 
 _WARMING_S: Final = 1.0
 _MEASURING_S: Final = 3.0

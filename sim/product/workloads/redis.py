@@ -13,9 +13,9 @@ from typing import Final
 import msgspec
 
 from quorumcache.redis_store.executor.store import write_records
+from sim.machines.stops import log_uniform
 from sim.product.checkers.history import Call, History
 from sim.product.checkers.pages import open_database
-from sim.product.plan import log_uniform
 from sim.product.workloads.groups import COLLECTION_KINDS, Group, Strings, check_groups, shorten_strings
 from sim.product.world.cluster import Cluster
 from sim.product.world.gateways import Gateways, Words, words

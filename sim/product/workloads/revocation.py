@@ -9,11 +9,11 @@ from quorumcache.core.config.amend import revoke_writer
 from quorumcache.core.model import header_writer
 from quorumcache.errors import Unavailable
 from quorumcache.redis_store.database import Database
+from sim.machines.environment import FastKey
 from sim.product.checkers.history import Call
 from sim.product.checkers.pages import check_pages, open_database, read_stored
 from sim.product.workloads.groups import COLLECTION_KINDS, Group
 from sim.product.world.cluster import Cluster
-from sim.product.world.environment import FastKey
 from sim.product.world.gateways import Gateways, words
 from sim.product.world.stage import HEALING_S_MAX, Stage
 

@@ -18,11 +18,11 @@ from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.structures import long_string
 from quorumcache.testing.behaviours import Stale
 from quorumcache.testing.false_replies import entries_at
-from sim.adversary.takeover import DECOY, FORGED, FORGED_SUM, TRICKS, Takeover
+from sim.machines.environment import FastKey
 from sim.product.world.cluster import Cluster
-from sim.product.world.environment import FastKey
 from sim.product.world.programs import until_done
 from sim.product.world.stage import Stage
+from sim.product.world.takeover import DECOY, FORGED, FORGED_SUM, TRICKS, Takeover
 
 _CHECKER: Final = "no-forgery"
 _TYPES: Final = ("register", "exact", "map", "set", "counter", "siblings")

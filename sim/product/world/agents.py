@@ -17,9 +17,9 @@ from quorumcache.core.config.files import to_toml
 from quorumcache.driver.worker.address import AgentAddress
 from quorumcache.driver.worker.messages import Description
 from quorumcache.errors import PermissionDenied
+from sim.machines.environment import FastKey
+from sim.machines.process import Process, current
 from sim.product.world.cluster import DATA_KEYS, Cluster
-from sim.product.world.environment import FastKey
-from sim.product.world.process import Process, current
 
 #: A service manager starts a dead agent again after this time.
 RESTART_S: Final = 0.3

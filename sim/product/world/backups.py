@@ -9,8 +9,8 @@ from quorumcache.ops.backup_file import Contents, create_backup, open_backup
 from quorumcache.ops.restore import Restorer
 from quorumcache.ops.revocation import Keeper, Trust
 from quorumcache.ops.stored_keys import open_source
+from sim.machines.environment import FastKey
 from sim.product.world.cluster import DATA_KEYS, Cluster
-from sim.product.world.environment import FastKey
 
 
 class BackupFile:

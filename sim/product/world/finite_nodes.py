@@ -23,12 +23,12 @@ from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.testing.late_frames import LateServer
 from quorumcache.version import PROTOCOL
 from quorumcache.wire.codec import Unreadable
-from sim.mutants.base import Patches
-from sim.product.world import processor
-from sim.product.world.network import Network, Socket
-from sim.product.world.nodes import Machine, NodeProgram
-from sim.product.world.process import current
-from sim.product.world.processor import FiniteProcess
+from sim.base.patches import Patches
+from sim.machines import processor
+from sim.machines.network import Network, Socket
+from sim.machines.nodes import Machine, NodeProgram
+from sim.machines.process import current
+from sim.machines.processor import FiniteProcess
 
 
 def simulate_scheduler(patches: Patches, slowness: int) -> None:

@@ -12,8 +12,8 @@ from typing import Final, Generic, TypeVar
 
 from quorumcache.client import Client
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
+from sim.machines.process import Process
 from sim.product.world.cluster import Cluster
-from sim.product.world.process import Process
 from sim.product.world.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
 
 S = TypeVar("S")

@@ -14,12 +14,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, TypeVar
 
-from sim.mutants.base import Patches
-from sim.product.plan import CLOCK_SKEW_US, Plan, log_uniform
+from sim.base.clock import World
+from sim.base.patches import Patches
+from sim.machines.network import Network
+from sim.machines.process import AWAIT, CALLBACK, Process
+from sim.machines.stops import log_uniform
+from sim.product.plan import CLOCK_SKEW_US, Plan
 from sim.product.report import Report
-from sim.product.world.network import Network
-from sim.product.world.process import AWAIT, CALLBACK, Process
-from sim.world.clock import World
 
 T = TypeVar("T")
 
@@ -47,7 +48,7 @@ class Stage:
         self.world = world
         self.plan = plan
         self.report = report
-        self.network = Network(world, plan)
+        self.network = Network(world, plan.latency_us, plan.stalls)
         self.processes: list[Process] = []
         #: The `Cluster`s of the run. Their module imports this one.
         self.clusters: list[Any] = []

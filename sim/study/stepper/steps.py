@@ -8,13 +8,13 @@ from typing import Final, Literal
 
 import msgspec
 
-from sim import tracing
-from sim.results import Run
-from sim.settings import BadSetting
+from sim.base.record import KIND_OF, MESSAGE_KINDS, MISS, OK, Op
+from sim.protocol import tracing
+from sim.protocol.results import Run
+from sim.protocol.settings import BadSetting
 from sim.study.engines import trace_of
 from sim.study.stepper.contents import Contents, key_text, value_text
 from sim.study.tables import faults, label_of, outcome_of, process_name
-from sim.world.record import KIND_OF, MESSAGE_KINDS, MISS, OK, Op
 
 #: This many messages make a file of about 5 MB.
 STEPPED_MESSAGES_MAX: Final = 20_000

@@ -32,7 +32,7 @@ from quorumcache.driver.namespace.operations import Operations
 from quorumcache.errors import ConfigurationError
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import SigningKey
-from sim.product.world.outbox_files import clone_outbox
+from sim.machines.outbox_files import clone_outbox
 from tests.support import changing_cluster
 from tests.support.agents import LocalAgent
 from tests.support.monitoring import until

@@ -12,7 +12,7 @@ from quorumcache.client.outbox.counters import CounterDelivery
 from quorumcache.client.outbox.receipts import Receipts
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.testing import LocalCluster
-from sim.product.world.outbox_files import clone_outbox
+from sim.machines.outbox_files import clone_outbox
 
 #: A delivery has two batches of requests. An order says which of the four are those of the second twin.
 ORDERS = list(combinations(range(4), 2))

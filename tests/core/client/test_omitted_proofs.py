@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from quorumcache.core import messages as m
-from sim.results import run
-from sim.settings import SimConfig
+from sim.protocol.results import run
+from sim.protocol.settings import SimConfig
 
 
 @pytest.mark.parametrize("seed", [1, 2, 5])

@@ -9,8 +9,8 @@ from quorumcache.core.client.outcome import Missed, Written
 from quorumcache.core.config import amend
 from quorumcache.core.types.digests import bucket_of
 from quorumcache.ops.lone_orphans import lone_orphan_in, may_have_orphans
-from sim.checkers.node_convergence import NodeConvergence
-from sim.world.record import OK, UNKNOWN
+from sim.base.record import OK, UNKNOWN
+from sim.protocol.checkers.node_convergence import NodeConvergence
 from tests.support.cluster import slot
 from tests.support.epoch_change import Move, with_nodes
 from tests.support.fields import base_slot, configuration, delete_key, put, slot_at, value_of

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import sim
 from quorumcache import Client, OutcomeUnknown, Unavailable
 from quorumcache.driver.runtime.uplink import UPLINK_BYTES_MIN, Uplink
+from sim.machines.process import current
 from sim.product.world.agents import SimulatedAgent
-from sim.product.world.process import current
 
 PAGE = bytes(60_000)
 HANG_S = 5

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sim.checkers import blocked
+from sim.protocol.checkers import blocked
 
 
 @pytest.mark.parametrize(

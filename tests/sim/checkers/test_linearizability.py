@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sim.checkers.linearizability import NEVER, NO_VALUE, Event, Linearizability, is_explained, search
-from sim.world.record import MISS, PENDING
+from sim.base.record import MISS, PENDING
+from sim.protocol.checkers.linearizability import NEVER, NO_VALUE, Event, Linearizability, is_explained, search
 from tests.support.sim_views import View, judge
 
 

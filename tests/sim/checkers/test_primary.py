@@ -7,18 +7,18 @@ from collections.abc import Iterator
 import pytest
 
 from quorumcache.core import messages as m
-from sim.checkers.primary_convergence import PrimaryConvergence
-from sim.checkers.primary_durability import PrimaryDurability
-from sim.checkers.primary_forwarding import Forwarded
-from sim.checkers.primary_freshness import PrimaryFreshness
-from sim.checkers.primary_integrity import PrimaryIntegrity
-from sim.checkers.primary_liveness import PrimaryLiveness
-from sim.engine import final_phase
-from sim.engine.plan import plan_of
-from sim.results import run
-from sim.runner import Engine
-from sim.settings import SimConfig
-from sim.world.record import FAILED, MESSAGE_KINDS, MISS, UNKNOWN, Op
+from sim.base.record import FAILED, MESSAGE_KINDS, MISS, UNKNOWN, Op
+from sim.protocol.checkers.primary_convergence import PrimaryConvergence
+from sim.protocol.checkers.primary_durability import PrimaryDurability
+from sim.protocol.checkers.primary_forwarding import Forwarded
+from sim.protocol.checkers.primary_freshness import PrimaryFreshness
+from sim.protocol.checkers.primary_integrity import PrimaryIntegrity
+from sim.protocol.checkers.primary_liveness import PrimaryLiveness
+from sim.protocol.engine import final_phase
+from sim.protocol.engine.plan import plan_of
+from sim.protocol.results import run
+from sim.protocol.runner import Engine
+from sim.protocol.settings import SimConfig
 
 CONFIG = SimConfig().but(operations=60, features=["primary", "repair"], byzantine_nodes=0, byzantine_writers=0)
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from quorumcache.core.model import stamp_of
-from sim.checkers.blocked import FAILED_CREATION, LATE_BASE, excuse_if_split
-from sim.world.record import FAILED, MISS, OK, UNKNOWN
+from sim.base.record import FAILED, MISS, OK, UNKNOWN
+from sim.protocol.checkers.blocked import FAILED_CREATION, LATE_BASE, excuse_if_split
 from tests.support import craft
 from tests.support.sim_views import ALICE, EVE, SLOT, View
 

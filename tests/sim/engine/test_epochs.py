@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from sim.engine.plan import plan_of
-from sim.results import run
-from sim.runner import Engine
-from sim.settings import SimConfig
+from sim.protocol.engine.plan import plan_of
+from sim.protocol.results import run
+from sim.protocol.runner import Engine
+from sim.protocol.settings import SimConfig
 
 EPOCHS = SimConfig(also=("epochs",), operations=80)
 EXACT = SimConfig(also=("epochs", "exact"), operations=160)

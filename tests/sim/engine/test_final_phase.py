@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from sim.checkers.exact_repair import NoLeftovers
-from sim.engine.plan import plan_of
-from sim.runner import Engine
-from sim.settings import SimConfig
-from sim.world.record import OK
-from sim.world.reformed import ReformedNode
+from sim.base.record import OK
+from sim.protocol.checkers.exact_repair import NoLeftovers
+from sim.protocol.engine.plan import plan_of
+from sim.protocol.runner import Engine
+from sim.protocol.settings import SimConfig
+from sim.protocol.world.reformed import ReformedNode
 
 
 def played(config: SimConfig, seed: int) -> Engine:

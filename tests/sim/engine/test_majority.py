@@ -7,7 +7,7 @@ import random
 import pytest
 
 import sim
-from sim.engine import majority
+from sim.protocol.engine import majority
 
 CRASHES = [
     "loss",

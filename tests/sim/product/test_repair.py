@@ -12,9 +12,9 @@ from quorumcache import Unavailable
 from quorumcache.core import messages as m
 from quorumcache.core.node.handlers import reports
 from quorumcache.core.node.state import NodeLimits
-from sim.product.user.injector import INJECTOR
-from sim.product.world.network import _SharedLink
-from sim.world.self_check import SelfCheck
+from sim.base.self_check import SelfCheck
+from sim.machines.network import _SharedLink
+from sim.programs.injector import INJECTOR
 
 pytestmark = [pytest.mark.thorough, pytest.mark.filterwarnings("ignore:.*never told the lie")]
 

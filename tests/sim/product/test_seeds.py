@@ -9,7 +9,7 @@ import time
 import pytest
 
 from quorumcache.driver.runtime import engine
-from sim.mutants.base import Patches
+from sim.base.patches import Patches
 from sim.product.__main__ import main
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.runner import run_seed

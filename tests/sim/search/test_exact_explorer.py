@@ -6,9 +6,9 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.handlers.exact import rules as exact
-from sim.search.copying import fingerprint
-from sim.search.exact_explorer import ExactExplorer
-from sim.search.explorer import Bounds
+from sim.protocol.search.copying import fingerprint
+from sim.protocol.search.exact_explorer import ExactExplorer
+from sim.protocol.search.explorer import Bounds
 
 ONE = Bounds(writers=2, reads=1, deviations=1, restarts=0, evictions=0, releases=0, ticks=4, plans=1, states_max=20_000)
 

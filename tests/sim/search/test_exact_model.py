@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from sim.search.exact_model import EXPLORED, MODEL_MUTANTS, WALKED, explore, walk
+from sim.protocol.search.exact_model import EXPLORED, MODEL_MUTANTS, WALKED, explore, walk
 
 
 @pytest.mark.thorough

@@ -4,9 +4,9 @@ import pytest
 
 from quorumcache.core.node.store.slots import Slots
 from sim.__main__ import main
-from sim.mutants import applied
-from sim.search.copying import clone, fingerprint
-from sim.search.explorer import Bounds, Explorer, Result
+from sim.protocol.mutants import applied
+from sim.protocol.search.copying import clone, fingerprint
+from sim.protocol.search.explorer import Bounds, Explorer, Result
 
 SMALL = Bounds(writers=2, reads=1, deviations=1, restarts=0, evictions=0, releases=0, ticks=0, plans=1)
 
@@ -61,7 +61,7 @@ def test_bounds_out_of_range_are_refused_with_what_is_allowed(capsys: pytest.Cap
 
 def test_a_search_ends_when_it_is_told_to(monkeypatch: pytest.MonkeyPatch) -> None:
     """A search that is stopped early reports its results, and that it is not complete."""
-    monkeypatch.setattr("sim.search.explorer.TOLD_EACH", 500)
+    monkeypatch.setattr("sim.protocol.search.explorer.TOLD_EACH", 500)
     result = Explorer(Bounds(deviations=2, plans=1), told=lambda states, level: True).run()
     assert result.states == 500
     assert result.exhausted <= 2

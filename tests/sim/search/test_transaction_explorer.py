@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from sim.checkers.serializability import Expiries, is_serializable
-from sim.mutants import SEARCHED, applied
-from sim.search.transaction_explorer import WORLDS, TransactionExplorer
-from sim.world.record import Access
+from sim.base.record import Access
+from sim.protocol.checkers.serializability import Expiries, is_serializable
+from sim.protocol.mutants import SEARCHED, applied
+from sim.protocol.search.transaction_explorer import WORLDS, TransactionExplorer
 
 LARGE = ("same-anchor", "reader-of-new-keys", "three-keys", "two-helpers", "rivals-with-faults")
 

@@ -8,7 +8,7 @@ import pytest
 
 import sim
 from sim.__main__ import main
-from sim.campaign import Verdicts
+from sim.protocol.campaign import Verdicts
 
 GUIDE = (Path(__file__).parents[3] / "docs/simulator/runs.md").read_text(encoding="utf-8")
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import sim
-from sim.checkers.serializability import is_serializable
-from sim.world.record import Access
+from sim.base.record import Access
+from sim.protocol.checkers.serializability import is_serializable
 
 QUIET = sim.SimConfig(operations=40, byzantine_nodes=0, byzantine_writers=0, features=("transactions",))
 

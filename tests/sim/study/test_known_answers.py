@@ -16,8 +16,8 @@ from quorumcache.driver.runtime.engine import QUORUM_GRACE_S
 from quorumcache.version import VERSION
 from quorumcache.wire import codec
 from sim import Call
+from sim.protocol.world.clients import QUORUM_GRACE_US
 from sim.study.engines import trace_of
-from sim.world.clients import QUORUM_GRACE_US
 
 
 def evenly(count, gap_s, kind="read", *, first_s=1.0, keys=None):

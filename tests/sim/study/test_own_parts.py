@@ -12,11 +12,11 @@ import pytest
 import sim
 from quorumcache.testing.behaviours import LIES
 from sim import messages as m
-from sim.adversary.lies import REAL_LIES
-from sim.adversary.schemes import SCHEMES
-from sim.engine.own_parts import plan_for
-from sim.engine.plan import plan_of
-from sim.shrink import shrink
+from sim.protocol.adversary.lies import REAL_LIES
+from sim.protocol.adversary.schemes import SCHEMES
+from sim.protocol.engine.own_parts import plan_for
+from sim.protocol.engine.plan import plan_of
+from sim.protocol.shrink import shrink
 from sim.study.options import Settings
 
 SMALL = sim.SimConfig(operations=20, features=(), byzantine_nodes=0, byzantine_writers=0, keys=1)

@@ -133,7 +133,7 @@ def test_a_worker_with_other_code_refuses_the_run(tmp_path: Path, monkeypatch: p
 def test_each_file_that_a_run_imports_is_in_the_digest() -> None:
     imports = grimp.build_graph("quorumcache", "sim", cache_dir=None)
     covered = {name.removesuffix(".py").removesuffix("/__init__") for name in code_digest.deciding_files()}
-    assert {name.replace(".", "/") for name in imports.find_upstream_modules("sim.results")} <= covered
+    assert {name.replace(".", "/") for name in imports.find_upstream_modules("sim.protocol.results")} <= covered
 
 
 def test_histories_and_tables_of_one_run_replay_even_with_a_plan_of_its_own(tmp_path: Path) -> None:
@@ -197,3 +197,9 @@ def test_text_that_looks_like_a_formula_stays_text_in_a_csv_file(tmp_path: Path)
     cells = (tmp_path / "t.csv").read_text().replace("\n", ",").split(",")
     assert {cell for cell in cells if cell.strip().startswith(tuple("=+-@"))} == {"-1"}
     assert sim.read_table(tmp_path / "t.csv").to_dict("list") == table.to_dict("list")
+
+
+def test_the_digests_cover_all_code_of_a_users_run_and_none_of_our_seeds() -> None:
+    folders = {"/".join(name.split("/")[:2]) for name in code_digest.deciding_files() | code_digest.client_files()}
+    assert folders >= {"sim/base", "sim/protocol", "sim/machines", "sim/programs", "quorumcache/client"}
+    assert "sim/product" not in folders

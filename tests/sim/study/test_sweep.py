@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import sim
-from sim import results
-from sim.settings import SimConfig
+from sim.protocol import results
+from sim.protocol.settings import SimConfig
 
 BASE = SimConfig(operations=20, faults=2)
 GRID = {"nodes": [4, 5], "byzantine_nodes": [0, 1]}

@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sim.world.disk import Disk
+from sim.base.disk import Disk
 from tests.support.slot_steps import apply, new_slots, picture, steps
 
 

@@ -11,7 +11,7 @@ import pytest
 
 import sim
 from quorumcache.errors import Misuse
-from sim.world.latencies import latencies_of
+from sim.base.latencies import latencies_of
 
 PAIRS = {("a", "b"): 12.5, ("a", "c"): 30, ("b", "c"): 20}
 

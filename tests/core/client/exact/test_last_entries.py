@@ -13,9 +13,9 @@ from quorumcache.core.client.exact.last_entries import ALL_BYTES_MAX, ENTRIES_MA
 from quorumcache.core.client.outcome import Decided, Outcome, Unchanged
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import PUT
-from sim.mutants import applied
-from sim.search.exact_explorer import ExactExplorer
-from sim.search.explorer import Bounds
+from sim.protocol.mutants import applied
+from sim.protocol.search.exact_explorer import ExactExplorer
+from sim.protocol.search.explorer import Bounds
 from tests.support.cluster import Client, Cluster, configuration_of
 from tests.support.exact import add, ask, delete, exact_configuration, plus, put, swap
 

@@ -15,8 +15,8 @@ from quorumcache.core.node.lifecycle.lifecycle import Lifecycle
 from quorumcache.core.proofs.seals import Seal, Step, seal_string
 from quorumcache.errors import ConfigurationError, DiskFailed, Misuse
 from quorumcache.wire.keys import verify
-from sim.world.disk import StateOnDisk
-from sim.world.key_record import SealMemory
+from sim.base.disk import StateOnDisk
+from sim.base.key_record import SealMemory
 from tests.support.cluster import START_US, configuration_of, key_of
 
 FIRST = configuration_of()

@@ -2,14 +2,14 @@
 
 import pytest
 
-from sim.mutants.base import Patches
+from sim.base.clock import START_US, World
+from sim.base.patches import Patches
 from sim.product.checkers.history import NEVER, Call, unexplained
 from sim.product.checkers.registers import Registers
 from sim.product.plan import plan_of
 from sim.product.report import Report, Result
 from sim.product.world.gateways import words
 from sim.product.world.stage import Stage
-from sim.world.clock import START_US, World
 
 S = 1_000_000
 

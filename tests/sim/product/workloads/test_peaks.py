@@ -5,6 +5,8 @@ from functools import cache
 
 import pytest
 
+from sim.base.clock import START_US, World
+from sim.machines.processor import FiniteProcess
 from sim.product.__main__ import _parser, main
 from sim.product.checkers import overload
 from sim.product.checkers.overload import Call
@@ -12,8 +14,6 @@ from sim.product.plan import CROWD_CALLS
 from sim.product.report import Result
 from sim.product.runner import run_seed
 from sim.product.workloads.crowds import CALL_KINDS
-from sim.product.world.processor import FiniteProcess
-from sim.world.clock import START_US, World
 
 DONE, REFUSED, UNKNOWN = (Call("k", 0, 1, outcome) for outcome in ("done", "refused", "unknown"))
 #: Few clients and very slow nodes need few calls.

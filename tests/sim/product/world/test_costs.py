@@ -9,7 +9,7 @@ import pytest
 
 import sim
 from quorumcache import OutcomeUnknown, Unavailable
-from sim.product.user import calibration
+from sim.programs import calibration
 
 
 async def writes(cluster, clients=1, tasks=1):

@@ -5,16 +5,17 @@ from dataclasses import replace
 import pytest
 from aiohttp import WSMsgType
 
+from sim.base.clock import World
+from sim.machines.network import Network, Socket
+from sim.machines.process import Process
 from sim.product.plan import plan_of
-from sim.product.world.network import Network, Socket
-from sim.product.world.process import Process
-from sim.world.clock import World
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_connection_that_breaks_on_a_slow_link_delivers_nothing_after_the_gap(seed: int) -> None:
     world = World(seed)
-    network = Network(world, replace(plan_of(seed), stall_chance=0.2))
+    plan = replace(plan_of(seed), stall_chance=0.2)
+    network = Network(world, plan.latency_us, plan.stalls)
     network.faulty_until_us = world.now_us + 60_000_000
     network.limit_bandwidth("near", 1)
     near, far = (Socket(network, Process(world, name, 1, 0, pytest.fail)) for name in ("near", "far"))

@@ -6,12 +6,12 @@ from collections.abc import Callable
 import pytest
 
 from quorumcache.core.model import slot_of
+from sim.machines.nodes import Machine
 from sim.product.report import Result
 from sim.product.runner import run_seed
 from sim.product.workloads import WORKLOADS
 from sim.product.world import operator
 from sim.product.world.cluster import Cluster
-from sim.product.world.nodes import Machine
 from sim.product.world.stage import Stage
 
 

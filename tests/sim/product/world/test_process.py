@@ -5,8 +5,8 @@ from contextlib import suppress
 
 import pytest
 
-from sim.product.world.process import CALLBACK, Process
-from sim.world.clock import START_US, World
+from sim.base.clock import START_US, World
+from sim.machines.process import CALLBACK, Process
 
 
 def counting(world: World, seen: list[object]) -> Process:

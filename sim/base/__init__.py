@@ -1,0 +1,1 @@
+"""For all other folders of sim/: virtual time, links, disks, keys and patches."""

@@ -1,0 +1,91 @@
+"""A user's networkx graph of places, checked and frozen so that it fits into the settings of a run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from hashlib import blake2b
+from numbers import Real
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import networkx as nx
+
+from quorumcache.errors import Misuse
+from sim.base.latencies import PLACES_MAX, ROUND_TRIP_MS_MAX
+
+#: The attributes of an edge, each with its highest value.
+_ATTRIBUTES: Final = {"round_trip_ms": ROUND_TRIP_MS_MAX, "loss": 0.9, "bandwidth": 1e12}
+
+
+class Edge(NamedTuple):
+    """One direction of an edge. `bandwidth` is in bytes a second, or 0 for no limit."""
+
+    here: str
+    there: str
+    round_trip_ms: float
+    loss: float
+    bandwidth: float
+
+
+@dataclass(frozen=True)
+class Topology:
+    """Places and their edges. There is a path from each place to each other."""
+
+    name: str
+    places: tuple[str, ...]
+    edges: tuple[Edge, ...]
+
+    def graph(self) -> nx.DiGraph:
+        """Return a fresh graph with these places and edges."""
+        graph = nx.DiGraph(name=self.name)
+        graph.add_nodes_from(self.places)
+        for here, there, *figures in self.edges:
+            graph.add_edge(here, there, **dict(zip(_ATTRIBUTES, figures, strict=True)))
+        return graph
+
+    def __str__(self) -> str:
+        tag = blake2b(msgspec.json.encode(self), digest_size=3).hexdigest()
+        return self.name or f"graph {tag} of {len(self.places)} places"
+
+
+def topology_of(source: Any) -> Topology | str:
+    """Return the topology of a networkx graph, or of its form in a recipe. A name stays as it is. Raises Misuse."""
+    if isinstance(source, Topology | str):
+        return source
+    if isinstance(source, Mapping):
+        try:
+            source = msgspec.convert(source, Topology).graph()
+        except msgspec.ValidationError as problem:
+            raise Misuse(f"topology: give a networkx graph. This dict is no saved one: {problem}") from None
+    if not isinstance(source, nx.Graph):
+        raise Misuse(f"topology: give a name or a networkx graph, not a {type(source).__name__}")
+    places = tuple(map(str, source))
+    if not 1 <= len(places) <= PLACES_MAX or len(set(places)) < len(places):
+        raise Misuse(f"topology: the graph needs 1 to {PLACES_MAX} places with different names")
+    edges = tuple(_quickest_edge(source, a, b) for a in source for b in source[a] if a != b)
+    topology = Topology(str(source.name), places, edges)
+    graph = topology.graph()
+    for here, there in (pair for other in places[1:] for pair in ((places[0], other), (other, places[0]))):
+        if not nx.has_path(graph, here, there):
+            other_way = "give graph.to_undirected()" if nx.is_weakly_connected(graph) else "remove a place"
+            raise Misuse(
+                f"topology: there is no path from {here} to {there}. "
+                f"Add an edge, which a timeline can cut, or {other_way}"
+            )
+    return topology
+
+
+def _quickest_edge(graph: nx.Graph, here: object, there: object) -> Edge:
+    parallel = graph[here][there].values() if graph.is_multigraph() else [graph[here][there]]
+    return min(_edge_of(str(here), str(there), attributes) for attributes in parallel)
+
+
+def _edge_of(here: str, there: str, attributes: Mapping[str, Any]) -> Edge:
+    where = f"topology: the edge from {here} to {there}"
+    if "round_trip_ms" not in attributes:
+        raise Misuse(f'{where} has no time. Give it one, as in nx.set_edge_attributes(graph, 20, "round_trip_ms")')
+    for name, most in _ATTRIBUTES.items():
+        if not (isinstance(value := attributes.get(name, 0), Real) and 0 <= float(value) <= most):
+            raise Misuse(f"{where} has {name} = {value!r:.40}; it must be a number from 0 to {most:g}")
+    return Edge(here, there, *(float(attributes.get(name, 0)) for name in _ATTRIBUTES))

@@ -1,0 +1,1 @@
+"""For learners in a notebook: a simulated cluster that a person controls, and graded exercises."""

@@ -1,1 +1,0 @@
-"""A simulated cluster that a person controls from a notebook."""
