@@ -147,7 +147,7 @@ coverage: $(READY)  ## Say which messages, rules and lines 2,000 seeds try: make
 	$(PY) -m tests.soak --seeds-only --details --seed 0 --seeds $(or $(SEEDS),2000) $(ARGS)
 
 model:  ## Check compare-and-set and the freeing of pages in Spin, which is installed if it is missing.
-	$(PYTHON) sim/model/run.py $(ARGS)
+	$(PYTHON) tests/model/run.py $(ARGS)
 
 INSTALL := $(PY) -m pip install --quiet --disable-pip-version-check -c constraints.txt
 

@@ -12,6 +12,8 @@ from zlib import crc32
 import pytest
 
 _ONE_IN = 12
+#: Any new method of the client may fail this test.
+_ALWAYS = "test_each_public_method_and_option_has_an_action"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -24,7 +26,7 @@ def _has_other_driver(item: pytest.Item) -> bool:
 
 
 def _is_sampled(item: pytest.Item, *, is_first_case: bool) -> bool:
-    if _has_other_driver(item):
+    if _has_other_driver(item) or item.nodeid.endswith(_ALWAYS):
         return True
     if item.get_closest_marker("nightly"):
         return False

@@ -14,8 +14,9 @@ from sim.product.day.promises import QUEUE_TRIPS, SKEW_S
 from sim.product.day.site import Server, Site
 from sim.product.world.stage import Stage
 
-#: Only a checkout has this file.
-PAGE: Final = Path(__file__).resolve().parents[3] / "docs/python/recipes.md"
+_SIMULATOR: Final = Path(__file__).resolve().parents[2]
+#: A wheel has the manual inside sim/, and a checkout beside it.
+PAGE: Final = (_SIMULATOR if (_SIMULATOR / "docs").is_dir() else _SIMULATOR.parent) / "docs/python/recipes.md"
 _LIMIT: Final = 10
 _FLOOD_REQUESTS: Final = 200
 _FLOOD_WINDOWS: Final = 4

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from sim.model import run
+from tests.model import run
 
 COMPLETE = "Full statespace search for:\nState-vector 52 byte, depth reached 60, errors: 0\n"
 
