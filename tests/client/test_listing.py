@@ -19,8 +19,7 @@ from quorumcache.core.model import DELETE, slot_of
 from quorumcache.driver.cursor import make_cursor
 from quorumcache.driver.listing import LIMIT_MAX, PARTS_MAX
 from quorumcache.errors import InvalidKey, Misuse
-from tests.support.cluster import START_US, Client, Cluster, configuration_of, slot
-from tests.support.listings import (
+from tests.client.listings import (
     KEYS,
     LIES,
     NONSENSE,
@@ -34,6 +33,7 @@ from tests.support.listings import (
     place_of_position,
     written,
 )
+from tests.support.cluster import START_US, Client, Cluster, configuration_of, slot
 from tests.support.steps import S, finish, is_quiet
 
 

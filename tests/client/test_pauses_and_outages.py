@@ -9,7 +9,7 @@ import pytest
 import sim
 from quorumcache import DeadlineExceeded, OutcomeUnknown, QueueFull, Unavailable, WriteThrough
 from quorumcache.frameworks.django import QuorumCache
-from tests.support.database_workers import Table
+from tests.client.database_workers import Table
 
 HUNG = "at 2 s pause n0 n1; at 14 s heal"
 

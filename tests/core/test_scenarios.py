@@ -20,9 +20,9 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found, Missed, Written
 from quorumcache.core.model import digest_of, header_slot
 from quorumcache.core.node.handlers import commit
+from tests.core.transcript import NAMES, Transcript
 from tests.support.batches import SECOND_US, Draft, passed_on
 from tests.support.cluster import START_US, Client, configuration_of, slot
-from tests.support.transcript import NAMES, Transcript
 
 FILES = Path(__file__).parent.parent / "scenarios"
 S = SECOND_US

@@ -12,7 +12,7 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo
-from tests.support.node_processes import Processes
+from tests.e2e.node_processes import Processes
 
 STORED = {f"stored {i}": b"%0100d" % i for i in range(20_000)}
 SPACES = [NamespaceInfo("default"), NamespaceInfo("maps", "map"), NamespaceInfo("exact", "exact")]

@@ -20,7 +20,7 @@ import redis
 
 from quorumcache import PermissionDenied, SyncClient
 from quorumcache.frameworks.django import QuorumCache
-from tests.support.four_zones import COMMAND_S_MAX, EDGE_MBIT, SPARE, FourZones
+from tests.e2e.four_zones import COMMAND_S_MAX, EDGE_MBIT, SPARE, FourZones
 
 RIGHTS = """--writers site,shop,job --readers default=site
 --namespaces default=site,exact:exact=shop,counters:counter=job,sets:set=job,maps:map=job

@@ -15,8 +15,8 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.errors import OutcomeUnknown, Unavailable
+from tests.e2e.node_processes import Processes
 from tests.support.changing_cluster import KEYS, Load
-from tests.support.node_processes import Processes
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ import pytest
 
 from quorumcache.frameworks.django import DJANGO_PREFIX
 from quorumcache.testing import LocalCluster
-from tests.support import first_calls
+from tests.e2e import first_calls
 from tests.support.agents import LocalAgent
 from tests.support.user_program import ENVIRONMENT, write_cluster_files
 

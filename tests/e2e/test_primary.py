@@ -15,7 +15,7 @@ from quorumcache.client import Client, SyncClient
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import InvalidValue, PermissionDenied
 from quorumcache.testing import LocalCluster
-from tests.support.settled import all_agree
+from tests.e2e.settled import all_agree
 
 FAST = NamespaceInfo("fast", mode="primary")
 KEYS = [f"k{i}" for i in range(40)]

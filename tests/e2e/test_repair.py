@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from quorumcache.cli.app import app
 from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.testing import LocalCluster
-from tests.support.settled import all_agree
+from tests.e2e.settled import all_agree
 
 SPACES = [NamespaceInfo("sets", "set")]
 

@@ -16,7 +16,7 @@ from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.ops.readiness import wait_until_ready
 from quorumcache.testing import LocalCluster
 from quorumcache.testing.history import History
-from tests.support.settled import all_agree, recovered
+from tests.e2e.settled import all_agree, recovered
 
 KEYS = [f"busy {i}" for i in range(20)]
 QUIET = {f"quiet {i}": b"%d" % i for i in range(300)}

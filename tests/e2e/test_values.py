@@ -11,7 +11,7 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.node import RunningNode
 from quorumcache.storage import SqliteStorage
 from quorumcache.testing import LocalCluster
-from tests.support.settled import all_agree, recovered
+from tests.e2e.settled import all_agree, recovered
 
 COUNT = 120
 SIZE = 32 << 10

@@ -20,10 +20,10 @@ from quorumcache.files.evidence import EVIDENCE_BYTES_MAX, AnswerCodec, check_ev
 from quorumcache.files.sealrecord import SealRecord
 from quorumcache.node.convictions import Convictions
 from quorumcache.wire.keys import verify
+from tests.files.proof import PROOF
 from tests.support import strategies
 from tests.support.batches import Draft
 from tests.support.cluster import configuration_of, key_of
-from tests.support.proof import PROOF
 
 ADMIN = key_of("admin")
 

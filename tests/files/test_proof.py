@@ -10,8 +10,8 @@ from quorumcache.core.config import NamespaceInfo, SignedConfiguration
 from quorumcache.errors import ConfigurationError, InvalidProof
 from quorumcache.files.founding import found_cluster, read_cluster_file
 from quorumcache.files.proof import check_proof, make_proof
+from tests.files.proof import ADMIN, ENTRY, PROOF, SIGNED, signed_of
 from tests.support.cluster import Cluster, configuration_of, key_of
-from tests.support.proof import ADMIN, ENTRY, PROOF, SIGNED, signed_of
 
 
 def test_a_proof_says_who_wrote_what() -> None:

@@ -19,7 +19,7 @@ from redis.asyncio import Redis
 
 from quorumcache.net.http_server import free_ports
 from quorumcache.testing import LocalCluster
-from tests.support.programs import NEEDS_LIBRARIES, PROGRAMS, running
+from tests.programs.programs import NEEDS_LIBRARIES, PROGRAMS, running
 from tests.support.redis_gateway import GatewayProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500), pytest.mark.asyncio(loop_scope="module"), NEEDS_LIBRARIES]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.programs import NEEDS_LIBRARIES, PROGRAMS, running
+from tests.programs.programs import NEEDS_LIBRARIES, PROGRAMS, running
 from tests.support.redis_gateway import GatewayProcess
 
 pytestmark = [pytest.mark.slow, NEEDS_LIBRARIES]

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from quorumcache.testing import LocalCluster
-from tests.support.programs import NEEDS_LIBRARIES, PROGRAMS, running
+from tests.programs.programs import NEEDS_LIBRARIES, PROGRAMS, running
 from tests.support.redis_gateway import GatewayProcess, Raw
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), pytest.mark.asyncio(loop_scope="module"), NEEDS_LIBRARIES]

@@ -31,7 +31,7 @@ from sim.protocol.checkers.stamps import OneValuePerStamp
 from sim.protocol.engine.plan import plan_of
 from sim.protocol.runner import Engine
 from sim.protocol.settings import SimConfig
-from tests.support.sim_views import ALICE, EVE, SLOT, View, judge
+from tests.sim.sim_views import ALICE, EVE, SLOT, View, judge
 
 
 def test_freshness() -> None:

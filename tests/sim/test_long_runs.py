@@ -16,7 +16,7 @@ from sim.protocol.engine import plan
 from sim.protocol.mutants import applied
 from sim.protocol.results import run
 from sim.protocol.settings import BadSetting, SimConfig
-from tests.support.sim_views import View
+from tests.sim.sim_views import View
 
 LONG = SimConfig(operations=300, operations_kept=100)
 

@@ -14,8 +14,8 @@ import pytest
 from quorumcache.errors import DiskFailed
 from quorumcache.storage import sqlite as module
 from quorumcache.storage.directory import ASIDE_MAX
+from tests.storage.stored_node import SOME, Kept, directory, killed, loaded
 from tests.support.slot_steps import picture
-from tests.support.stored_node import SOME, Kept, directory, killed, loaded
 
 LOG = "entries.sqlite-wal"
 

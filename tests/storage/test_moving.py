@@ -33,13 +33,13 @@ from quorumcache.node.stored_state import StateInStorage
 from quorumcache.storage import Identity, NotStored, SqliteStorage, rows
 from quorumcache.storage.departed_shards import DepartedEntries
 from quorumcache.wire.keys import verify
+from tests.storage.stored_node import SOME, directory, killed
 from tests.support.batches import Draft
 from tests.support.cluster import START_US, configuration_of, key_of
 from tests.support.epoch_change import with_nodes
 from tests.support.exact import exact_configuration, lock_slot
 from tests.support.slot_steps import KEYS as STEP_KEYS
 from tests.support.slot_steps import SECOND_US, apply, picture, steps
-from tests.support.stored_node import SOME, directory, killed
 
 KEY = key_of("node 0").public
 FIRST = configuration_of(nodes=6, shards=8, writers=("w1", "w2"))

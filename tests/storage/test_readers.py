@@ -9,8 +9,8 @@ import pytest
 
 from quorumcache.storage import NotStored
 from quorumcache.storage import sqlite as module
+from tests.storage.stored_node import Kept, loaded
 from tests.support.slot_steps import picture
-from tests.support.stored_node import Kept, loaded
 
 
 def test_a_reader_neither_freezes_the_node_nor_fills_its_disk(

@@ -20,10 +20,10 @@ from quorumcache.errors import DiskFailed, Misuse
 from quorumcache.storage import Identity, NotStored, SqliteStorage
 from quorumcache.storage import sqlite as module
 from quorumcache.storage.directory import ASIDE_MAX
+from tests.storage.stored_node import SOME, Kept, directory, killed, loaded
 from tests.support.cluster import Cluster
 from tests.support.exact import ask, delete, exact_configuration, plus
 from tests.support.slot_steps import apply, picture, steps
-from tests.support.stored_node import SOME, Kept, directory, killed, loaded
 
 FILES = ("entries.sqlite", "entries.sqlite-wal")
 frames = st.lists(steps, min_size=1, max_size=6)

@@ -8,8 +8,8 @@ from contextlib import closing
 
 from quorumcache.core.types.base import field_slot
 from quorumcache.storage.syncing import Syncer
+from tests.storage.stored_node import Kept, directory
 from tests.support.slot_steps import KEYS, OPERATIONS, new_slots, picture
-from tests.support.stored_node import Kept, directory
 
 
 def _state_of(kept: Kept, key: bytes) -> tuple[object, ...]:

@@ -15,8 +15,8 @@ import pytest
 
 from quorumcache.storage.connection import connect
 from quorumcache.storage.wal import committed_frames, is_damaged
+from tests.storage.stored_node import SOME, Kept, directory, killed, loaded
 from tests.support.slot_steps import picture
-from tests.support.stored_node import SOME, Kept, directory, killed, loaded
 
 HEADER_BYTES: Final = 32
 FRAME_BYTES: Final = 24 + 512

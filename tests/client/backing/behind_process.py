@@ -11,7 +11,7 @@ import sys
 import time
 
 from quorumcache.client.backing import SqliteStore, WriteBehind
-from tests.support.fake_client import FakeCache, FakeClient
+from tests.client.backing.fake_client import FakeCache, FakeClient
 
 WRITERS = 20
 

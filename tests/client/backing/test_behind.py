@@ -14,7 +14,7 @@ from quorumcache.client import Client
 from quorumcache.client.backing import Change, SqliteStore, Store, WriteBehind
 from quorumcache.errors import ChangesFailed, InvalidValue, Misuse, QueueFull, StoreFailed, Unavailable
 from quorumcache.testing import LocalCluster
-from tests.support.fake_client import FakeCache, FakeClient
+from tests.client.backing.fake_client import FakeCache, FakeClient
 from tests.support.stores import FakeStore
 
 

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from quorumcache.client.backing import SqliteStore, WriteBehind
-from tests.support.fake_client import FakeCache, FakeClient
+from tests.client.backing.fake_client import FakeCache, FakeClient
 
 KILLS = 3
 LINES_MAX = 2000

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 from quorumcache.client.backing import WriteBehind
 from quorumcache.errors import QuorumCacheError, StoreFailed
-from tests.support.fake_client import FAILURES, FakeCache, FakeClient
+from tests.client.backing.fake_client import FAILURES, FakeCache, FakeClient
 from tests.support.stores import FakeStore
 
 MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None

@@ -9,7 +9,7 @@ import pytest
 from quorumcache import StoreFailed, WriteBehind, WriteThrough
 from quorumcache.core.client.pending_write import StampRange
 from quorumcache.driver.namespace.operations import Fill
-from tests.support.database_workers import FAR, Table, each_namespace, refuse, settle, with_workers
+from tests.client.database_workers import FAR, Table, each_namespace, refuse, settle, with_workers
 from tests.support.slow_rows import calmly
 
 OUTAGE = "at 5 s cut n1 n2; at 60 s heal"

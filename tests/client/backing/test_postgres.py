@@ -13,8 +13,9 @@ import pytest
 from quorumcache.client.backing import PostgresStore, WriteBehind
 from quorumcache.errors import InvalidKey, InvalidValue, Misuse, StoreFailed
 from quorumcache.testing import LocalCluster
-from tests.support import postgres, stores
-from tests.support.fake_client import FakeCache, FakeClient
+from tests.client.backing import postgres
+from tests.client.backing.fake_client import FakeCache, FakeClient
+from tests.support import stores
 from tests.support.stores import gone, put
 from tests.support.user_program import run_program, write_cluster_files
 

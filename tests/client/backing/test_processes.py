@@ -18,7 +18,7 @@ from quorumcache.client.backing import ReadThrough, SqliteStore, WriteBehind, be
 from quorumcache.client.backing.queue import DurableQueue, Queued
 from quorumcache.errors import InvalidValue, Misuse, StoreFailed
 from quorumcache.testing import LocalCluster
-from tests.support.fake_client import FakeCache, FakeClient
+from tests.client.backing.fake_client import FakeCache, FakeClient
 from tests.support.stores import FakeStore
 from tests.support.user_program import run_program, write_cluster_files
 

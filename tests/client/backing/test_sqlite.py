@@ -9,8 +9,8 @@ import pytest
 
 from quorumcache.client.backing import SqliteStore, WriteBehind, WriteThrough
 from quorumcache.errors import ChangesFailed, InvalidKey, InvalidValue, Misuse, StoreFailed
+from tests.client.backing.fake_client import FakeCache, FakeClient
 from tests.support import stores
-from tests.support.fake_client import FakeCache, FakeClient
 from tests.support.stores import gone, put
 
 

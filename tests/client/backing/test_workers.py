@@ -18,7 +18,7 @@ from quorumcache import (
     WriteThrough,
 )
 from quorumcache.core.config import NamespaceInfo
-from tests.support.database_workers import FAR, each_namespace, refuse, settle, with_workers
+from tests.client.database_workers import FAR, each_namespace, refuse, settle, with_workers
 
 
 @each_namespace

@@ -3,7 +3,7 @@
 import pytest
 
 from quorumcache import WriteBehind, WriteThrough
-from tests.support.database_workers import Table
+from tests.client.database_workers import Table
 from tests.support.wrong_clock import client_with_wrong_clock
 
 

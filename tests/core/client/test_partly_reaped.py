@@ -4,9 +4,9 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Missed
+from tests.core.client.reads import S, on, plant, raise_floor, read, value
 from tests.support import craft
 from tests.support.cluster import START_US, Cluster
-from tests.support.reads import S, on, plant, raise_floor, read, value
 
 ENDS = pytest.mark.parametrize("end", [{"value": None}, {"expires_at_us": START_US + 50}], ids=["deleted", "expired"])
 

@@ -10,8 +10,8 @@ import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found
+from tests.core.client.reads import withhold
 from tests.support.cluster import Client, Cluster
-from tests.support.reads import withhold
 
 MS = 1000
 #: The cost of a full read of a slot at a node, as a multiple of the cost of a fast read.

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorumcache.core.client.outcome import Found, Missed, Outcome
+from tests.core.client.reads import S
 from tests.support.cluster import Client, slot
 from tests.support.fields import base_slot, cluster_of, put, slot_at
-from tests.support.reads import S
 
 pytestmark = pytest.mark.parametrize("wanted", [slot("k"), base_slot("map"), slot_at("map", b"f")], ids=repr)
 

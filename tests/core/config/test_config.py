@@ -26,7 +26,7 @@ from quorumcache.core.config import (
     warnings_of,
 )
 from quorumcache.errors import ConfigurationError
-from tests.support.documents import document, key
+from tests.core.documents import document, key
 
 NAMES = st.text(string.ascii_letters + string.digits + "_.-", min_size=1, max_size=64)
 KEYS = st.binary(min_size=32, max_size=32)

@@ -19,8 +19,8 @@ from quorumcache.core.config.succession import (
     signatures_of,
 )
 from quorumcache.errors import ConfigurationError
-from tests.support.documents import document, key
-from tests.support.signatures import signed, verify
+from tests.core.documents import document, key
+from tests.core.signatures import signed, verify
 
 FIRST = from_document(document(nodes=5, namespaces=[{"name": "default"}, {"name": "own", "writers": ["dave"]}]))
 ADMINS = FIRST.admins

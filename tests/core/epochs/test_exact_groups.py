@@ -21,12 +21,12 @@ from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.seals import check_movable
 from quorumcache.storage.shard_rows import load_shard, stored_shard
 from quorumcache.wire.keys import verify
+from tests.core.exact_groups import FIRST, JOINER, REPLACED, Joining, moved
 from tests.support.batches import passed_on
 from tests.support.cluster import key_of
 from tests.support.epoch_change import with_nodes
 from tests.support.exact import Hand, add, exact_configuration, lock_slot, plus, put
 from tests.support.exact_epochs import ask, begin, dies_before_its_commit, revoking, value, without
-from tests.support.exact_groups import FIRST, JOINER, REPLACED, Joining, moved
 from tests.support.membership import Person, World, harmless, order
 
 

@@ -13,11 +13,11 @@ from quorumcache.core.node import split_requests
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.split_requests import SplitRequest, cut
 from quorumcache.core.node.state import NodeLimits
+from tests.core.node.random_batches import CONFIGURATION, LIMITS, Step, batches, commit_of, drafts_of, state_of
 from tests.support.batches import Alone, Draft
 from tests.support.cluster import START_US, configuration_of, slot
 from tests.support.epoch_change import FIRST
 from tests.support.membership import World, harmless, order, signed
-from tests.support.random_batches import CONFIGURATION, LIMITS, Step, batches, commit_of, drafts_of, state_of
 
 SHORT = configuration_of(max_skew_us=1000, op_time_us=1000, grace_us=500)
 

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from quorumcache.core.config import Configuration, SignedConfiguration, amend, from_document
 from quorumcache.core.proofs.seals import EpochSealer, Seal, Seals, Step, check_step, follow, seal_string
 from quorumcache.errors import ConfigurationError
-from tests.support.documents import document, key
-from tests.support.signatures import mac, signed, verify
+from tests.core.documents import document, key
+from tests.core.signatures import mac, signed, verify
 
 FIRST = from_document(document(nodes=6, namespaces=[{"name": "default"}]))
 ADMINS = FIRST.admins

@@ -22,8 +22,8 @@ from quorumcache.core.proofs.withdrawals import (
     withdrawn_by,
 )
 from quorumcache.errors import ConfigurationError
-from tests.support.documents import document, key
-from tests.support.signatures import mac, verify
+from tests.core.documents import document, key
+from tests.core.signatures import mac, verify
 
 FIRST = from_document(document(nodes=4))
 

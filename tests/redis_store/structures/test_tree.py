@@ -12,7 +12,7 @@ from msgspec.msgpack import encode
 from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.structures import tree
 from quorumcache.redis_store.structures.tree import ITEM_BYTES_MAX, ITEM_KEY_BYTES_MAX, PagedList, PagedMap
-from tests.support.pages import MemoryPages
+from tests.redis_store.structures.pages import MemoryPages
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from sim.base.record import MISS, PENDING
 from sim.protocol.checkers.linearizability import NEVER, NO_VALUE, Event, Linearizability, is_explained, search
-from tests.support.sim_views import View, judge
+from tests.sim.sim_views import View, judge
 
 
 def write(start: int, end: int, value: bytes) -> Event:

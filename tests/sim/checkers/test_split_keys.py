@@ -11,8 +11,8 @@ import pytest
 from quorumcache.core.model import stamp_of
 from sim.base.record import FAILED, MISS, OK, UNKNOWN
 from sim.protocol.checkers.blocked import FAILED_CREATION, LATE_BASE, excuse_if_split
+from tests.sim.sim_views import ALICE, EVE, SLOT, View
 from tests.support import craft
-from tests.support.sim_views import ALICE, EVE, SLOT, View
 
 S = 1_000_000
 BEGUN_US = 2 * S

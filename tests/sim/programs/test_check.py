@@ -25,7 +25,7 @@ from quorumcache.net.peers import Peers
 from quorumcache.testing import LocalCluster
 from quorumcache.wire import codec
 from sim.machines.nodes import NodeProgram
-from tests.support.user_bugs import PROGRAMS, insist, repeated_incr
+from tests.sim.programs.user_bugs import PROGRAMS, insist, repeated_incr
 
 each_program = pytest.mark.parametrize("program", PROGRAMS)
 NO_FAULTS = "at 0 s end"
@@ -64,7 +64,7 @@ async def test_the_same_function_runs_with_a_local_cluster(program) -> None:
 def test_the_last_line_of_a_report_replays_it_in_another_process() -> None:
     report = report_of(partial(repeated_incr, is_mended=False), writers=["shop"])
     assert "(user_bugs.py:" in report
-    imports = "from functools import partial; from tests.support.user_bugs import *; "
+    imports = "from functools import partial; from tests.sim.programs.user_bugs import *; "
     done = subprocess.run([sys.executable, "-c", imports + report.split("Replay: ")[1]], capture_output=True, text=True)
     assert report in done.stderr
     assert "FAULT: client" in done.stdout

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from sim.__main__ import main
-from tests.support.manual import examples_of
+from tests.sim.study.manual import examples_of
 from tests.support.user_program import run_program
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"

@@ -15,7 +15,7 @@ from sim.study.stepper import steps
 from sim.study.stepper.contents import Contents
 from sim.study.stepper.page import html_of
 from sim.study.stepper.steps import Step, story_of
-from tests.support.manual import examples_of
+from tests.sim.study.manual import examples_of
 
 LYING = sim.SimConfig(
     operations=30,

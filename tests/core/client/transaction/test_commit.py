@@ -14,9 +14,9 @@ from quorumcache.core.client.outcome import Committed, Conflict, Failed, Found, 
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import PUT
 from quorumcache.core.node.state import NodeLimits
+from tests.core.transactions import begin, marks_in, outcome_of, play, run, stall, value_of
 from tests.support.cluster import Client, Cluster
 from tests.support.exact import exact_configuration, lock_slot
-from tests.support.transactions import begin, marks_in, outcome_of, play, run, stall, value_of
 
 A, B, C = map(lock_slot, "abc")
 

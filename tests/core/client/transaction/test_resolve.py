@@ -14,9 +14,9 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.config.parts import RightInfo
 from quorumcache.core.model import PUT
 from quorumcache.driver.values import envelope
+from tests.core.transactions import begin, marks_in, outcome_of, run, stall, value_of
 from tests.support.cluster import Cluster, key_of
 from tests.support.exact import ask, exact_configuration, lock_slot, plus, put
-from tests.support.transactions import begin, marks_in, outcome_of, run, stall, value_of
 
 WRITES = {"a": b"2", "b": None, "c": b"2"}
 OLD, NEW = [b"1", b"1", None], list(WRITES.values())

@@ -22,9 +22,7 @@ from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.records import Promise
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import ValueStore
-from tests.support.batches import Alone, Draft
-from tests.support.cluster import START_US, configuration_of
-from tests.support.random_batches import (
+from tests.core.node.random_batches import (
     CONFIGURATION,
     LIMITS,
     S,
@@ -34,6 +32,8 @@ from tests.support.random_batches import (
     drafts_of,
     state_of,
 )
+from tests.support.batches import Alone, Draft
+from tests.support.cluster import START_US, configuration_of
 
 #: CONFIGURATION with limits for the writer w1. Its headers get the fast checks, but are promised one by one.
 LIMITED = replace(

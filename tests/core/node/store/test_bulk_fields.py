@@ -14,11 +14,11 @@ from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.store.values import ValueStore
 from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.counter import encode_totals
+from tests.core.node.random_batches import state_of
+from tests.core.node.wasteful_key import WastefulKey
 from tests.support.batches import Draft
 from tests.support.fields import base_slot, slot_at
-from tests.support.random_batches import state_of
 from tests.support.steps import S
-from tests.support.wasteful_key import WastefulKey
 
 KINDS = ("set", "map", "counter")
 

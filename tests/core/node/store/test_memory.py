@@ -13,10 +13,10 @@ from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.memory import PROMISE_BYTES_MAX, batch_cost
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.proofs.batch import Batch
+from tests.core.node.store.memory import CONFIGURATION, QUOTA, stored_entry_of
 from tests.support import craft
 from tests.support.batches import Alone, Draft
 from tests.support.cluster import START_US, configuration_of
-from tests.support.memory import CONFIGURATION, QUOTA, stored_entry_of
 
 
 def slots_of(bytes_max: int) -> Slots:

@@ -11,8 +11,8 @@ from quorumcache.core import merkle
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import parse_header
 from quorumcache.core.node.upkeep.received_entries import as_stored
+from tests.core.node.recovery import Restart
 from tests.support.cluster import Cluster, slot
-from tests.support.recovery import Restart
 from tests.support.steps import finish
 
 

@@ -14,10 +14,10 @@ from quorumcache.core.node.store.memory import batch_cost
 from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
 from quorumcache.core.node.store.values import ValueStore
+from tests.core.node.store.memory import CONFIGURATION, QUOTA, stored_entry_of
 from tests.support import craft
 from tests.support.batches import Alone
 from tests.support.cluster import START_US, configuration_of
-from tests.support.memory import CONFIGURATION, QUOTA, stored_entry_of
 
 Disk = dict[int, bytes]
 

@@ -12,7 +12,7 @@ from quorumcache.core.client.outcome import Written
 from quorumcache.core.model import DELETE
 from quorumcache.core.node.upkeep import anti_entropy
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
-from tests.support.anti_entropy import agree
+from tests.core.node.upkeep.anti_entropy import agree
 from tests.support.batches import Draft, passed_on
 from tests.support.cluster import Cluster, slot
 from tests.support.fields import base_slot, cluster_of, delete_key, put

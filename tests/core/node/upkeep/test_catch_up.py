@@ -9,10 +9,10 @@ from quorumcache.core.client.outcome import Failed, Written
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.storage.shard_rows import load_shard, stored_shard
+from tests.core.node.recovery import Restart
 from tests.support.cluster import slot
 from tests.support.fields import base_slot, delete_key, evict_at, put, value_of
 from tests.support.group import Group
-from tests.support.recovery import Restart
 from tests.support.steps import finish
 
 S = 1_000_000

@@ -29,11 +29,11 @@ from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.node.stored_state import StateInStorage
 from quorumcache.storage import Identity, SqliteStorage
 from quorumcache.wire.keys import verify
+from tests.core.node.upkeep.late_reports import Late, copy_of, late
 from tests.support.batches import SECOND_US
 from tests.support.cluster import configuration_of, key_of
 from tests.support.epoch_change import Move, value_of, with_nodes
 from tests.support.exact import exact_configuration
-from tests.support.late_reports import Late, copy_of, late
 from tests.support.membership import harmless
 
 BEFORE = configuration_of(shards=1)

@@ -20,10 +20,10 @@ from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.siblings import encode_seen
 from quorumcache.wire.keys import verify
+from tests.core.node.upkeep.late_reports import FOUR, Late, late
 from tests.support import fields
 from tests.support.batches import SECOND_US, Draft
 from tests.support.cluster import START_US, key_of
-from tests.support.late_reports import FOUR, Late, late
 
 
 class LongAgo(Late):

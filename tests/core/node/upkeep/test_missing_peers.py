@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.upkeep.recovery import SHARDS_AT_ONCE_MAX, settling_us
-from tests.support.recovery import Restart
+from tests.core.node.recovery import Restart
 
 SHARDS = 8 * SHARDS_AT_ONCE_MAX
 DEAD = 6

@@ -8,9 +8,9 @@ import pytest
 from quorumcache.core.model import Entry, Malformed
 from quorumcache.core.node.upkeep import received_entries
 from quorumcache.core.node.upkeep.recovery import ENTRIES_AT_ONCE, SHARDS_AT_ONCE_MAX, Recovery
+from tests.core.node.recovery import OP_TIME_US, Restart
 from tests.support.batches import Alone, Draft, passed_on
 from tests.support.cluster import START_US, Cluster, configuration_of
-from tests.support.recovery import OP_TIME_US, Restart
 
 COUNT = 24
 

@@ -11,9 +11,9 @@ from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.upkeep import recovery as repair
 from quorumcache.core.node.upkeep import shard_reports
 from quorumcache.core.node.upkeep.recovery import Recovery
+from tests.core.node.recovery import OP_TIME_US, Restart
 from tests.support.batches import SECOND_US, Draft, passed_on
 from tests.support.cluster import START_US, Cluster, configuration_of, slot
-from tests.support.recovery import OP_TIME_US, Restart
 from tests.support.steps import finish
 
 

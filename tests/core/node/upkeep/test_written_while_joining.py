@@ -12,14 +12,14 @@ from msgspec.structs import replace
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Decided, Written
 from quorumcache.core.node.upkeep.recovery import Recovery, settling_us
+from tests.core.exact_groups import FIRST, Joining, moved
+from tests.core.node.upkeep.late_reports import FOUR, copy_of
 from tests.support import fields
 from tests.support.batches import SECOND_US
 from tests.support.cluster import slot
 from tests.support.epoch_change import Move, with_nodes
 from tests.support.exact import lock_slot, put
 from tests.support.exact_epochs import ask
-from tests.support.exact_groups import FIRST, Joining, moved
-from tests.support.late_reports import FOUR, copy_of
 from tests.support.membership import Person, World
 from tests.support.steps import finish
 

@@ -16,7 +16,7 @@ from quorumcache.gateway.redis import RedisGateway
 from quorumcache.redis_store.database import DatabaseNames
 from quorumcache.redis_store.errors import ErrorReply
 from quorumcache.redis_store.whole_values import unpack
-from tests.support.exact_gateway import client, gateway, r
+from tests.gateway.redis.exact_gateway import client, gateway, r
 from tests.support.redis_gateway import refused, serving
 
 __all__ = ["client", "gateway", "r"]  # Fixtures.

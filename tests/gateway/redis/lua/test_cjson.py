@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorumcache.redis_store.errors import ErrorReply
-from tests.support.lua import plainly
+from tests.gateway.redis.lua.lua import plainly
 
 
 def again(text: bytes) -> Any:

@@ -17,7 +17,7 @@ from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.lua import libraries
 from quorumcache.redis_store.database import DatabaseNames
 from quorumcache.redis_store.keyspace.view import View
-from tests.support.exact_gateway import DATABASES, client, gateway
+from tests.gateway.redis.exact_gateway import DATABASES, client, gateway
 from tests.support.redis_gateway import refused, serving
 
 __all__ = ["client", "gateway"]

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorumcache.redis_store.errors import ErrorReply
-from tests.support.lua import run
+from tests.gateway.redis.lua.lua import run
 
 
 @pytest.mark.parametrize(

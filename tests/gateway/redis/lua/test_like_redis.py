@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from quorumcache.gateway.redis import RedisGateway
-from tests.support.exact_gateway import client, gateway
+from tests.gateway.redis.exact_gateway import client, gateway
 from tests.support.real_redis import SERVER, Connection, real_redis
 
 __all__ = ["client", "gateway"]

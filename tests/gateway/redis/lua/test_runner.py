@@ -17,7 +17,7 @@ from quorumcache.gateway.lua_worker import confinement
 from quorumcache.gateway.redis.lua import process
 from quorumcache.gateway.redis.lua.runner import ScriptRunner
 from quorumcache.redis_store.errors import ErrorReply
-from tests.support.lua import plainly, runner
+from tests.gateway.redis.lua.lua import plainly, runner
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 thorough = pytest.mark.thorough

@@ -12,7 +12,7 @@ from quorumcache.gateway.lua_worker.unused import lines_with_unused_results
 from quorumcache.gateway.lua_worker.varargs import padded
 from quorumcache.gateway.redis.lua.scripting import SCRIPTS_MAX, Scripts
 from quorumcache.redis_store.errors import ErrorReply
-from tests.support.lua import plainly, run, runner
+from tests.gateway.redis.lua.lua import plainly, run, runner
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from redis.asyncio import Redis
 from redis.exceptions import NoScriptError, ResponseError
 
 from quorumcache.gateway.redis.lua.runner import sha_of
-from tests.support.exact_gateway import DATABASES, client, gateway, r
+from tests.gateway.redis.exact_gateway import DATABASES, client, gateway, r
 from tests.support.redis_gateway import refused, serving
 
 __all__ = ["client", "gateway", "r"]

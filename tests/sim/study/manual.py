@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-DOCS: Final = Path(__file__).resolve().parents[2] / "docs"
+DOCS: Final = Path(__file__).resolve().parents[3] / "docs"
 
 
 def examples_of(place: str) -> list[str]:

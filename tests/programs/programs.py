@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-PROGRAMS = Path(__file__).parents[1] / "programs"
+PROGRAMS = Path(__file__).parent
 INSTALLED = PROGRAMS.parents[1] / ".programs"
 NEEDS_LIBRARIES = pytest.mark.skipif(not INSTALLED.exists(), reason="run `make test-programs`")
 #: The libraries that need another file in requirements/ than common.txt.
