@@ -1,4 +1,4 @@
-"""Search the Spin models with all their rules, and without each rule (docs/internals/tests.md).
+"""Search the Spin models with all their rules, and without each rule (docs/internals/spin.md).
 
 A model has to pass a complete search. Without a rule, it has to break the property that the rule protects.
 This script needs only the standard library, Spin and gcc.
