@@ -1,4 +1,8 @@
-"""Sets each trap of an agent for the workers of two agents. The workload `whole` runs them amid random faults."""
+"""Sets each trap of an agent for the workers of two agents. The workload `whole` runs them amid random faults.
+
+Checker `agent`: a dead, sleeping or greedy party harms no other. sim/product/mutants/agents.py has a mutant for each
+trap.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A backup of collections and bank accounts while they change, and its restore into a second cluster."""
+"""A backup of collections and bank accounts while they change, and its restore into a second cluster.
+
+Checker `backup`: each key has a value from the time of the backup, and each transaction is whole.
+"""
 
 from __future__ import annotations
 

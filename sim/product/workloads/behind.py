@@ -1,6 +1,9 @@
 """Write-behind from several processes with one queue, into a database that is slow and fails.
 
 First the processes race on the same keys under faults. Then they take turns while nothing fails.
+
+Checkers `write-behind`, `cache-agrees` and `turns`: the database ends with the last acknowledged write, and the cache
+agrees. Without faults, workers in turn read the last write.
 """
 
 from __future__ import annotations

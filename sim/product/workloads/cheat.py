@@ -1,4 +1,8 @@
-"""Two writers share keys of all types. One cheats, and is thrown out as docs/reference/revocation.md describes."""
+"""Two writers share keys of all types. One cheats, and is thrown out as docs/reference/revocation.md describes.
+
+Checker `shared-keys`: after a revocation, with or without `keep-data`, CRDTs have exactly the other writer's items and
+the trusted ones.
+"""
 
 from __future__ import annotations
 

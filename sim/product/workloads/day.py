@@ -1,6 +1,8 @@
 """Tasks of many clients make the calls of one activity, beside at most one faulty node. See day/promises.py.
 
 Meanwhile a *bystander* in the first client writes other keys. At the end, an *inspector* looks for leftovers.
+
+Promise: without any fault, programs of all shapes just work. In `workers-day`, they run behind agents.
 """
 
 from __future__ import annotations

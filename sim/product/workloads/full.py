@@ -1,4 +1,7 @@
-"""Collections and small strings that need more memory than the exact namespace has, so that gateways evict keys."""
+"""Collections and small strings that need more memory than the exact namespace has, so that gateways evict keys.
+
+Checker `eviction`: a key is whole or missing, and Python's exact values stay.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 All other checkers accept a miss. Each story here begins with the first call of a fresh client, direct or of an agent.
 At the end, the hits and misses that clients and agent have counted are compared with those that programs have seen.
+
+Checker `hits`: the loader of an unchanged key runs once, or four times if it is slower than its timeout.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 The checker knows from the calls alone which keys have to last, and makes no exception for them. These are the values
 that visitors keep reading, and all merged and exact data, used or not. The pages around them may go.
 In the default database of a gateway, pages and sessions are both exact, and the gateway evicts them.
+
+Checkers `in-use` and `ready`: full nodes of different sizes lose no key in use and no merged data. They hold all of
+these once they are ready. In `redis-in-use`, the nodes have one size, a gateway evicts, and no command may fail. There,
+a liar begins once the nodes are ready.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""A writer's calls reach only some nodes. Its key is revoked or rotated, and a node fails. No key may be blocked."""
+"""A writer's calls reach only some nodes. Its key is revoked or rotated, and a node fails. No key may be blocked.
+
+Checkers `no-blocked-key` and `revocation`: each key works with one node down, and no read, copy or listing shows a
+revoked exact value. They make no exception.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 The journal thus has the order of all transactions that took effect, even of those without a reply. The checker runs
 them in that order on records in memory. It uses the same command functions, so it tests storage and not the commands.
+
+Checker `journal`: replies and values are the same as in that run in memory.
 """
 
 from __future__ import annotations

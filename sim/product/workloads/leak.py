@@ -1,4 +1,8 @@
-"""A writer's key leaks. A thief changes some keys, and the administrator follows docs/operate/leaked-key.md."""
+"""A writer's key leaks. A thief changes some keys, and the administrator follows docs/operate/leaked-key.md.
+
+Checker `leaked-key`: each key has the value and the expiry time that it had when the leak began. A key that the thief
+changed may be missing until the restore.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Many collections, each of which is created with pages, gets a few commands about its expiry, and is left alone.
 
 A key that is busy hides faults, because the next write ends whatever a dead or sleeping gateway has begun.
+
+Checker `linearizable`: some order of the calls gives the same replies and expiry times in a plain model.
 """
 
 from __future__ import annotations

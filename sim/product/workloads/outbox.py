@@ -1,4 +1,8 @@
-"""Several processes share an outbox through kills, deletions, a rotated key, and weeks in which all machines sleep."""
+"""Several processes share an outbox through kills, deletions, a rotated key, and weeks in which all machines sleep.
+
+Checker `outbox`: each accepted add counts once, and each name ends with its last change. Only a rotated key, a twin or
+more than two weeks excuse a dead letter.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Many separate clients find the capacity of nodes with finite processors, offer several times as much, and calm down.
 
 The *capacity* is the rate that the clients reach if each waits for its call. The product keeps its real time limits.
+
+Promise: more load never means fewer successes. docs/internals/simulator-product.md lists the six checkers.
 """
 
 from __future__ import annotations

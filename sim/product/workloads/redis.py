@@ -1,6 +1,11 @@
 """Redis keys of all types that outgrow a page, change and expire. Some calls are MULTI or scripts.
 
 Some groups of keys get the less common commands: those for streams, HyperLogLogs and fields that expire.
+
+Checkers `linearizable` and `listings`: some order of the calls gives the same replies and expiry times in a plain
+model. A call with `UNAVAILABLE` has no effect. `KEYS` and `SCAN` list the keys that exist.
+
+`expiries` is another name of this workload. `collections`, `strings` and `commands` have only one sort of keys.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Two writers change collections. Then the key of one is revoked, while the other goes on."""
+"""Two writers change collections. Then the key of one is revoked, while the other goes on.
+
+Checker `revocation`: a key is lost only if the revoked writer wrote its root or a current page, and then as a whole.
+"""
 
 from __future__ import annotations
 

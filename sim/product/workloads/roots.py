@@ -1,4 +1,8 @@
-"""Writers of large values die when only one node has their roots. That node is down while a client sweeps."""
+"""Writers of large values die when only one node has their roots. That node is down while a client sweeps.
+
+Checkers `late-roots` and `pages-freed`: a root that a stopped node brings after a sweep turns no acknowledged value
+into a miss.
+"""
 
 from __future__ import annotations
 

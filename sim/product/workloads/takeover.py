@@ -1,4 +1,7 @@
-"""All nodes lie together. A client with `verify=True` may fail or miss, but none of its calls shows a forgery."""
+"""All nodes lie together. A client with `verify=True` may fail or miss, but none of its calls shows a forgery.
+
+The checker of this promise is `no-forgery`.
+"""
 
 from __future__ import annotations
 

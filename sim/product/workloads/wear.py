@@ -1,6 +1,9 @@
 """Short-lived clients wear out keys of all types, while commits are held back and repeated seconds later.
 
 The checker knows nothing of checkpoints. It follows numbered items, each added once and perhaps removed once.
+
+Checkers `worn-keys` and `needless-checkpoints`: no item is lost, doubled or brought back, also by writes that merge
+siblings. Keys at rest shrink. A liar gets at most 16 checkpoints of keys without waste.
 """
 
 from __future__ import annotations
