@@ -33,7 +33,7 @@ MANUAL = DOCS / "python/client.md"
 BY_HEADING = [
     MANUAL,
     *(DOCS / f"python/{name}.md" for name in ("counters", "encryption", "loaders", "locks", "typed-values")),
-    *(DOCS / name for name in ("python/verify.md", "python/watching.md", "reference/api.md")),
+    *(DOCS / name for name in ("python/verify.md", "python/watching.md", "reference/api.md", "reference/crdts.md")),
 ]
 START = "start"
 #: The first line of the README's example that starts its own cluster.
