@@ -1,4 +1,4 @@
-"""Decision 0022, "Who may report to a node that joins": a node that restarts while it joins asks the old group again.
+"""§9, "Who may report to a node that joins": a node that restarts while it joins asks the old group again.
 
 This holds for any storage.
 """

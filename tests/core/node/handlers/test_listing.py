@@ -86,7 +86,7 @@ def test_a_deleted_key_is_listed_again_after_a_put() -> None:
 
 
 def test_a_listing_does_not_count_as_a_use_of_its_keys() -> None:
-    """Decision 0009: A listing is no use of the keys, or it would keep all of them in memory."""
+    """§7, queues: A listing is no use of the keys, or it would keep all of them in memory."""
     alone = filled(b"k")
     place = alone.node.slots.memory.pools[0].policy.places[slot_of(b"test", b"k")]
     before = place.uses

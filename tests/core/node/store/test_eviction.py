@@ -1,6 +1,6 @@
 """The order in which keys are evicted: used keys stay, even during a scan, and the policy's own memory is bounded.
 
-A *ghost* is the fingerprint of a recently evicted key. For the queues, see docs/internals/decisions/0009-s3-fifo.md.
+A *ghost* is the fingerprint of a recently evicted key. For the queues, see docs/internals/spec/07b-eviction.md.
 """
 
 from __future__ import annotations

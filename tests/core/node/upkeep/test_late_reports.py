@@ -1,4 +1,4 @@
-"""Decision 0022: a report to a joining node has the reporter's present state, however late the node asks.
+"""§9: a report to a joining node has the reporter's present state, however late the node asks.
 
 Clusters move to their next epoch while joining nodes are still asking. Meanwhile clients write, delete and give up.
 Nodes evict, reap and drop promises. Messages are lost or late, and one node lies. No read may return a value that an

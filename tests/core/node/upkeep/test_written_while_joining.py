@@ -1,4 +1,4 @@
-"""Decision 0022: a joining node gets the writes that complete while it joins, although its floor is above them.
+"""§9: a joining node gets the writes that complete while it joins, although its floor is above them.
 
 Otherwise the node would lack such an entry and have a floor above it, so the next joining node would doubt the entry.
 Then two planned changes in a row could lose entries without any failure.
