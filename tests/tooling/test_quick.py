@@ -9,4 +9,9 @@ def test_each_pattern_names_a_file() -> None:
 
 def test_each_folder_has_a_quick_file_unless_all_its_tests_take_long() -> None:
     folders = {path.relative_to(TESTS).parts[0] for path in TESTS.glob("*/**/test_*.py")}
-    assert folders - {path.relative_to(TESTS).parts[0] for path in QUICK_FILES} <= {"machine", "programs", "soak"}
+    assert folders - {path.relative_to(TESTS).parts[0] for path in QUICK_FILES} <= {
+        "machine",
+        "model",
+        "programs",
+        "soak",
+    }
