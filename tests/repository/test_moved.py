@@ -24,7 +24,7 @@ def test_an_earlier_name_in_the_simulator_is_the_same_module(name: str) -> None:
 def test_each_way_to_import_a_module_of_the_simulator_works_in_a_fresh_process() -> None:
     program = """
 import sim
-assert sim.results.run
+assert sim.results.run and sim.world.topology.Topology
 from sim import settings
 from sim.world import clock, nodes
 from sim.adversary import takeover
