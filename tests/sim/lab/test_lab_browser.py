@@ -21,7 +21,7 @@ from tests.support.browser import browser
 __all__ = ["browser"]
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not find_spec("jupyterlab"), reason="needs JupyterLab: make lab")]
 
-FOLDER = Path(__file__).parents[4] / "notebooks"
+FOLDER = Path(__file__).parents[3] / "notebooks"
 PICTURE = "//*[contains(@class, 'jp-RenderedImage')]/img"
 #: Whether the notebook shows the whole height of an element, without scrolling.
 IS_IN_VIEW = """
