@@ -24,14 +24,18 @@ _BYTES: Final = "bytes sent"
 _DIALS: Final = "connection attempts"
 
 
-async def check_rest(cluster: Cluster, *, has_dead_node: bool = False, report_bytes: int = 0) -> None:
+async def check_rest(
+    cluster: Cluster, *, has_dead_node: bool = False, report_bytes: int = 0, disputed_count: int = 0
+) -> None:
     """Give the verdict `rest`. All programs have to be gone.
 
     Nodes may go on dialling only if one of them is dead. A node that cannot recover may fetch `report_bytes` once.
+    Each comparison with a liar may list the `disputed_count` keys of the shard whose checksum it forges.
     """
     stage = cluster.stage
     allowed = {_BYTES, _DIALS} if has_dead_node else {_BYTES}
-    bytes_max = report_bytes + _QUIET_S * sum(map(_idle_bytes_per_s_max, stage.clusters))
+    bytes_per_s_max = sum(map(_idle_bytes_per_s_max, stage.clusters)) + disputed_count * _KEY_BYTES_PER_S_MAX
+    bytes_max = report_bytes + _QUIET_S * bytes_per_s_max
     totals = deque([_work_so_far(cluster)], maxlen=_QUIET_S + 1)
     for second in range(1, _SETTLING_S_MAX + 1):
         await asyncio.sleep(1)

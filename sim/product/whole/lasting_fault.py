@@ -89,7 +89,8 @@ class LastingFault:
                 peer.machine.behaviour = RepeatsBuckets(peer.machine, victim.machine.key.public, slot)
         await cluster.stop([number], 0, lambda machine: None)
         await self._check_catch_up(number, slot)
-        await check_rest(cluster, has_dead_node=self._is_dead)
+        disputed_count = 0 if self._is_dead else len(victim.node.slots.shard(slot).slots)
+        await check_rest(cluster, has_dead_node=self._is_dead, disputed_count=disputed_count)
 
         for peer in peers:
             peer.machine.behaviour = None if self._is_dead else ForgedValue(peer.machine.key.sign)
