@@ -13,6 +13,8 @@ from quorumcache.core.round_trips import fitted
 
 #: The limit until the link has shown that it carries more. The largest value in flight may exceed it.
 UPLINK_BYTES_MIN: Final = 48 << 10
+#: The share of the limit that may join a full uplink. Such values spend their op_time behind the largest one.
+BESIDE_LARGEST_SHARE: Final = 1 / 16
 #: One measurement raises the limit to so many times the measured bytes at most.
 GROWTH_MAX: Final = 64
 #: Limits are fitted as if op_time were at least this. A quarter of a short one is less than a write's round trips.
@@ -36,10 +38,11 @@ class Uplink:
         return self.used_bytes + more_bytes >= self._bytes_max and not self.is_in_outage
 
     def fits_beside_largest(self, size_bytes: int) -> bool:
-        """Return whether `size_bytes` may join a full uplink, because only its largest value exceeds the limit."""
+        """Return whether `size_bytes` may join a full uplink, because it has little beside its largest value."""
         if size_bytes <= LIGHT_BYTES:
             return True
-        return self.used_bytes - max(self._sizes.values(), default=0) + size_bytes < self._bytes_max
+        others_bytes = self.used_bytes - max(self._sizes.values(), default=0)
+        return others_bytes + size_bytes < BESIDE_LARGEST_SHARE * self._bytes_max
 
     def add(self, token: Any, size_bytes: int) -> None:
         """Count values of `size_bytes` until the operation of `token` ends."""

@@ -1,14 +1,16 @@
 """The limit of a client's uplink holds back only the writes whose values do not fit (§14b, rules 14 and 15)."""
 
 import asyncio
+import os
 from contextlib import suppress
 from types import SimpleNamespace
 
 import sim
 from quorumcache import Client, OutcomeUnknown, Unavailable
-from quorumcache.driver.runtime.uplink import UPLINK_BYTES_MIN, Uplink
+from quorumcache.driver.runtime.uplink import Uplink
 from sim.machines.process import current
 from sim.product.world.agents import SimulatedAgent
+from tests.support.slow_links import Wire, far_client
 
 PAGE = bytes(60_000)
 HANG_S = 5
@@ -53,10 +55,19 @@ def test_only_the_largest_value_may_exceed_the_limit():
     uplink.add("page", 60_000)
     assert uplink.is_full()
     assert not uplink.fits_beside_largest(60_000)
-    assert uplink.fits_beside_largest(UPLINK_BYTES_MIN - 1000)
-    uplink.add("rows", UPLINK_BYTES_MIN - 1000)
+    assert uplink.fits_beside_largest(3000)
+    uplink.add("rows", 3000)
     assert not uplink.fits_beside_largest(1000)
     assert uplink.fits_beside_largest(100)
+
+
+async def test_writes_that_would_miss_op_time_behind_a_large_value_wait_for_it():
+    """The large value takes 4 s of the 5 s, and the rows take 1.5 s."""
+    rows = {f"row {number}": os.urandom(4000) for number in range(11)}
+    async with far_client([Wire(1)] * 4) as client:
+        large = await _begun(client.set("large", os.urandom(120_000)))
+        await asyncio.gather(large, *(client.set(key, row) for key, row in rows.items()))
+        assert await client.get_many(rows) == rows
 
 
 def test_reads_small_writes_and_locks_do_not_wait_for_a_write_to_a_hung_group():
