@@ -9,7 +9,10 @@ import pytest
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.draft import Replacement, Swap
 from quorumcache.core.client.outcome import Conflict, Decided, Failed, Found, Listed
+from quorumcache.core.client.transaction import resolve
 from quorumcache.core.client.transaction.marks import Content, Mark, TransactionIdentity
+from quorumcache.core.client.transaction.resolve import swap_all
+from quorumcache.core.client.transaction.steps import Actor, Pause, Program, Swaps
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.config.parts import RightInfo
 from quorumcache.core.model import PUT
@@ -53,6 +56,20 @@ def test_rule_7_plain_changes_wait_in_their_order_and_abort_a_stalled_owner(clus
     cluster.clients.append(owner)
     assert outcome_of(owner, token) == Conflict({})
     assert not marks_in(cluster)
+
+
+def test_rule_7_a_client_whose_time_runs_out_while_it_removes_a_mark_still_gets_the_value(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def slow_swaps(actor: Actor, swaps: Swaps) -> Program[bool]:
+        have_won = yield from swap_all(actor, swaps)
+        yield Pause(2 * cluster.configuration.op_time_us)
+        return have_won
+
+    stall(cluster, WRITES, MARKED)
+    cluster.advance(2_000_000)
+    monkeypatch.setattr(resolve, "swap_all", slow_swaps)
+    assert value_of(cluster.client("w2"), "a") == b"1"
 
 
 def test_a_client_can_close_while_its_operations_wait_for_a_mark(cluster: Cluster) -> None:
