@@ -104,6 +104,11 @@ def rank_of(raw: bytes) -> bytes:
     return raw[STAMP_AT] + (_LAST if raw[KIND_AT] == DELETE else raw[STAMP_AT])
 
 
+def last_rank_of(generation: bytes) -> bytes:
+    """Return a rank above all entries of `generation`. Only a deletion or a later generation reaches it."""
+    return generation + _LAST
+
+
 def is_dead(raw: bytes, time_us: int) -> bool:
     """Return whether the field with the header `raw` is removed, or has expired at `time_us`."""
     return raw[KIND_AT] == DELETE or 0 < header_expires_at(raw) <= time_us

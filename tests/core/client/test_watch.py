@@ -16,6 +16,7 @@ from quorumcache.core.client.outcome import Failed, Found, Heard, Missed, Writte
 from quorumcache.core.client.watch import WAITING_MAX, Subject, Told, Watching
 from quorumcache.core.model import header_slot, header_stamp
 from quorumcache.core.node.store import feed as feeds
+from tests.support import fields
 from tests.support.batches import Draft
 from tests.support.cluster import Client, Cluster, slot
 from tests.support.steps import S, finish
@@ -151,6 +152,33 @@ def test_a_deletion_that_only_one_node_names_is_reported_without_its_stamp() -> 
     )
     watcher.poll()
     assert watcher.told == [Told(slot("k"), None)]
+
+
+def test_a_field_that_is_confirmed_after_the_deletion_of_its_key_is_not_reported() -> None:
+    """Node 0 is near. So is a liar that names only the deletion. The answer of node 1 comes late."""
+    cluster = fields.cluster_of()
+    writer = cluster.client()
+    watching = Watcher(cluster, Subject(b"map", b"", False)).watching
+
+    def take(node: int, *, only_last: bool = False) -> None:
+        reply = cluster.answer(node, watching.request(1, cluster.configuration.digest, node))
+        assert isinstance(reply, m.ChangesReply)
+        headers = reply.headers[-1:] if only_last else reply.headers
+        watching.take({node: msgspec.structs.replace(reply, headers=headers)}, cluster.now_us, cluster.now_us)
+
+    finish(writer, fields.put(writer, "map", b"old"))
+    finish(writer, fields.delete_key(writer, "map"))
+    writer.run()
+    take(0)
+    take(3, only_last=True)
+    take(1)
+    assert [(told.slot, told.is_delete) for told in watching.told] == [(fields.base_slot("map"), True)]
+
+    finish(writer, fields.put(writer, "map", b"new"))
+    writer.run()
+    take(0)
+    take(1)
+    assert watching.told[-1].slot == fields.slot_at("map", b"new")
 
 
 def _forged(cluster: Cluster, key: str) -> bytes:
