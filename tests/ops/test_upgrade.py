@@ -17,7 +17,17 @@ from quorumcache.net.http_server import free_ports
 from tests.support.command_line import run
 
 OLDEST_COMMIT = "1330996"
-LATER_COMMITS = ("84f6b815", "7996843f", "d0320b9b", "848b614f", "6aec8d87", "583072fa", "29cc5e7f", "9e4b54ff")
+LATER_COMMITS = (
+    "84f6b815",
+    "7996843f",
+    "d0320b9b",
+    "848b614f",
+    "6aec8d87",
+    "583072fa",
+    "29cc5e7f",
+    "9e4b54ff",
+    "70529ee3",
+)
 LAST_WITHOUT_TOMBSTONES = "6aec8d87"
 #: Old clients reconnect to a restarted node within this time. The test sleeps that long, because old nodes do not
 #: report their number of clients to `admin wait`.
