@@ -198,7 +198,8 @@ class Crowd:
             await self.kind.call(caller.target, call.key, next(self._numbers))
         except (Unavailable, OutcomeUnknown) as error:
             call.outcome, call.error = "refused" if isinstance(error, Unavailable) else "unknown", str(error)
-            call.key = str(next(iter(error.failed), call.key))  # The other keys of a bulk call may be written.
+            if self.kind is CALL_KINDS["bulk"]:
+                call.key = str(next(iter(error.failed)))  # Its other keys may be written.
         else:
             call.outcome, call.error = "done", ""
         call.ended_s = self._now_s()
