@@ -11,11 +11,12 @@ import sys
 import time
 from asyncio.subprocess import PIPE
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from quorumcache.client import Client
-from quorumcache.client.loaders import loader_lock
+from quorumcache.client.loaders import get_or_set, loader_lock
 from quorumcache.core.config import to_toml
 from quorumcache.errors import Misuse
 from quorumcache.testing import LocalCluster
@@ -167,3 +168,37 @@ async def test_two_hundred_callers_of_a_missing_key_run_one_loader(
     assert [(count, right) for count, right, _ in answers] == [(20, True)] * 10
     print(f"200 askers in ten processes: {time.monotonic() - began_s:.2f} s, {marks.read_text().count('x')} load")
     assert marks.read_text() == "x"
+
+
+async def test_a_caller_whose_read_fails_gets_no_older_read_of_a_run_that_it_joins(
+    exact: tuple[LocalCluster, Client], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The run has found another process's value under the lock, and is still releasing that lock."""
+    cluster, _ = exact
+    client, other = await cluster.client(), await cluster.client()
+    is_releasing, may_release = asyncio.Event(), asyncio.Event()
+    release, read_cached = loader_lock.release_or_expire, get_or_set.read_cached
+    # The first caller misses, and the second gets no answer. All other reads are real.
+    planned = [get_or_set.CachedRead(None, b"")]
+
+    async def planned_read(*arguments: Any) -> get_or_set.CachedRead:
+        if not planned:
+            return await read_cached(*arguments)
+        if is_releasing.is_set():
+            may_release.set()
+        return planned.pop()
+
+    async def slow_release(*arguments: Any) -> None:
+        is_releasing.set()
+        await may_release.wait()
+        await release(*arguments)
+
+    monkeypatch.setattr(get_or_set, "read_cached", planned_read)
+    monkeypatch.setattr(loader_lock, "release_or_expire", slow_release)
+    await other.set("k", b"old")
+    first = asyncio.create_task(client.get_or_set("k", lambda: b"loaded", 60, lock="locks"))
+    await is_releasing.wait()
+    await other.set("k", b"new")
+    planned.append(get_or_set.UNANSWERED)
+    assert await client.get_or_set("k", lambda: b"loaded", 60, lock="locks") == b"new"
+    assert await first == b"old"
