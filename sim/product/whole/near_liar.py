@@ -7,7 +7,7 @@ this part has a cluster of its own.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -19,7 +19,8 @@ from sim.product.world.stage import Stage
 from sim.protocol.adversary.catalogue import DRAWN_BEHAVIOURS
 
 _LIES_COUNT: Final = 3
-_WRITES_COUNT: Final = 2
+#: The writes of each key, by client. The second client has to look the keys up.
+_WRITES: Final = ((1, 2), (3,))
 
 
 async def _plain(client: Client, key: str, number: int) -> bool:
@@ -72,12 +73,16 @@ async def play_near_liar(stage: Stage) -> None:
 
 
 async def _use_all(cluster: Cluster, key: str) -> None:
-    async with cluster.client() as client:
-        await asyncio.gather(*(_check(cluster.stage, use, client, f"{key} {use.__name__}") for use in _USES))
+    for numbers in _WRITES:
+        async with cluster.client() as client:
+            checks = (_check(cluster.stage, use, client, f"{key} {use.__name__}", numbers) for use in _USES)
+            await asyncio.gather(*checks)
 
 
-async def _check(stage: Stage, use: Callable[[Client, str, int], Awaitable[bool]], client: Client, key: str) -> None:
-    for number in range(1, _WRITES_COUNT + 1):
+async def _check(
+    stage: Stage, use: Callable[[Client, str, int], Awaitable[bool]], client: Client, key: str, numbers: Sequence[int]
+) -> None:
+    for number in numbers:
         try:
             problem = "" if await use(client, key, number) else f"a read of {key} lacks its write {number}"
         except (Unavailable, OutcomeUnknown) as error:
