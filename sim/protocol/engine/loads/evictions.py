@@ -63,7 +63,7 @@ class EvictionLoad(Load):
             (node, node.node, slot, stored)
             for node in cluster.nodes
             for slot in slots
-            if not node.is_byzantine and (stored := node.node.slots.current.get(slot)) is not None
+            if not node.is_byzantine and node.serves(slot) and (stored := node.node.slots.current.get(slot)) is not None
         ]
         yield self.sleep(draw.randint(TICK_US, 4 * TICK_US))
         for holder in holders:
