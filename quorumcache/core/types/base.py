@@ -101,7 +101,8 @@ def rank_of(raw: bytes) -> bytes:
     metadata = metadata_of(raw)
     if metadata:
         return metadata[:GENERATION_BYTES] + raw[STAMP_AT]
-    return raw[STAMP_AT] + (_LAST if raw[KIND_AT] == DELETE else raw[STAMP_AT])
+    stamp = raw[STAMP_AT]
+    return last_rank_of(stamp) if raw[KIND_AT] == DELETE else stamp + stamp
 
 
 def last_rank_of(generation: bytes) -> bytes:
