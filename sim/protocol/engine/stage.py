@@ -187,9 +187,7 @@ class ClusterStage(Stage):
         for node in event.nodes:
             if event.verb == "shift":
                 self.shift(node, event.shift_us / 1e6)
-            elif self._cluster.nodes[
-                node
-            ].is_byzantine:  # sim/protocol/shrink.py can take a node's lies out of the plan.
+            elif self._cluster.nodes[node].is_byzantine:  # shrink.py can take a node's lies out of the plan.
                 self.lie(node, event.lie)
 
     def _change(self, span: Span | LinkSpan) -> None:
