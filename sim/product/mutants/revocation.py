@@ -10,21 +10,17 @@ from __future__ import annotations
 from typing import Any
 
 from quorumcache.core.client.coordinator import Coordinator
-from quorumcache.core.client.fields import full_read
-from quorumcache.core.client.fields.full_read import FullKeyRead
+from quorumcache.core.client.fields import base_choice
 from quorumcache.core.node.handlers import commit, listing
 from quorumcache.core.node.store.promises import Promises
 from quorumcache.core.node.upkeep import epoch_state
-from sim.base.patches import Patches, patched
+from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
 
 
 @add("6, read 2: a node that has reaped an ended key counts for no good set", workload="interrupted")
 def _reaped_key_blocks_read(patches: Patches) -> None:
-    @patches.around(FullKeyRead, "_highest_good")
-    def mutant(highest_good: Any, self: FullKeyRead, q: int, cluster_us: int) -> Any:
-        with patched(full_read, "is_gone", lambda header, cluster_us: False):
-            return highest_good(self, q, cluster_us)
+    patches.set(base_choice, "is_gone", lambda header, cluster_us: False)
 
 
 @add("9, former keys 9: a former writer's young end needs holders", workload="interrupted")

@@ -7,132 +7,29 @@ report the same digest for a bucket, one of them lists its fields. Otherwise q n
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.fields.difference import BucketHints, Shown
+from quorumcache.core.client.fields.views import KeyView, verify_once
 from quorumcache.core.client.operation import Operation
 from quorumcache.core.config import Group
-from quorumcache.core.model import Entry, Malformed, digest_of, header_slot
-from quorumcache.core.proofs.certificate import Verifier
+from quorumcache.core.model import Entry, Malformed, header_slot
 from quorumcache.core.round_trips import VALUE_COST
-from quorumcache.core.types.base import KEY_FIELDS_MAX, base_slot_of, generation_of, rank_of
+from quorumcache.core.types.base import KEY_FIELDS_MAX, generation_of
 from quorumcache.core.types.checkpoints import (
     is_checkpoint_slot,
 )
-from quorumcache.core.types.digests import bucket_digest, bucket_of
+from quorumcache.core.types.digests import bucket_of
 from quorumcache.core.types.ranges import Range
 
 #: The cost of a listing to its node.
 LISTING_COST: Final = VALUE_COST * 256
-NO_RANK: Final = b""
 
 #: slot -> its highest entry, and the nodes that showed that entry
 Tops = dict[bytes, tuple[Shown, set[int]]]
-
-
-def verify_once(pool: dict[bytes, Entry], verifier: Verifier, entry: Entry, base_slot: bytes) -> Entry:
-    """Return `entry` from `pool`. If it is not there yet, verify and add it.
-
-    Raises Malformed unless it is a certified entry of the key of `base_slot`.
-    """
-    digest = digest_of(entry.header)
-    found = pool.get(digest)
-    if found is None:
-        if base_slot_of(verifier.check_entry(entry).slot) != base_slot:
-            raise Malformed("an entry of another key")
-        found = pool[digest] = entry
-    return found
-
-
-class KeyView:
-    """One node's report of a key.
-
-    If `buckets` is None, `fields` has all requested entries by slot. Otherwise `buckets` has the outline's digests by
-    bucket number, and `listed` has the numbers of the buckets that the node has listed.
-    """
-
-    __slots__ = (
-        "_by_bucket",
-        "base",
-        "buckets",
-        "checkpoint",
-        "fields",
-        "floor_us",
-        "generation",
-        "is_unknown",
-        "listed",
-        "rank",
-        "sums",
-    )
-
-    def __init__(self, base: Entry | None, floor_us: int, *, is_unknown: bool = False) -> None:
-        self.base = base
-        self.is_unknown = is_unknown
-        self.floor_us = floor_us
-        self.rank = NO_RANK if base is None else rank_of(base.header)
-        self.generation = b"" if base is None else generation_of(base.header)
-        self.fields: dict[bytes, Shown] = {}
-        #: Only counters show their checkpoints.
-        self.checkpoint: Entry | None = None
-        self.buckets: dict[int, bytes] | None = None
-        self.listed: set[int] = set()
-        #: The digest of each bucket: from its listing if there is one, else from the outline.
-        self.sums: dict[int, bytes] = {}
-        self._by_bucket: dict[int, dict[bytes, Shown]] | None = None
-
-    @property
-    def version(self) -> bytes:
-        """Return the stamp of the checkpoint, or else the generation. Only views of one version may be combined."""
-        return self.generation if self.checkpoint is None else self.checkpoint.stamp
-
-    def entries(self) -> Iterator[Shown]:
-        """Yield the base and all fields that the node has shown."""
-        if self.base is not None:
-            yield self.base
-        yield from self.fields.values()
-        for bucket in (self._by_bucket or {}).values():
-            yield from bucket.values()
-
-    def sum_up(self) -> None:
-        """Fill `sums`. If the key came whole, sort its fields into buckets first."""
-        if self._by_bucket is not None:
-            return
-        self._by_bucket = {}
-        if self.buckets is not None:
-            self.sums = dict(self.buckets)
-        else:
-            self.listed = set(range(256))
-            self._put(self.listed, self.fields)
-
-    def in_bucket(self, number: int) -> dict[bytes, Shown]:
-        """Return the listed fields of bucket `number`."""
-        return (self._by_bucket or {}).get(number, {})
-
-    def all_fields(self) -> dict[bytes, Shown]:
-        """Return the listed fields of all buckets."""
-        return {slot: entry for part in (self._by_bucket or {}).values() for slot, entry in part.items()}
-
-    def take_buckets(self, numbers: set[int], fields: dict[bytes, Shown]) -> None:
-        """Store the listing of the buckets `numbers`. It may be newer than the outline."""
-        self.sum_up()
-        self._put(numbers, fields)
-        self.listed |= numbers
-
-    def _put(self, numbers: set[int], fields: dict[bytes, Shown]) -> None:
-        assert self._by_bucket is not None
-        parts: dict[int, dict[bytes, Shown]] = {number: {} for number in numbers}
-        for slot, entry in fields.items():
-            parts[bucket_of(slot)][slot] = entry
-        for number, part in parts.items():
-            if part:
-                self._by_bucket[number] = part
-                self.sums[number] = bucket_digest({slot: digest_of(entry.header) for slot, entry in part.items()})
-            else:
-                self._by_bucket.pop(number, None)
-                self.sums.pop(number, None)
 
 
 class _Listing:

@@ -12,10 +12,11 @@ import msgspec
 from quorumcache.core import messages as m
 from quorumcache.core.client.clock import STAMP_STEP_US
 from quorumcache.core.client.pending_write import PendingWrite
+from quorumcache.core.client.write.precedence import bound_of
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed, stamp_time
 from quorumcache.core.proofs.certificate import Verifier
-from quorumcache.core.quorum import nth_highest, nth_lowest
+from quorumcache.core.quorum import nth_highest
 from quorumcache.core.types.base import generation_of
 
 #: Refusals that may pass with time, so that the same request can succeed later.
@@ -48,8 +49,8 @@ class Judgement(msgspec.Struct, frozen=True):
     generations: list[bytes]
 
     def bound_us(self, q: int) -> int | None:
-        """Return the q-th lowest bound, or None if there are fewer."""
-        return nth_lowest(self.bounds, q)
+        """Return the write's bound, or None if too few answers give a time. See `bound_of`."""
+        return bound_of(self.bounds, q)
 
 
 def judge(verifier: Verifier, slot: bytes, stamp: bytes, refusals: dict[int, m.Refusal], granted: int) -> Judgement:

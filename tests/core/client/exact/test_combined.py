@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.combined import DIGITS_MAX, ROW_MAX, Addition, Joining, Row
 from quorumcache.core.client.exact.draft import Changer, Replacement
+from quorumcache.core.client.exact.pacing import PAUSE_US_MAX
 from quorumcache.core.client.exact.queue import WAITING_MAX
-from quorumcache.core.client.exact.write import PAUSE_US_MAX
 from quorumcache.core.client.outcome import NO_PERMISSION, UNKNOWN, Decided, Failed, Outcome, Unchanged
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import DELETE, PUT, header_expires_at, header_time, stamp_time

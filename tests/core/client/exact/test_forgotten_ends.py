@@ -3,7 +3,8 @@
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.exact.draft import Replacement, Swap, grants_of
+from quorumcache.core.client.exact.draft import Replacement, Swap
+from quorumcache.core.client.exact.proposal import grants_of
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Unchanged
 from quorumcache.core.model import PUT
 from tests.support.cluster import Client, Cluster, key_of
