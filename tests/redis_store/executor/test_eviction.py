@@ -23,10 +23,10 @@ VALUE = bytes(400_000)
 async def test_an_unconfirmed_write_takes_effect_once_during_eviction(
     was_written: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def unconfirmed(*arguments: Any) -> None:
+    async def unconfirmed(*arguments: Any, **options: Any) -> None:
         monkeypatch.undo()
         if was_written:
-            await commits.commit(*arguments)
+            await commits.commit(*arguments, **options)
         raise OutcomeUnknown("n1 accepts only writes with a later time")
 
     async with (
@@ -45,9 +45,9 @@ async def test_an_unconfirmed_write_takes_effect_once_during_eviction(
 async def test_an_unconfirmed_write_does_not_bring_back_keys_that_were_taken(
     command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def unconfirmed(*arguments: Any) -> None:
+    async def unconfirmed(*arguments: Any, **options: Any) -> None:
         monkeypatch.undo()
-        await commits.commit(*arguments)
+        await commits.commit(*arguments, **options)
         await client.namespace("exact").delete_many(["a", "b"])
         raise OutcomeUnknown("too few nodes answered in time")
 
