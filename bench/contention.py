@@ -8,6 +8,8 @@ The table has the successful increments for each second of virtual time, and the
 has the requests that nodes answered for each success, and the failed increments.
 
 In this example, a round trip takes about 80 ms: `python -m bench contention --writers 1 8 --way-us 27000`.
+
+With `--table`, real clients make four kinds of calls instead, also beside a faulty node (turns.py).
 """
 
 from __future__ import annotations
@@ -192,7 +194,13 @@ def main() -> None:
     parser.add_argument("--each", type=int, default=1, help="how many increments each writer runs at the same time")
     parser.add_argument("--way-us", type=int, nargs="+", default=[150], help="the shortest time that a message takes")
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--table", action="store_true", help="compare 16 writers with writers that take perfect turns")
     given = parser.parse_args()
+    if given.table:
+        from bench.turns import print_table  # Only this needs the simulator.
+
+        print_table(given.seed)
+        return
     configuration, writer = exact_cluster()
     print(f"{'writers':>8} {'per s':>8} {'p50 ms':>8} {'p99 ms':>8} {'requests':>9} {'failed':>7}")
     for writers in given.writers:

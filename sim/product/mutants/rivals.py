@@ -1,0 +1,28 @@
+"""Deliberate bugs (mutants) that show only among many writers of one key."""
+
+from __future__ import annotations
+
+from quorumcache.core.client.pending_write import PendingWrite
+from quorumcache.core.turns import Turns
+from quorumcache.driver.exact import locks
+from sim.base.patches import Patches
+from sim.protocol.mutants.base import add
+
+
+@add("17, turns, node 4: quick transactions pass the queue", workload="whole", rivals="transact")
+def _marks_pass_the_queue(patches: Patches) -> None:
+    patches.set(Turns, "note_mark", lambda self, slot: None)
+
+
+@add("17, turns, client 8: a renewal waits behind those who want the lock", workload="whole", rivals="lock")
+def _renewal_waits(patches: Patches) -> None:
+    patches.set(locks, "Urgent", lambda change: change)
+
+
+@add("4, write 6: each attempt gives a write more time", workload="whole", has_late_writes=True)
+def _write_never_ends(patches: Patches) -> None:
+    def begin_attempt(self: PendingWrite, deadline_us: int) -> None:
+        self.attempt += 1
+        self.deadline_us = deadline_us
+
+    patches.set(PendingWrite, "begin_attempt", begin_attempt)

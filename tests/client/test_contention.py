@@ -1,0 +1,140 @@
+"""§17, turns: each of many writers of one exact key is served. Real clients and nodes, on virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import time
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import sim
+from bench.turns import FAULTS, LAYOUTS, Call, connect, lock, regions, repeat, simulate, transact, update
+from quorumcache import Client, TransactionConflict, Unavailable
+from quorumcache.core.turns import Turns
+from quorumcache.gateway.redis import server
+from quorumcache.gateway.redis.settings import Settings
+from sim.product.world.gateways import Gateway, words
+
+NEAR, FAR, LIAR = LAYOUTS["2 ms"], regions(120, 230, 350), FAULTS["a liar"]
+
+
+async def transact_slowly(cache: Client) -> None:
+    async def move(transaction: Any) -> None:
+        await transaction.incr("a")
+        await asyncio.sleep(2)
+        await transaction.incr("b", -1)
+
+    await cache.transact(move)
+
+
+@pytest.mark.parametrize(("call", "seed"), [(update, 1), (lock, 2), (transact, 1)])
+def test_new_clients_that_start_together_beside_a_liar_all_succeed(call: Call, seed: int) -> None:
+    async def program(cluster: Any) -> int:
+        caches = await connect(cluster, 16)
+        draw = random.Random(seed)
+
+        async def work(cache: Client) -> None:
+            await asyncio.sleep(draw.random() * (0, 0.3, 2)[seed % 3])
+            await call(cache)
+
+        await asyncio.gather(*map(work, caches))
+        return await caches[0].get("a")
+
+    assert simulate(program, seed, **FAR, **LIAR) == 16
+
+
+def test_a_full_read_does_not_lead_past_the_waiters_of_a_lock() -> None:
+    served = simulate(partial(repeat, lock, 6, 70), **FAR, **LIAR)
+    assert served.fairness >= 0.4
+    assert not served.failed_count
+
+
+@pytest.mark.parametrize("fault", ["healthy", "a liar"])
+def test_quick_transactions_do_not_pass_the_queue(fault: str) -> None:
+    served = simulate(partial(repeat, transact, 3, 0.75), **NEAR, **FAULTS[fault])
+    assert served.fairness >= 0.4
+    assert not served.failed_count
+
+
+def test_a_lone_client_that_dies_in_its_function_blocks_nothing() -> None:
+    async def program(cluster: Any) -> float:
+        (other,) = await connect(cluster, 1)
+        has_begun = asyncio.get_running_loop().create_future()
+
+        async def worker() -> None:
+            cache = (await cluster.client(serializer="json")).namespace("exact")
+            await transact_slowly(cache)
+            has_begun.set_result(None)
+            await transact_slowly(cache)
+
+        process = asyncio.create_task(sim.process(worker))
+        await has_begun
+        await asyncio.sleep(0.1)
+        process.cancel()
+        began_s = time.monotonic()
+        assert await other.incr("a") == 2
+        return time.monotonic() - began_s
+
+    assert simulate(program, **NEAR) < 0.1  # Virtual seconds.
+
+
+def test_an_outage_is_not_taken_for_rivals() -> None:
+    async def program(cluster: Any) -> type[Exception]:
+        (cache,) = await connect(cluster, 1)
+        with pytest.raises(Unavailable) as raised:
+            await transact_slowly(cache)
+        return raised.type
+
+    assert not issubclass(simulate(program, **NEAR, timeline="at 5 s cut n1 n2; never heal"), TransactionConflict)
+
+
+@pytest.mark.parametrize("call", [update, lock, transact])
+def test_a_lone_writer_asks_for_no_turn(monkeypatch: pytest.MonkeyPatch, call: Call) -> None:
+    asked: list[object] = []
+    ask = Turns.ask
+
+    async def program(cluster: Any) -> int:
+        (cache,) = await connect(cluster, 1)
+        await call(cache)
+        monkeypatch.setattr(Turns, "ask", lambda *arguments: asked.append(arguments) or ask(*arguments))
+        for _ in range(8):
+            await call(cache)
+        return await cache.get("a")
+
+    assert simulate(program, round_trip_ms=20) == 9
+    assert not asked
+
+
+@pytest.mark.parametrize(("seconds", "settings"), [(1, NEAR), (60, FAR | LIAR)], ids=["near", "far beside a liar"])
+def test_the_multi_of_three_gateways_takes_turns(
+    monkeypatch: pytest.MonkeyPatch, seconds: float, settings: dict[str, Any]
+) -> None:
+    monkeypatch.setattr(server, "listening", lambda *_: contextlib.nullcontext([]))
+    commands = [words(*each.split()) for each in ("MULTI", "INCR a", "DECR b", "EXEC")]
+
+    async def program(cluster: Any) -> list[list[Any]]:
+        gateways = [server.RedisGateway(await cluster.client(), Settings(scripts=False)) for _ in range(3)]
+        for gateway in gateways:
+            await gateway.start()
+        await asyncio.sleep(2)
+        end_s = time.monotonic() + seconds
+
+        async def work(gateway: server.RedisGateway) -> list[Any]:
+            stage = SimpleNamespace(run_in=lambda _, call: call())
+            host: Any = SimpleNamespace(server=gateway, process=asyncio.get_running_loop(), stage=stage)
+            replies = []
+            while time.monotonic() < end_s:
+                replies.append((await Gateway.call(host, commands))[-1])
+            return replies
+
+        return await asyncio.gather(*map(work, gateways))
+
+    replies = simulate(program, **settings)
+    counts = list(map(len, replies))
+    assert {reply for each in replies for reply in each} == {(n, -n) for n in range(1, sum(counts) + 1)}
+    assert min(counts) >= 0.5 * max(counts)

@@ -1,0 +1,21 @@
+"""Each of many writers of one key is served, and a write whose caller has left cannot win for ever."""
+
+import pytest
+
+from sim.product.runner import run_seed
+from tests.sim.product.whole.test_drills import CALM, PLAIN
+
+QUIET = CALM | PLAIN | {"drill": "none", "far_ms": 0, "rivals": "", "has_late_writes": False, "latency_us": 1000}
+
+
+@pytest.mark.parametrize("call", ["update", "lock", "transact"])
+def test_no_rival_starves_and_no_call_of_a_burst_fails(call: str) -> None:
+    result = run_seed(0, "whole", **QUIET | {"rivals": call})
+    assert not result.violations, result.replay
+    assert "rivals" in result.verdicts
+
+
+def test_a_write_behind_another_wins_late_but_within_its_bound() -> None:
+    result = run_seed(0, "whole", **QUIET | {"has_late_writes": True})
+    assert not result.violations, result.replay
+    assert result.counts["late writes that won after op_time"]
