@@ -59,8 +59,15 @@ class StragglerWait:
 
         A liar can refuse each attempt. A correct node that is always a little late must then get its chance.
         """
-        left_us = end_us - tally.quorum_us
-        self.plan_needed(tally, max(1, self._grace_us, min(self._op_time_us - left_us, left_us // 2)))
+        self.plan_needed(tally, self.by_age_us(end_us, tally.quorum_us))
+
+    def by_age_us(self, end_us: int, now_us: int) -> int:
+        """Return the wait of a write that fails at `end_us`: its age, but at most half of the time that is left.
+
+        The wait is at least the grace time.
+        """
+        left_us = end_us - now_us
+        return max(1, self._grace_us, min(self._op_time_us - left_us, left_us // 2))
 
     def plan_optional(self, tally: Tally[Any], step: type, asked_us: int, most_us: int) -> None:
         """Give `tally`, which has its quorum, the grace time that its silent nodes are worth, up to `most_us`."""

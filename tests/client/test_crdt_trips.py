@@ -1,0 +1,203 @@
+"""The round trips of writes to sets, maps and siblings, and the guards that any further saving has to pass."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+import sim
+from bench import near_liar
+from quorumcache.client.collections.handle import Handle
+from quorumcache.core import messages as m
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.errors import PermissionDenied
+from quorumcache.redis_store.executor.loader import Loader
+from quorumcache.testing import LocalCluster
+from tests.support.redis_gateway import WITH_EXACT
+from tests.support.redis_parties import Party, before, stop_in_move
+
+TRIP_MS = 100
+
+
+def star(*round_trips_ms: float) -> dict[str, Any]:
+    return near_liar.star(round_trips_ms) | {"faults": 0}
+
+
+async def clients(cluster: Any, count: int) -> list[Any]:
+    made = [await cluster.client(serializer="bytes") for _ in range(count)]
+    await asyncio.sleep(3)  # The floors of new nodes pass.
+    return made
+
+
+async def trips_of(call: Awaitable[object]) -> int:
+    began_s = time.monotonic()
+    await call
+    return round((time.monotonic() - began_s) * 1000 / TRIP_MS)
+
+
+# --- savings and repairs ---
+
+FIRST_WRITES: dict[str, tuple[Callable[[Any], Awaitable[object]], int]] = {
+    "map.set": (lambda cache: cache.map_("k").set("b", b"2"), 4),
+    "map.set of an own key that has expired": (lambda cache: cache.map_("brief").set("b", b"2"), 4),
+    "map.remove": (lambda cache: cache.map_("k").remove("a"), 4),
+    "map.expire": (lambda cache: cache.map_("k").expire(60), 4),
+    "set.add": (lambda cache: cache.set_("s").add("b", "c"), 4),
+    "siblings.update": (lambda cache: cache.siblings("k", merge=max).update(lambda _: b"2"), 3),
+    "siblings.update of a missing key": (lambda cache: cache.siblings("new", merge=max).update(lambda _: b"2"), 3),
+}
+
+
+@pytest.mark.parametrize("name", FIRST_WRITES)
+def test_a_first_write_takes_the_generation_from_the_read_before_it(name: str) -> None:
+    write, count = FIRST_WRITES[name]
+
+    async def program(cluster: Any) -> int:
+        cache, other = await clients(cluster, 2)
+        await other.map_("k").set("a", b"1")
+        await other.set_("s").add("a")
+        await other.siblings("k").write(b"1")
+        await cache.map_("brief", ttl=2).set("a", b"1")
+        await asyncio.sleep(3)
+        return await trips_of(write(cache))
+
+    assert sim.check(program, [0], **star(*[TRIP_MS] * 4)) == [count]
+
+
+def test_a_far_node_completes_writes_beside_a_near_node_that_lies_about_its_floor() -> None:
+    async def program(cluster: Any) -> int:
+        (cache,) = await clients(cluster, 1)
+        for key in "aabbcc":
+            await cache.counter(key).add()
+            await cache.map_(key).set("a", b"1")
+        return await cache.counter("a").value()
+
+    assert sim.check(program, [0], lies={"n0": "lying-floor"}, **star(1, 2, 2, 600)) == [2]
+
+
+@pytest.mark.parametrize("door", ["python", "redis", "redis that has used the key"])
+async def test_a_read_of_a_new_root_that_overlaps_its_merge_finds_the_fields(
+    monkeypatch: pytest.MonkeyPatch, door: str
+) -> None:
+    async with LocalCluster(namespaces=WITH_EXACT, tls=False) as cluster:
+        reader, creator, other = [Party(await cluster.client()) for _ in range(3)]
+        await other.client.map_("k").set("a", b"1")
+        monkeypatch.setattr(creator.database, "collections", {})  # Its probes came just before the map.
+        monkeypatch.setattr(creator.executor.moves, "note", lambda view: None)
+        await creator.run("hset", "k", "b", 2)
+        if "used" in door:
+            monkeypatch.setattr(reader.executor.eviction, "was_used", lambda slot: True)
+        before(monkeypatch, Loader, "_whole_or_missing", lambda: other.run("hset", "k", "b", 2))
+        found = await (reader.client.map_("k").items() if door == "python" else reader.run("hgetall", "k"))
+        assert sorted(found.values()) == [b"1", b"2"]
+
+
+# --- guards for a write that takes its generation from a fast read ---
+
+
+def test_a_batch_that_creates_keys_reads_none_of_them_in_full() -> None:
+    """Full reads are not batched, so they would cost each key eight messages."""
+
+    async def program(cluster: Any) -> int:
+        (cache,) = await clients(cluster, 1)
+        await asyncio.gather(*(cache.map_(f"key {number}").set("a", b"1") for number in range(32)))
+        return cache.counts["reads_settled"]
+
+    assert sim.check(program, [0], **star(*[TRIP_MS] * 4)) == [0]
+
+
+def test_a_first_write_gives_the_base_to_a_node_that_lacks_it() -> None:
+    """Node 3 misses the base. Node 0 shows it to readers, but confirms no commit of the later writer."""
+
+    def drop_commits(cache: Any, deaf: int) -> None:
+        core = cache._operations.engine._core
+        send = core.send
+        core.send = lambda nodes, request: send(
+            tuple(node for node in nodes if node != deaf or not isinstance(request, m.Commit)), request
+        )
+
+    async def program(cluster: Any) -> int:
+        creator, cache = await clients(cluster, 2)
+        drop_commits(creator, 3)
+        drop_commits(cache, 0)
+        await creator.map_("k").set("a", b"1")
+        return await trips_of(cache.map_("k").set("b", b"2"))
+
+    assert max(sim.check(program, range(3), **star(*[TRIP_MS] * 4))) <= 6
+
+
+# --- guards against a write that trusts a remembered generation, and does not look for a root first ---
+
+
+async def test_a_write_of_a_root_spares_the_map_of_a_writer_that_may_not_read_the_root() -> None:
+    spaces = [NamespaceInfo("maps", "map"), NamespaceInfo("exact", "exact", writers=("default",), readers=("default",))]
+    async with LocalCluster(writers=("default", "app"), namespaces=spaces, tls=False) as cluster:
+        owner, app = Party(await cluster.client()), await cluster.client("app")
+        await owner.run("hset", "k", "a", 1)
+        await app.map_("k").set("b", b"2")
+        await owner.client.map_("k").set("c", b"3")
+        await owner.client.map_("k").set("secret", b"4")
+        await owner.client.map_("k").remove("b")
+        assert await app.map_("k").items() == {"b": b"2"}
+
+
+async def test_a_writer_without_a_right_to_the_fields_writes_a_moved_key() -> None:
+    spaces = [NamespaceInfo("maps", "map", writers=("default",)), NamespaceInfo("exact", "exact")]
+    async with LocalCluster(writers=("default", "app"), namespaces=spaces, share_maps=True, tls=False) as cluster:
+        owner, app = Party(await cluster.client()), await cluster.client("app")
+        await owner.client.map_("k").set("a", b"1")
+        with pytest.raises(PermissionDenied):
+            await app.map_("k").set("c", b"3")
+        await owner.run("hset", "k", "b", 2)
+        await app.map_("k").set("c", b"3")
+        assert len(await app.map_("k").items()) == 3
+
+
+async def test_a_deletion_beside_a_move_does_not_trust_a_remembered_generation(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with LocalCluster(namespaces=WITH_EXACT, tls=False) as cluster:
+        cache, other, dying = [await cluster.client() for _ in range(3)]
+        await cache.map_("k").set("a", b"1")
+        await other.map_("k").delete()
+        await other.map_("k").set("b", b"2")
+        before(
+            monkeypatch, Handle, "_delete", lambda: stop_in_move(Party(dying), monkeypatch, "end", "hset", "k", 3, 3)
+        )
+        await cache.map_("k").delete()
+        assert await other.map_("k").items() == {}
+
+
+def test_writes_that_begin_after_a_gateway_has_died_in_a_move_succeed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def program(cluster: Any) -> int:
+        *caches, dying = await clients(cluster, 9)
+        for cache in caches:
+            await cache.map_("k").set("a", b"1")
+        with monkeypatch.context() as patches:
+            await stop_in_move(Party(dying), patches, "end", "hset", "k", "a", 2)
+        await asyncio.sleep(60)
+
+        async def write(number: int) -> None:
+            await asyncio.sleep(number * TRIP_MS / 1000)
+            await caches[number].map_("k").set(f"name {number}", b"1")
+
+        await asyncio.gather(*map(write, range(len(caches))))
+        return len(await caches[0].map_("k").items())
+
+    assert sim.check(program, [0], **star(*[TRIP_MS] * 4)) == [9]
+
+
+def test_a_write_beside_a_deletion_succeeds_although_a_string_has_the_same_name() -> None:
+    async def program(cluster: Any) -> None:
+        cache, other = await clients(cluster, 2)
+        await cache.namespace("exact").set("k", b"a string")
+        for delay_trips in range(6):
+            await cache.map_("k").set("a", b"1")
+            deletion = asyncio.ensure_future(other.map_("k").delete())
+            await asyncio.sleep((delay_trips + 0.5) * TRIP_MS / 1000)
+            await cache.map_("k").set("b", b"2")
+            await deletion
+
+    sim.check(program, [0], **star(*[TRIP_MS] * 4))
