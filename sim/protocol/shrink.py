@@ -13,6 +13,7 @@ import msgspec
 
 from quorumcache.core.model import slot_parts
 from sim.base.record import Op
+from sim.protocol.checkers.base import ms_of
 from sim.protocol.checkers.promises import promise_of
 from sim.protocol.engine.plan import Plan
 from sim.protocol.results import Run, run
@@ -178,5 +179,5 @@ def _key(op: Op) -> str:
 def _outcome(op: Op) -> str:
     if op.outcome == "ok":
         stamp_us = int.from_bytes(op.stamp[:8], "big")
-        return f"{op.value!r}, stamp {stamp_us % 10**10 / 1000:.3f}" + (", overtaken" if op.overtaken else "")
+        return f"{op.value!r}, stamp {ms_of(stamp_us)}" + (", overtaken" if op.overtaken else "")
     return f"{op.outcome} {op.detail}"[:160]

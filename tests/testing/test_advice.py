@@ -28,6 +28,8 @@ nx.set_edge_attributes(GRAPH, 10, "round_trip_ms")
         ("slow n1 200ms", "slow n1 by 200 ms"),
         ("delay the link between n0 and client 1 by 2 seconds", "slow n0 - client 1 by 2 s"),
         ("throttle n1 to 100kb/s", "slow n1 to 100 kB/s"),
+        ("slow n1 to 8 Mb/s", "slow n1 to 1 MB/s"),
+        ("slow n1 to 80 kbps", "slow n1 to 10 kB/s"),
         ("n3 lies stael", "let n3 lie stale"),
     ],
 )

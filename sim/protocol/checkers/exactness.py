@@ -34,7 +34,7 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.proofs.lineage import lineage_of
 from sim.base.record import FAILED, MISS, OK, Op
-from sim.protocol.checkers.base import Checker, View, describe
+from sim.protocol.checkers.base import Checker, View, describe, ms_of
 from sim.protocol.world.nodes import NodeProcess
 
 
@@ -162,7 +162,7 @@ class Exactness(Checker):
 
     def _told(self, decided: _Decided) -> str:
         value = self._values.get(decided.digest, b"?")
-        return f"{value!r} (token {stamp_time(decided.stamp) % 1_000_000_000})"
+        return f"{value!r} (stamp {ms_of(stamp_time(decided.stamp))})"
 
     def _fault(self, before: _Decided, after: _Decided) -> str:
         """Return what is wrong with two consecutive decided headers, or an empty string if nothing is."""

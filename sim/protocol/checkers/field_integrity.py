@@ -22,7 +22,7 @@ from quorumcache.core.types.base import base_slot_of, generation_of, tombstone_o
 from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.core.types.counter import writers_of
 from sim.base.record import FAILED, OK, Op
-from sim.protocol.checkers.base import Checker, View, describe
+from sim.protocol.checkers.base import Checker, View, describe, ms_of
 from sim.protocol.checkers.waste import checkpoints_of
 from sim.protocol.world.field_client import named
 
@@ -82,7 +82,7 @@ class WholeKeys(Checker):
     def _check_rights(self, op: Op, raw: bytes, salted: bytes) -> None:
         for since_us in filter(None, map(self.view.revoked.get, writers_of(raw, salted))):
             if op.start_us > since_us:
-                self.fail(f"{describe(op)} found data of a writer that was revoked at {since_us % 10**9 / 1000:.3f} ms")
+                self.fail(f"{describe(op)} found data of a writer that was revoked at {ms_of(since_us)} ms")
 
     def _is_checkpoint(self, raw: bytes) -> bool:
         """Return whether nodes have certified `raw`. After a revocation its sum differs, which `Counters` checks."""

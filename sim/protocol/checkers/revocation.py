@@ -10,7 +10,7 @@ from __future__ import annotations
 from quorumcache.core.model import header_writer
 from quorumcache.core.types import FIELD_TYPES
 from sim.base.record import OK, Op
-from sim.protocol.checkers.base import Checker, View, describe
+from sim.protocol.checkers.base import Checker, View, describe, ms_of
 from sim.protocol.world.exact_client import EXACT
 
 
@@ -42,12 +42,10 @@ class Revocation(Checker):
         is_read = op.kind == "read" or (op.type == EXACT and op.detail == "unchanged")
         is_plain_read = is_read and op.type not in FIELD_TYPES
         if is_plain_read and op.outcome == OK and since_us is not None and op.start_us > since_us:
-            self.fail(
-                f"{describe(op)} returned a value of a writer that was revoked at {since_us % 10**9 / 1000:.3f} ms"
-            )
+            self.fail(f"{describe(op)} returned a value of a writer that was revoked at {ms_of(since_us)} ms")
         retired_us = self.view.retired.get(op.writer)
         if not is_read and op.outcome == OK and retired_us is not None and op.start_us > retired_us:
-            self.fail(f"{describe(op)} succeeded, but its writer lost its rights at {retired_us % 10**9 / 1000:.3f} ms")
+            self.fail(f"{describe(op)} succeeded, but its writer lost its rights at {ms_of(retired_us)} ms")
 
     def finished(self) -> None:
         """Check all slots again."""

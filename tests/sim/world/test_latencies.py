@@ -147,3 +147,17 @@ def test_a_bad_json_matrix_is_refused_with_its_cause(text, problem, tmp_path):
     (file := tmp_path / "matrix.json").write_text(text, encoding="utf-8")
     with pytest.raises(Misuse, match=problem):
         latencies_of(file)
+
+
+@pytest.mark.parametrize(
+    ("notes", "round_trip_ms"),
+    [
+        ({"unit": "s", "metadata": {"tool": "ping"}}, 2000),
+        ({"metadata": {"Units": "s"}}, 2000),
+        ({"units": "us"}, 0.002),
+        ({"units": "metric"}, 2),
+        ({"interval": {"every": 5, "unit": "s"}}, 2),
+    ],
+)
+def test_a_json_matrix_has_its_own_unit_and_no_other(notes: dict[str, Any], round_trip_ms: float) -> None:
+    assert latencies_of({**notes, "data": {"a": {"b": 2}}}).round_trip_ms("a", "b") == round_trip_ms
