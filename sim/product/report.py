@@ -68,6 +68,8 @@ class Report:
         self.result = result
         #: Events leave out the names of these temporary directories, which the seed does not decide.
         self.directories: list[str] = []
+        #: By the name of a process: when it was last killed, or failed to free pages.
+        self.setbacks_us: dict[str, int] = {}
         self._world = world
         self._show = show
 
@@ -81,6 +83,10 @@ class Report:
             self.result.counts[counted_as] += 1
         if self._show is not None:
             self._show(line)
+
+    def note_setback(self, process_name: str) -> None:
+        """Note that a process may have left unused pages now."""
+        self.setbacks_us[process_name] = self._world.now_us
 
     def verdict(self, checker: str, problem: str = "") -> None:
         """Note a checker's verdict. `problem` is empty if the promise was kept."""

@@ -108,7 +108,10 @@ class _Log(logging.Handler):
         self._report = report
 
     def emit(self, record: logging.LogRecord) -> None:
-        text = f"{getattr(running(), 'name', '')} logs: {record.getMessage()}"
+        name = getattr(running(), "name", "")
+        text = f"{name} logs: {record.getMessage()}"
+        if record.getMessage().startswith("unused pages"):
+            self._report.note_setback(name)
         getattr(running(), "warnings", []).append(text)
         if record.exc_info and record.levelno >= logging.ERROR:
             self._report.bug(text, record.exc_info[1])

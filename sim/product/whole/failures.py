@@ -33,6 +33,11 @@ _READS: Final = tuple(kind for kind in _OUTCOMES if kind not in _WRITES)
 _REPLIES: Final = (Written, Decided, Committed)
 
 
+def _is_uncertain_miss_of_gateway(engine: Engine, outcome: Outcome) -> bool:
+    is_uncertain = isinstance(outcome, Missed) and outcome.vouchers <= engine._core.configuration.f
+    return is_uncertain and "-g" in current().name  # As in "main-g1".
+
+
 class Failures:
     """While the stage is faulty, fails some kinds of operations with the plan's chance, and the others never."""
 
@@ -45,18 +50,18 @@ class Failures:
 
         def submit(engine: Engine, request: r.Request, token: Token = NOBODY) -> None:
             if type(request) in _OUTCOMES and self._fails(type(request)):
-                engine._core.done.append((token, outcome := draw.choice(_OUTCOMES[type(request)])))
-                if isinstance(outcome, Missed) and "-g" in current().name:  # As in "main-g1".
-                    stage.report.event("a gateway gets an uncertain miss", UNCERTAIN_MISSES)
+                engine._core.done.append((token, draw.choice(_OUTCOMES[type(request)])))
             else:
                 real_submit(engine, request, token)
 
         def collect(engine: Engine) -> None:
-            """Lose the reply to a write that has happened."""
+            """Lose the reply to a write that has happened. Count uncertain misses, whichever fault causes them."""
             done: list[tuple[Any, Outcome]] = engine._core.done
             for at, (token, outcome) in enumerate(done):
                 if isinstance(outcome, _REPLIES) and self._fails(type(outcome)):
                     done[at] = token, _LOST
+                elif _is_uncertain_miss_of_gateway(engine, outcome):
+                    stage.report.event("a gateway gets an uncertain miss", UNCERTAIN_MISSES)
             real_collect(engine)
 
         def flush(queue: ExactQueue, now_us: int) -> list[Operation]:

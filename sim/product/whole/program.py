@@ -36,6 +36,8 @@ class Program:
         self.writer = writer
         self._stage = stage = records.stage
         self.process = cast("ThreadedProcess", stage.process(f"python{next(records.numbers)}", kind=ThreadedProcess))
+        if writer:
+            records.program_writers[self.process.name] = writer
         self.is_closed = False
         self._cluster = cluster or records.cluster
         self._draw = draw = records.draw

@@ -125,6 +125,8 @@ class Records:
         self.has_claims = False
         #: The names of the keys with which programs may write.
         self.writers = ["app", "leaked"]
+        #: By the name of a program's process: the name of its key.
+        self.program_writers: dict[str, str] = {}
         #: The chance that a value needs pages.
         self.large_chance = 0.6 if self.stage.plan.focus == "large" else draw.choice((0, 0.1, 0.3))
         #: The chances that a time to live ends within the run, and else that it ends later.
@@ -151,6 +153,13 @@ class Records:
     def is_of_gateway(self, name: str | bytes) -> bool:
         """Return whether a key is a queue or one of a gateway's own records. Python lists and watches these too."""
         return self.gateways is not None and key_bytes(name).startswith((*HIDDEN, QUEUE_START.encode()))
+
+    def last_setbacks_us(self) -> dict[str, int]:
+        """Return for each writer when one of its processes was last killed, or failed to free pages."""
+        writers = self.program_writers | {agent.process.name: writer for writer, agent in self.agents.items()}
+        writers |= self.gateways.writers if self.gateways else {}
+        in_order = sorted(self.stage.report.setbacks_us.items(), key=lambda item: item[1])
+        return {writers[name]: at_us for name, at_us in in_order if name in writers}
 
     def expect(self, is_right: object, text: str, checker: str = "results") -> None:
         """Give a verdict. `text` describes the violation."""

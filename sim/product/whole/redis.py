@@ -159,9 +159,10 @@ async def _pipeline(run: ActionRun) -> None:
     misses_count = counts[UNCERTAIN_MISSES]
     replies = await _send(run, [each.words for each in commands])
     run.tell(f"the replies are {replies!r:.300}")
+    may_miss = counts[UNCERTAIN_MISSES] > misses_count and not run.is_calm
     for at, step in enumerate(steps):
         step.follows = [x for x, each in zip(steps[:at], commands, strict=False) if each.key is commands[at].key]
-        if counts[UNCERTAIN_MISSES] > misses_count and not step.effects and replies[at] in (None, (None,), -2):
+        if may_miss and not step.effects and replies[at] in (None, (None,), -2):
             step.conditions = {}  # A gateway passes an uncertain miss on.
         try:
             with run.writing(step):

@@ -184,6 +184,7 @@ class Stage:
     def kill(self, process: Process) -> None:
         """Kill a process now."""
         self.report.event(f"{process.name} is killed", "kills")
+        self.report.note_setback(process.name)
         process.kill()
 
     def pause(self, process: Process, duration_us: int) -> None:
