@@ -111,3 +111,34 @@ async def test_a_failed_write_frees_its_values_without_the_garbage_collector():
                 assert page() is None, target
         finally:
             gc.enable()
+
+
+class TooLong(InvalidValue):
+    def __init__(self, size, limit):
+        super().__init__(f"{size} bytes, not {limit}")
+        self.size = size
+
+
+class LikeDict:
+    items, keys, values = PRICES.items, PRICES.keys, PRICES.values
+
+    def __iter__(self):
+        return iter(PRICES)
+
+
+class Refusing:
+    def dumps(self, value):
+        raise TooLong(5, 3)
+
+    def loads(self, data):
+        return data
+
+
+async def test_a_bulk_write_keeps_the_error_of_its_serializer_and_takes_any_object_with_items():
+    async with LocalCluster(f=0, tls=False) as cluster:
+        cache = await cluster.client(serializer="json")
+        await cache.set_many(LikeDict())
+        assert await cache.get_many(PRICES) == PRICES
+        with pytest.raises(TooLong, match=r"^5 bytes, not 3$") as caught:
+            await cache.namespace(serializer=Refusing()).set_many(LikeDict())
+        assert (caught.value.size, list(caught.value.failed)) == (5, list(PRICES))

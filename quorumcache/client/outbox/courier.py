@@ -9,7 +9,6 @@ import math
 import os
 import time
 from collections import OrderedDict
-from copy import copy
 from typing import Final
 
 from quorumcache.client.loop_binding import drop_task
@@ -24,7 +23,7 @@ from quorumcache.client.outbox.tables import ROUND_ROWS_MAX, Tables
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.scope import context_without_scope
 from quorumcache.driver.runtime.backoff import backoff_s
-from quorumcache.errors import DeadlineExceeded, Misuse, QuorumCacheError, Unavailable
+from quorumcache.errors import DeadlineExceeded, Misuse, QuorumCacheError, Unavailable, copy_of
 
 #: After a pass, changes gather for this many times its length, within these bounds. That keeps its cost low.
 _GATHER_FACTOR: Final = 8
@@ -145,7 +144,7 @@ class Courier:
     def _fail_flushes(self, error: QuorumCacheError) -> None:
         for flush in self._flushes:
             if not flush.done():
-                flush.set_exception(copy(error))
+                flush.set_exception(copy_of(error))
 
     def _abandon(self) -> None:
         """End the task of another loop. Raises Misuse if that loop runs."""
