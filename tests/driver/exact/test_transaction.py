@@ -130,3 +130,27 @@ async def test_a_call_that_nobody_awaits_fails_the_transaction(cluster: LocalClu
         await client.transact(forgetful)
     forgotten[0].close()
     assert await client.get("a") == 1
+
+
+def reserve(transaction):
+    transaction.set("seat", "ada")
+    yield
+
+
+async def reserve_async(transaction):
+    transaction.set("seat", "ada")
+    yield
+
+
+async def test_transact_refuses_a_generator_only_if_that_would_use_the_transaction(cluster: LocalCluster) -> None:
+    client = await client_of(cluster)
+    for function in (reserve, reserve_async, lambda transaction: reserve(transaction)):
+        with pytest.raises(Misuse, match=r"nothing was written.*yield"):
+            await client.transact(function)
+
+    def take(transaction):
+        transaction.set("seat", "bob")
+        return (name.upper() for name in ["bob"])
+
+    assert list(await client.transact(take)) == ["BOB"]
+    assert await client.get("seat") == "bob"
