@@ -1,10 +1,11 @@
 """Lazy keys and values, such as the queries of an ORM, load in the thread that has made them."""
 
+import json
 import threading
 
 import pytest
 
-from quorumcache import InvalidValue, SyncReadThrough
+from quorumcache import InvalidValue, Misuse, SyncReadThrough
 from quorumcache.testing import LocalCluster
 
 TEAS = ["green", "black"]
@@ -84,3 +85,33 @@ def test_a_refused_value_still_raises_the_serializers_error(cache):
     with pytest.raises(InvalidValue) as raised:
         cache.set_many({"fine": 1, "lock": threading.Lock()})
     assert list(raised.value.failed) == ["fine", "lock"]
+
+
+class NotingThreads:
+    def __init__(self):
+        self.threads = set()
+
+    def dumps(self, value):
+        self.threads.add(threading.get_ident())
+        return json.dumps(value, default=list).encode()
+
+    def loads(self, data):
+        return json.loads(data)
+
+
+def test_an_own_serializer_gets_only_possibly_lazy_values_in_the_callers_thread(cache):
+    """It may keep a compressor, which crashes if two threads use it at once."""
+    own = cache.namespace(serializer=(serializer := NotingThreads()))
+    own.set("plain", {"teas": TEAS})
+    own.get_or_set("plain result", lambda: TEAS, ttl=60)
+    assert len(serializer.threads - {threading.get_ident()}) == len(serializer.threads) == 1
+    own.set("nested", {"teas": Query()})
+    assert own.get("nested") == own.get("plain") == {"teas": TEAS}
+
+
+def test_a_blocking_transaction_refuses_a_lazy_function(cache):
+    def reserve(transaction):
+        yield transaction.set("seat", "ada")
+
+    with pytest.raises(Misuse, match="yield"):
+        cache.namespace("exact").transact(reserve)
