@@ -277,6 +277,16 @@ def test_functions_of_main_are_told_apart_by_file_name_or_by_code() -> None:
     assert key(cells[0], 7) != key(cells[1], 7) == key(cells[2], 7)
 
 
+def test_an_edited_cell_gets_another_key_in_a_notebook_with_a_file() -> None:
+    def key_in(file: str, value: int, origin: str = "<cell 1>") -> str:
+        code: Any = compile(f"def load(): return {value}", origin, "exec")
+        return key(module("__main__", code, __file__=file).load)
+
+    assert key_in("prices.py", 1) == key_in("prices.py", 1, "<cell 2>")
+    distinct(key_in("prices.py", 1), key_in("prices.py", 2), key_in("taxes.py", 1))
+    assert key_in("prices.py", 1, "prices.py") == "prices.load"
+
+
 def test_a_default_that_cannot_be_part_of_a_key_is_allowed_unless_it_is_passed() -> None:
     missing = object()
 
