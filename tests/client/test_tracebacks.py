@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+from quorumcache import Unavailable
+
 pytest.importorskip("IPython")
 
 PROGRAM = """
@@ -33,3 +35,12 @@ def test_an_outage_shows_the_callers_lines_and_a_bug_shows_ours(tmp_path, monkey
     assert "\nUnavailable: " in outage
     assert ".py" not in outage
     assert "client.py" in bug
+
+
+def test_an_error_starts_no_second_shell(monkeypatch):
+    """A second shell would replace `__main__`."""
+    from IPython.core.interactiveshell import InteractiveShell
+
+    monkeypatch.setattr(InteractiveShell, "_instance", None)
+    assert "try again" in "".join(Unavailable("try again")._render_traceback_())
+    assert not InteractiveShell.initialized()
