@@ -143,3 +143,25 @@ async def test_an_ended_connection_frees_its_unfinished_request() -> None:
                 await asyncio.sleep(1)
                 assert gateway.held_bytes > SIZE // 2
             assert tracemalloc.get_traced_memory()[0] < SIZE // 4
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells what waits in the kernel")
+@pytest.mark.parametrize("end", ["quit", "stop"])
+async def test_tls_keeps_the_last_replies_for_a_client_that_pauses(end: str) -> None:
+    """The reply is too small to pause the transport, and too large for the kernel."""
+    size = 800_000
+    requests = b"GETRANGE big 1 %d\r\nINCR visits\r\n" % size + b"QUIT\r\n" * (end == "quit")
+    replies = b"$%d\r\n%b\r\n:1\r\n" % (size, bytes(size)) + b"+OK\r\n" * (end == "quit")
+    async with with_big_string(is_tls=True) as gateway, asking(gateway, b"") as (reader, writer):
+        await asyncio.sleep(0.1)
+        (connection,) = gateway.connections
+        connection._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 64 << 10)
+        writer.transport._ssl_protocol._transport.pause_reading()
+        writer.write(requests)
+        await asyncio.sleep(0.2)
+        stop = asyncio.create_task(gateway.drain() if end == "stop" else asyncio.sleep(0, 0))
+        await asyncio.sleep(2.5)
+        writer.transport._ssl_protocol._transport.resume_reading()
+        assert await reader.read() == replies
+        assert await stop == 0
