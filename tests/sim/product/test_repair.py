@@ -214,7 +214,7 @@ def test_a_node_skips_exact_keys_without_room_below_its_floor():
         assert any(entry.time_us <= ours.floor_of(slot) for slot, entry in lacked.items())
         assert await bytes_in_a_minute() < 300_000
         await client.delete_many([key for key in stored if client._operations.slot(key) not in lacked])
-        assert await wait(90, lambda: all(map(has, lacked))) < 60
+        assert await wait(90, lambda: all(map(has, lacked))) <= 11
 
     run(program)
 
