@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Failed
+from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Failed, Reason
 from quorumcache.core.config import Configuration
 
 if TYPE_CHECKING:  # The worker of an agent must not load the network code.
     from quorumcache.net.link import Link
-
-#: Readers of pages look for this text, because only a failure's text passes agents of all releases.
-SLOW_DOWNLOAD: Final = "A slow link is the likely cause: replies were still arriving"
 
 
 def with_slow_link(failed: Failed, value_bytes: int, links: Collection[Link], configuration: Configuration) -> Failed:
@@ -31,7 +28,9 @@ def with_slow_link(failed: Failed, value_bytes: int, links: Collection[Link], co
     if value_bytes and any(sum(each.is_upload_slow for each in group) > f for group in groups):
         cause = f"A slow link is a likely cause: {value_bytes:,} bytes have to reach {2 * f + 1} nodes within {limit}"
     elif any(sum(each.is_download_slow for each in group) > f for group in groups):
-        cause = f"{SLOW_DOWNLOAD}, and a call has only {limit}"
+        cause = f"A slow link is the likely cause: replies were still arriving, and a call has only {limit}"
+        if failed.reason is Reason.OTHER:
+            failed = msgspec.structs.replace(failed, reason=Reason.SLOW_DOWNLOAD)
     else:
         return failed
     return msgspec.structs.replace(failed, detail=f"{failed.detail}. {cause}. Use smaller values, or a faster link")
