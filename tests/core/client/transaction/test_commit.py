@@ -11,8 +11,8 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.exact.draft import Changer, Replacement
 from quorumcache.core.client.outcome import Committed, Conflict, Failed, Found, Versioned, Versions
-from quorumcache.core.config import NamespaceInfo
-from quorumcache.core.model import PUT
+from quorumcache.core.config import Limits, NamespaceInfo, RightInfo
+from quorumcache.core.model import PUT, header_expires_at
 from quorumcache.core.node.state import NodeLimits
 from tests.core.transactions import begin, marks_in, outcome_of, play, run, stall, value_of
 from tests.support.cluster import Client, Cluster
@@ -83,6 +83,21 @@ def test_marks_keep_to_the_limits_of_the_namespace() -> None:
     assert [type(write(each)) for each in (size, size, size + 100)] == [Committed, Committed, Failed]
     cluster.advance(1_500_000)
     assert value_of(client, "a") is None
+
+
+@pytest.mark.parametrize("role", ["write", "admin"])
+def test_marks_keep_to_the_ttl_limit_of_a_writer_unless_it_is_an_admin(role: str) -> None:
+    usual = exact_configuration()
+    writers = tuple(replace(each, limits=Limits(ttl_s_max=2)) for each in usual.writers)
+    cluster = Cluster(configuration=replace(usual, writers=writers, rights=(RightInfo(("w1",), "locks", may=(role,)),)))
+    client = cluster.client()
+    writes = dict.fromkeys([A, B], Replacement(PUT, b"1", cluster.now_us + 1_000_000))
+    client.core.transactions.commit({}, writes, object())
+    for _ in range(10):
+        if not marks_in(cluster):
+            play(client, 1)
+    life_us = max(header_expires_at(held.header) for _, held in cluster.nodes[0].slots) - cluster.now_us
+    assert (life_us > 3_000_000) == (role == "admin")
 
 
 def test_full_nodes_refuse_a_new_transaction_but_finish_stalled_ones_and_accept_deletions() -> None:
