@@ -24,7 +24,7 @@ async def test_a_write_after_all_clocks_were_set_back_says_what_to_do(
         with monkeypatch.context() as patch:
             patch.setattr(time, "time_ns", lambda real=time.time_ns: real() - 3600 * 10**9)
             await cluster.restart(0)
-            with pytest.raises(QuorumCacheError, match="set back, restart this program"):
+            with pytest.raises(QuorumCacheError, match=r"client's clock.*set back.*restart this program"):
                 await client.set("other", b"new")
             await (await cluster.client(namespace=namespace)).set("other", b"new")
 
