@@ -123,24 +123,28 @@ class Clock:
 
 
 class Stopwatch:
-    """A client's monotonic clock. It starts at any number and drifts a little."""
+    """A client's monotonic clock. It starts at any number, and drifts until it has gained or lost `bound_us`."""
 
-    __slots__ = ("_drift_ppm", "_origin_us", "_start_us", "_world")
+    __slots__ = ("_bound_us", "_drift_ppm", "_origin_us", "_start_us", "_world")
 
-    def __init__(self, world: World, origin_us: int, drift_ppm: int) -> None:
+    def __init__(self, world: World, origin_us: int, drift_ppm: int, bound_us: int) -> None:
         self._world = world
         self._origin_us = origin_us
         self._start_us = world.now_us
         self._drift_ppm = drift_ppm
+        self._bound_us = bound_us
 
     def read_us(self) -> int:
         """Return what the stopwatch shows, in microseconds."""
         passed_us = self._world.now_us - self._start_us
-        return self._origin_us + passed_us + passed_us * self._drift_ppm // 1_000_000
+        gained_us = passed_us * self._drift_ppm // 1_000_000
+        return self._origin_us + passed_us + max(-self._bound_us, min(gained_us, self._bound_us))
 
     def when_us(self, shown_us: int) -> int:
         """Return the first true time, from now on, at which the stopwatch shows at least `shown_us`."""
         # Round up. An event that comes a microsecond early finds nothing due, and would schedule itself for the same
         # time for ever.
-        passed_us = -(-(shown_us - self._origin_us) * 1_000_000 // (1_000_000 + self._drift_ppm))
+        counted_us = shown_us - self._origin_us
+        passed_us = -(-counted_us * 1_000_000 // (1_000_000 + self._drift_ppm))
+        passed_us = max(counted_us - self._bound_us, min(passed_us, counted_us + self._bound_us))
         return max(self._start_us + passed_us, self._world.now_us)
