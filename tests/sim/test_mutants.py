@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import inspect
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import sim
-from sim.protocol.mutants import MUTANTS, applied, hunt
+from quorumcache.core.node.node import ANSWERS, ANSWERS_BY_CLIENT
+from sim.base.patches import Patches
+from sim.product.mutants import PRODUCT_MUTANTS
+from sim.protocol.mutants import MUTANTS, SEARCHED, TESTED, applied, hunt
 from sim.protocol.mutants.hunt import hunt_one
 from sim.protocol.settings import SimConfig
 
@@ -42,3 +47,61 @@ def test_mutants_leave_no_trace() -> None:
 def test_small_replies_do_not_starve_a_distant_reader_of_siblings() -> None:
     """This mutant changes only listings. In seed 1, it shifts the schedule so that such a reader meets 12 siblings."""
     assert hunt_one("listing-believes-anyone", 40, first=1).checker == "listing"
+
+
+def calls_of(function: Any) -> list[tuple[int, list[str]]]:
+    """Return the shortest and the longest call that `function` takes: a count of positional arguments, and keywords."""
+    parameters = inspect.signature(function).parameters.values()
+    needed = [each for each in parameters if each.default is each.empty]
+    return [
+        (
+            sum(each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD) for each in chosen),
+            [each.name for each in chosen if each.kind is each.KEYWORD_ONLY],
+        )
+        for chosen in (needed, parameters)
+    ]
+
+
+class FittingPatches(Patches):
+    """Notes each function that cannot take the arguments of the function that it replaces."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.misfits: list[str] = []
+
+    def set(self, owner: Any, name: str, value: Any) -> None:
+        self._compare(inspect.getattr_static(owner, name), value)
+        super().set(owner, name, value)
+
+    def wrap_answer(self, kind: Any, make: Any) -> None:
+        super().wrap_answer(kind, lambda answer: self._compare(answer, make(answer)))
+
+    def around(self, owner: Any, name: str) -> Any:
+        return partial(self._compare_around, inspect.getattr_static(owner, name))
+
+    def around_answer(self, kind: Any) -> Any:
+        return partial(self._compare_around, (ANSWERS | ANSWERS_BY_CLIENT)[kind])
+
+    def _compare_around(self, real: Any, function: Any) -> Any:
+        self._compare(real, partial(function, real))
+        return function
+
+    def _compare(self, real: Any, mutant: Any) -> Any:
+        if inspect.isfunction(real) and (inspect.isfunction(mutant) or isinstance(mutant, partial)):
+            for count, keywords in calls_of(real):
+                try:
+                    inspect.signature(mutant).bind(*[None] * count, **dict.fromkeys(keywords))
+                except TypeError as error:
+                    self.misfits.append(f"{real.__qualname__}: {error}")
+        return mutant
+
+
+def test_each_mutant_takes_the_arguments_of_the_function_that_it_replaces() -> None:
+    """Otherwise a TypeError would count as the catch of its bug."""
+    misfits = {}
+    for name, mutant in [*MUTANTS.items(), *SEARCHED.items(), *TESTED.items(), *PRODUCT_MUTANTS.items()]:
+        with FittingPatches() as patches:
+            mutant.patch(patches)
+        if patches.misfits:
+            misfits[name] = patches.misfits
+    assert misfits == {}

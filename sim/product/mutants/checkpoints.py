@@ -113,7 +113,7 @@ def _expired_member_counted(patches: Patches) -> None:
 
 @_add("6, expiry: a full read shows expired members", workload="members")
 def _expired_member_shown(patches: Patches) -> None:
-    patches.set(full_read, "contents_at", lambda fields, time_us, revoked: contents_at(fields, 0, revoked))
+    patches.set(full_read, "contents_at", lambda fields, time_us, revoked=(): contents_at(fields, 0, revoked))
 
 
 @_add("6, expiry: a checkpoint drops members that have yet to expire", workload="members")

@@ -41,7 +41,7 @@ def _pages_evict_merged_data(patches: Patches) -> None:
 
 @add("7, floor 4: beyond its share, merged data competes by its use")
 def _half_is_a_ceiling(patches: Patches) -> None:
-    patches.set(memory.Memory, "by_use", lambda self, pools, may_evict, stored_bytes: pools)
+    patches.set(memory.Memory, "by_use", lambda self, pools, may_evict, stored_bytes=None: pools)
 
 
 @add("7, recovery 7: merged data without room is stranded")
