@@ -5,6 +5,7 @@ from __future__ import annotations
 from quorumcache.core import messages as m
 from quorumcache.core.node.store.unstored import Unstored
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
+from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.node.upkeep.rests import Rests
 from quorumcache.core.node.upkeep.shard_reports import ReportCollector
 from sim.base.patches import Patches
@@ -33,6 +34,11 @@ def _reports_without_quorum(patches: Patches) -> None:
 @add("7, recovery 10: useless reports are fetched again at once", workload="whole", lasting_fault="lying")
 def _reports_never_rest(patches: Patches) -> None:
     patches.set(Rests, "note_useless", lambda self, shard, now_us: None)
+
+
+@add("7, recovery 10: a shard goes on resting although its exact entry fits", workload="whole")
+def _rest_outlasts_lack_of_room(patches: Patches) -> None:
+    patches.set(ExactRecovery, "_note_unfit", lambda self, header, now_us: None)
 
 
 @add("8, rule 16: a node keeps fetching entries that find no room", workload="whole")
