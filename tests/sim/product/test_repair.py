@@ -219,6 +219,22 @@ def test_a_node_skips_exact_keys_without_room_below_its_floor():
     run(program)
 
 
+def test_an_empty_node_fetches_its_exact_keys_soon_after_it_has_got_room():
+    async def program(cluster):
+        client = await cluster.client(namespace="exact")
+        await client.set_many(stored := values(26, 100_000))
+        await wait(8)
+        stop()
+        start(is_empty=True, memory_mib=2)
+        await wait(100)
+        lacked = [slot for slot in map(client._operations.slot, stored) if not has(slot)]
+        assert lacked
+        await client.delete_many([key for key in stored if client._operations.slot(key) not in lacked])
+        assert await wait(70, lambda: all(map(has, lacked))) <= 11
+
+    run(program)
+
+
 # --- recovery ---
 
 

@@ -220,7 +220,8 @@ def test_a_short_history_has_lanes_values_outcomes_and_faults(monkeypatch: pytes
     ax = sim.run(program=_two_writers, writers=["ada", "bob"], timeline=timeline).plot()
     texts = {text.get_text().replace("\n", " "): text for text in drawn_texts(ax, monkeypatch)}
     assert "partition ada n0 | n1 n2 n3" in texts
-    calls = [texts[text] for text in (r"write stock = \$3^\$", r"read stock = \$3^\$", "read stock: failed")]
+    calls = [texts[text] for text in ("write stock = $3^$", "read stock = $3^$", "read stock: failed")]
+    assert not any(call.get_parse_math() for call in calls)
     (left, first), (right, second), (left_again, third) = (call.get_position() for call in calls)
     assert left == left_again < texts["ada"].get_position()[0] < right < texts["bob"].get_position()[0]
     assert first < second < third
