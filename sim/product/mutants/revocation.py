@@ -20,7 +20,7 @@ from sim.protocol.mutants.base import add
 
 @add("6, read 2: a node that has reaped an ended key counts for no good set", workload="interrupted")
 def _reaped_key_blocks_read(patches: Patches) -> None:
-    patches.set(base_choice, "is_gone", lambda header, cluster_us: False)
+    patches.set(base_choice, "is_gone", lambda *_: False)
 
 
 @add("9, former keys 9: a former writer's young end needs holders", workload="interrupted")
