@@ -44,6 +44,15 @@ KeyOption: TypeAlias = Annotated[
         show_default=False,
     ),
 ]
+ShareMapsOption: TypeAlias = Annotated[
+    bool | None,
+    typer.Option(
+        "--share-maps/--separate-maps",
+        help="Whether Python's maps and sets are the hashes and sets of Redis. Rights in the exact namespace then "
+        "reach them too, and their writes are slower. Default: shared, unless that gives somebody a right.",
+        show_default=False,
+    ),
+]
 DataKeysOption: TypeAlias = Annotated[
     Path | None,
     typer.Option(

@@ -11,12 +11,15 @@ import shutil
 import sys
 import textwrap
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from quorumcache.cli.exit_codes import CannotListen
+from quorumcache.cli.options import ShareMapsOption
 from quorumcache.cli.output import console_of, escape, say
 
 if TYPE_CHECKING:
@@ -104,6 +107,7 @@ def up(
             show_default=False,
         ),
     ] = None,
+    share_maps: ShareMapsOption = None,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C: at least 3f+1 node processes, on loopback.
 
@@ -129,17 +133,26 @@ def up(
     wanted = {"http": with_http, "gateway": with_redis, "dashboard": with_dashboard}
     wanted["agent"] = with_agent and sys.platform != "win32"
     servers = [name for name, is_wanted in wanted.items() if is_wanted]
+    cluster_in = partial(
+        _cluster_in, f=f, size=(nodes, zones), base_port=base_port, tls=tls, writers=names, share_maps=share_maps
+    )
     if directory is not None:
-        run_loop(_up(directory.resolve(), f, (nodes, zones), base_port, servers, tls, kept, liar, names, key_file))
+        run_loop(_up(directory.resolve(), cluster_in, base_port, servers, kept, liar, key_file))
         return
     if key_file is not None:
         raise Misuse("--key needs --directory: without it, the cluster is new and has new keys")
     with tempfile.TemporaryDirectory(prefix="quorumcache-", ignore_cleanup_errors=True) as temporary:
-        run_loop(_up(Path(temporary).resolve(), f, (nodes, zones), base_port, servers, tls, kept, liar, names))
+        run_loop(_up(Path(temporary).resolve(), cluster_in, base_port, servers, kept, liar))
 
 
 def _cluster_in(
-    directory: Path, f: int, size: tuple[int | None, int], base_port: int | None, tls: bool, writers: list[str]
+    directory: Path,
+    f: int,
+    size: tuple[int | None, int],
+    base_port: int | None,
+    tls: bool,
+    writers: list[str],
+    share_maps: bool | None = None,
 ) -> SignedConfiguration:
     """Return the cluster in a directory. If there is none, create one there."""
     from quorumcache.errors import Misuse
@@ -164,6 +177,7 @@ def _cluster_in(
             max_skew_us=MAX_SKEW_US,
             cluster_id="local",
             tls=tls,
+            share_maps=share_maps,
         )
         founded.write(directory)
         return founded.signed
@@ -184,6 +198,9 @@ def _cluster_in(
         say(f"The cluster in {directory} keeps its {len(signed.configuration.nodes)} nodes.", err=True)
     if signed.configuration.f != f:
         say(f"The cluster in {directory} keeps its f = {signed.configuration.f}.", err=True)
+    if share_maps is not None and share_maps == bool(signed.configuration.separate_maps):
+        stays, command = ("separate", "share-maps") if share_maps else ("shared", "separate-maps")
+        say(f"The cluster in {directory} keeps its {stays} maps. To change that: quorumcache admin {command}", err=True)
     present = [each.name for each in signed.configuration.writers if each.status == "active"]
     if writers and set(writers) != set(present):
         say(f"The cluster in {directory} keeps its writers: {', '.join(present)}.", err=True)
@@ -221,14 +238,11 @@ def _writer_key(cluster: Path, signed: SignedConfiguration, key_file: Path | Non
 
 async def _up(
     directory: Path,
-    f: int,
-    size: tuple[int | None, int],
+    cluster_in: Callable[[Path], SignedConfiguration],
     base_port: int | None,
     servers: list[str],
-    tls: bool,
     kept: list[str],
     liar: bool,
-    writers: list[str],
     key_file: Path | None = None,
 ) -> None:
     import asyncio
@@ -241,7 +255,7 @@ async def _up(
     from quorumcache.files.founding import cluster_file_of
 
     end = end_of_service(is_interactive=True)
-    signed = _cluster_in(directory, f, size, base_port, tls, writers)
+    signed = cluster_in(directory)
     for warning in warnings_of(signed.configuration):
         say(f"Warning: {warning}", fg="yellow", err=True)
     nodes = signed.configuration.nodes
