@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import itertools
 from collections import OrderedDict, deque
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
@@ -87,6 +88,7 @@ class Standing(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Hint(msgspec.Struct, eq=False):
+    header: bytes
     slot: bytes
     rank: bytes
     is_delete: bool
@@ -140,10 +142,16 @@ class Watching:
         self._has_begun = False
         #: The earliest time for the next `sweep`.
         self._sweep_at_us = now_us
+        #: When the last `sweep` chose its slots. Their reads begin later.
+        self._swept_us = now_us
+        #: Whether the driver has read hints since it last waited for the nodes.
+        self._has_read = False
         self._hints: OrderedDict[bytes, _Hint] = OrderedDict()
         self._waiting = dict.fromkeys(members, 0)
         self._credit = dict.fromkeys(members, CREDIT_START)
         self._ranks: OrderedDict[bytes, bytes] = OrderedDict()
+        #: A slot of `_ranks` -> when f+1 nodes last confirmed a change of it.
+        self._confirmed_us: dict[bytes, int] = {}
         self._reading: dict[bytes, list[_Hint]] = {}
         self._tries: dict[bytes, int] = {}
         if standings is not None:
@@ -209,12 +217,17 @@ class Watching:
                 if not hint.nodes:
                     del self._hints[raw]
                 return False
-            hint.nodes.add(node)
-            self._waiting[node] += 1
-            if len(hint.nodes) > self.configuration.f:
-                self._forget(raw, hint)
-                self._tell(hint.slot, hint.rank, raw)
+            self._count(hint, node, now_us)
         return True
+
+    def _count(self, hint: _Hint, node: int, now_us: int) -> None:
+        """Add `node` to the nodes that name a waiting hint. Report the change if they are f+1."""
+        hint.nodes.add(node)
+        self._waiting[node] += 1
+        if len(hint.nodes) > self.configuration.f:
+            self._forget(hint)
+            self._tell(hint.slot, hint.rank, hint.header)
+            self._confirmed_us[hint.slot] = now_us
 
     def _hint_of(self, node: int, raw: bytes, now_us: int) -> _Hint | None:
         """Return a hint for the header `raw`. Return None if it is outdated, or if no correct node would send it."""
@@ -236,10 +249,13 @@ class Watching:
         rank = rank_of(raw) if self._has_fields else header.stamp
         if self._ranks.get(header.slot, b"") >= rank:
             return None
-        return _Hint(header.slot, rank, header.kind == DELETE or is_revoked, set(), now_us, self.places)
+        return _Hint(raw, header.slot, rank, header.kind == DELETE or is_revoked, set(), now_us, self.places)
 
-    def _forget(self, raw: bytes, hint: _Hint) -> None:
-        del self._hints[raw]
+    def _is_outdated(self, hint: _Hint) -> bool:
+        return self._ranks.get(hint.slot, b"") >= hint.rank
+
+    def _forget(self, hint: _Hint) -> None:
+        del self._hints[hint.header]
         for node in hint.nodes:
             self._waiting[node] -= 1
 
@@ -260,7 +276,8 @@ class Watching:
         self._ranks[slot] = rank
         self._ranks.move_to_end(slot)
         if len(self._ranks) > TOLD_MAX:
-            self._ranks.popitem(last=False)
+            oldest, _ = self._ranks.popitem(last=False)
+            self._confirmed_us.pop(oldest, None)
 
     @property
     def due_us(self) -> int:
@@ -277,17 +294,18 @@ class Watching:
         """Choose the hints whose slots have to be read, and drop outdated hints. Do nothing before `due_us`."""
         if now_us < self.due_us:
             return
+        self._swept_us = now_us
         self._sweep_at_us = now_us + self.interval_us
         budget = dict(self._credit)
-        for raw, hint in list(self._hints.items()):
-            if self._ranks.get(hint.slot, b"") >= hint.rank:
-                self._forget(raw, hint)
+        for hint in list(self._hints.values()):
+            if self._is_outdated(hint):
+                self._forget(hint)
             elif hint.since_us + self._patience_us <= now_us:
                 # The node with the most credit pays for the read.
                 node = max(hint.nodes, key=lambda n: (budget[n], -n))
                 if budget[node] > 0 or hint.slot in self._reading:
                     budget[node] -= hint.slot not in self._reading
-                    self._forget(raw, hint)
+                    self._forget(hint)
                     self._reading.setdefault(hint.slot, []).append(hint)
         if len(self._reading) > DOUBTFUL_MAX:
             self._reading.clear()
@@ -298,13 +316,26 @@ class Watching:
 
     def doubtful(self) -> list[bytes]:
         """Return the slots that the driver has to read to check their hints."""
+        self._has_read |= bool(self._reading)
         return list(self._reading)
+
+    def put_off_sweep(self, now_us: int) -> None:
+        """After reads of hints, leave an interval for asking the nodes. Call this before each wait for the nodes.
+
+        If the reads took longer than an interval, the next sweep would end the wait before it has asked any node.
+        """
+        if self._has_read:
+            self._has_read = False
+            self._sweep_at_us = now_us + self.interval_us
 
     def settled(self, slot: bytes, header: bytes | None, is_vouched: bool) -> None:
         """Take the read of a doubtful `slot`. For a miss, `header` is None, and `is_vouched` says if f+1 nodes agree.
 
         Do not call this after a failed read. The slot then stays doubtful.
         """
+        if header is None and self._may_be_written(slot):
+            self._wait_again(slot)
+            return
         if header is None and not is_vouched:
             self._tries[slot] = self._tries.get(slot, 0) + 1
             if self._tries[slot] < TRIES_MAX:
@@ -326,6 +357,23 @@ class Watching:
         elif is_vouched and any(hint.is_delete for hint in hints):
             # The read does not show which write deleted the slot. So the hint's stamp is neither reported nor kept.
             self.told.append(Told(slot, None))
+
+    def _may_be_written(self, slot: bytes) -> bool:
+        """Return whether a reported write of `slot` may have been under way during the read, which then misses it."""
+        confirmed_us = self._confirmed_us.get(slot)
+        return confirmed_us is not None and self._swept_us < confirmed_us + self.configuration.op_time_us
+
+    def _wait_again(self, slot: bytes) -> None:
+        """Let the hints of a doubtful `slot` wait for more nodes, or for a later sweep."""
+        self._tries.pop(slot, None)
+        for hint in self._reading.pop(slot, []):
+            if (repeated := self._hints.get(hint.header)) is not None:
+                self._forget(repeated)
+                hint.nodes |= repeated.nodes
+            nodes, hint.nodes = hint.nodes, set()
+            self._hints[hint.header] = hint
+            for node in sorted(nodes)[: self.configuration.f + 1]:
+                self._count(hint, node, self._confirmed_us[slot])
 
     # --- gaps ---
 
@@ -351,11 +399,18 @@ class Watching:
 
         The positions lie after the changes in `told`. So do not resume from them until those changes are reported.
         """
-        hints = itertools.chain(self._hints.values(), *self._reading.values())
-        waiting = (hint for hint in hints if hint.rank > self._ranks.get(hint.slot, b""))
-        oldest = min(waiting, key=lambda hint: hint.since_us, default=None)
+        oldest = min(self._open_hints(), key=lambda hint: hint.since_us, default=None)
         places = self.places if oldest is None else oldest.places
         return {
             node: Standing(*place, all(until_us < now_us for _, until_us in self._uncovered[node]))
             for node, place in places.items()
         }
+
+    @property
+    def has_open_hints(self) -> bool:
+        """Return whether a hint holds `standings_now` back."""
+        return next(self._open_hints(), None) is not None
+
+    def _open_hints(self) -> Iterator[_Hint]:
+        hints = itertools.chain(self._hints.values(), *self._reading.values())
+        return itertools.filterfalse(self._is_outdated, hints)
