@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import islice
 from typing import Final
 
@@ -31,7 +32,7 @@ class Feed:
     `head` is the number of the next header, and `slots_head` that of the next changed slot.
     """
 
-    __slots__ = ("_blocks", "_bytes", "_kept", "_slots", "head", "id", "slots_head")
+    __slots__ = ("_blocks", "_bytes", "_is_muted", "_kept", "_slots", "head", "id", "slots_head")
 
     def __init__(self) -> None:
         self._kept: deque[bytes] = deque()
@@ -43,14 +44,26 @@ class Feed:
         self.slots_head = 0
         #: Differs after each restart. It is the time of the first request for changes, and 0 until then.
         self.id = 0
+        self._is_muted = False
 
     @property
     def tail(self) -> int:
         """Return the number of the oldest change that is kept."""
         return self.head - len(self._kept)
 
+    @contextmanager
+    def muted(self) -> Iterator[None]:
+        """Let `note` ignore headers during the block. The changed slots are still noted."""
+        self._is_muted = True
+        try:
+            yield
+        finally:
+            self._is_muted = False
+
     def note(self, header: bytes) -> None:
         """Add the header of a stored entry."""
+        if self._is_muted:
+            return
         kept = self._kept
         kept.append(header)
         self._bytes += len(header)
