@@ -8,6 +8,9 @@ import signal
 import sys
 from pathlib import Path
 
+import pytest
+
+from quorumcache.cli import watch as command
 from quorumcache.core.config import to_toml
 from quorumcache.testing import LocalCluster
 
@@ -47,3 +50,41 @@ async def test_watch_prints_changes_until_it_is_interrupted(tmp_path: Path) -> N
         seen = [json.loads(line) for line in output.splitlines()]
         assert {"deleted", "set"} >= {change["change"] for change in seen}
         assert all(change["key"].startswith("user:") for change in seen)
+
+
+@pytest.mark.parametrize("namespace", ["default", "maps"])
+async def test_a_count_finishes_its_batch_so_that_the_token_advances(
+    namespace: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with LocalCluster() as cluster, await cluster.client(namespace=namespace) as client:
+        (path := tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
+        async with client.watch("k") as watch:
+            token = watch.token
+        printed = set()
+        for keys in (["k1", "k2"], ["k3"]):
+            for key in keys:
+                await (client.set(key, b"v") if namespace == "default" else client.map_(key).set("name", b"v"))
+            for _ in range(3):  # A resumed watch may repeat the last changes.
+                if printed < {"k1", "k2", *keys}:
+                    await command._watch(path, {"namespace": namespace}, b"k", {"resume": token}, 1, False)
+                    output, errors = capsys.readouterr()
+                    printed |= {line.split()[1] for line in output.splitlines()}
+                    token = errors.split("--resume ")[1].strip()
+        assert printed == {"k1", "k2", "k3"}
+
+
+async def test_watch_prints_expiries(tmp_path: Path) -> None:
+    async with LocalCluster() as cluster, await cluster.client() as client:
+        (path := tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
+        program = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "quorumcache.cli", "watch", "--cluster", str(path), "--expired"),
+            stdout=asyncio.subprocess.PIPE,
+        )
+        assert program.stdout is not None
+        first = asyncio.create_task(program.stdout.readline())
+        while not first.done():
+            await client.set("k", b"v", ttl=0.3)
+            await asyncio.wait([first], timeout=0.1)
+        await program.stdout.readuntil(b"expired k\n")
+        program.send_signal(signal.SIGINT)
+        assert await program.wait() == 0
