@@ -33,6 +33,8 @@ names.map_("k").get("a", defualt=1)  # wrong
 names.cached(tll=1)  # wrong
 quorumcache.cached(Client("cluster"), tll=1)  # wrong
 quorumcache.SyncWriteThrough(names, quorumcache.SqliteStore("file"), tll=1)  # wrong
+names.mirror("k")["k"].upper()
+names.mirror("k")["k"] + 1  # wrong
 items = {"a": "b"}
 names.set_many(items)
 SyncClient("cluster").set("k", 7)  # wrong
@@ -62,6 +64,12 @@ async def move(t: Transaction[Item]) -> None:
     t.set("b", await t.get("a"))
     t.set("b", 7)  # wrong
     (await t.get("a")).cuont  # wrong
+
+async def mirrored(stock: Client[Item]) -> int:
+    async with stock.mirror("k") as mirror:
+        mirror["k"].cuont  # wrong
+        mirror["k"] = Item(1)  # wrong
+        return mirror["k"].count
 
 async def values(stock: Client[Item], plain: Client, raw: Client[bytes]) -> int:
     await stock.update("k", more)

@@ -1,0 +1,221 @@
+"""A mirror equals the cluster, or it is stale, or it raises."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from quorumcache import Client, InvalidValue, Misuse, Unavailable
+from tests.client.test_watch_copies import run
+
+
+async def until(is_done: Callable[[], object], limit_s: float = 100) -> float:
+    """Wait for a condition, and return the seconds that this took."""
+    began_s = time.monotonic()
+    async with asyncio.timeout(limit_s):
+        while not is_done():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+    return time.monotonic() - began_s
+
+
+async def test_a_mirror_follows_writes_and_deletions(client: Client) -> None:
+    await client.set_many({"flag:a": b"1", "flag:b": b"2", "other": b"3"})
+    changed: list[Any] = []
+    async with client.mirror("flag:", on_change=changed.append) as flags:
+        assert flags == {"flag:a": b"1", "flag:b": b"2"}
+        await client.set("flag:c", b"3")
+        await client.delete("flag:a")
+        await until(lambda: len(changed) == 2, 20)
+        assert (flags.copy(), flags.is_stale) == ({"flag:b": b"2", "flag:c": b"3"}, False)
+        assert (flags[b"flag:b"], b"flag:b" in flags, 7 in flags) == (b"2", True, False)
+    assert (len(flags), flags.is_stale) == (2, True)
+
+
+def test_a_mirror_at_rest_reads_no_values_and_counts_no_hits() -> None:
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        await cache.map_("k").set("a", b"1")
+        await cache.set("k", b"1")
+        changed: list[str] = []
+        async with cache.mirror("k", refresh=5, on_change=changed.append), cache.namespace("maps").mirror(refresh=5):
+            await cache.set("k", b"2")
+            await asyncio.sleep(10)
+        async with cache.mirror("k", refresh=5):
+            reads_count = cache.counts["reads_fast"]
+            await asyncio.sleep(20)
+        assert (changed, cache.counts["reads_fast"], cache.counts["hits"]) == (["k"], reads_count, 0)
+
+    run(program)
+
+
+@pytest.mark.parametrize(
+    ("space", "write", "value"),
+    [
+        ("exact", lambda cache: cache.set("k", b"v"), b"v"),
+        ("counters", lambda cache: cache.counter("k").add(3), 3),
+        ("sets", lambda cache: cache.set_("k").add("a"), {"a"}),
+        ("maps", lambda cache: cache.map_("k").set("a", b"v"), {"a": b"v"}),
+        ("siblings", lambda cache: cache.siblings("k").write(b"v"), [b"v"]),
+    ],
+)
+def test_a_mirror_follows_each_type_of_key_until_it_expires(space: str, write: Any, value: Any) -> None:
+    async def program(cluster: Any) -> None:
+        cache = (await cluster.client()).namespace(space, ttl=3)
+        async with cache.mirror("k") as mirror:
+            await write(cache)
+            await until(lambda: mirror.get("k") == value, 1)
+            await until(lambda: not mirror, 4)
+
+    run(program)
+
+
+@pytest.mark.parametrize("fault", ["partition client 1 n0 | client 2 n1 n2 n3", "pause n1 n2"])
+def test_a_mirror_is_stale_in_an_outage_and_catches_up(fault: str) -> None:
+    async def program(cluster: Any) -> None:
+        reader, writer = await cluster.client(), await cluster.client()
+        await writer.set("k1", b"old")
+        await writer.set("k2", b"brief", ttl=15)
+        async with reader.mirror("k", refresh="1h") as mirror:
+            await asyncio.sleep(2)
+            assert await until(lambda: mirror.is_stale) < 10.5
+            await asyncio.sleep(15)
+            assert mirror.copy() == {"k1": b"old"}
+            await until(lambda: not mirror.is_stale)
+            await writer.set("k1", b"new")
+            await until(lambda: mirror["k1"] == b"new", 1)
+
+    run(program, timeline=f"at 2 s {fault}; at 40 s heal")
+
+
+def test_a_mirror_reads_the_writes_that_it_missed_in_an_outage() -> None:
+    async def program(cluster: Any) -> None:
+        reader, writer = await cluster.client(), await cluster.client()
+        await writer.set_many({"k1": b"old", "k2": b"old"})
+        async with reader.mirror("k", refresh="1h") as mirror:
+            await until(lambda: mirror.is_stale)
+            await writer.set("k1", b"new")
+            await writer.delete("k2")
+            await until(lambda: not mirror.is_stale)
+            assert mirror.copy() == {"k1": b"new"}
+
+    run(program, timeline="at 2 s cut client 1; at 30 s heal")
+
+
+def test_a_mirror_does_not_begin_in_an_outage() -> None:
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        await asyncio.sleep(2)
+        with pytest.raises(Unavailable):
+            await cache.mirror("k").__aenter__()
+
+    run(program, timeline="at 1 s kill n1 n2; never heal")
+
+
+def test_a_mirror_gets_a_write_that_a_liar_hides_from_its_first_read() -> None:
+    async def program(cluster: Any) -> bytes:
+        reader, writer = await cluster.client(), await cluster.client()
+        await writer.set("k", b"old")
+        await asyncio.sleep(1)
+        async with reader.mirror("k") as mirror:
+            await writer.set("k", b"new")
+            await asyncio.sleep(7)
+            return mirror["k"]
+
+    links = ("client 2 -> n2 by 300 ms", "client 2 -> n3 by 300 ms", "client 1 - n1 by 20 ms")
+    timeline = "".join(f"at 0.5 s slow {link}; " for link in links) + "never heal"
+    assert run(program, timeline=timeline, liars=["n0"], lies=["stale"]) == b"new"
+
+
+def test_an_unreadable_value_or_a_failing_callback_does_not_end_a_mirror() -> None:
+    async def program(cluster: Any) -> None:
+        reader, writer = await cluster.client(serializer="json"), await cluster.client()
+        async with reader.mirror("k", on_change=lambda key: 1 / 0) as mirror:
+            await writer.set_many({"k1": b"{no json", "k2": b"2"})
+            await until(lambda: len(mirror) == 2)
+            assert mirror["k2"] == 2
+            for look_up in (lambda: mirror.get("k1"), mirror.copy):
+                with pytest.raises(InvalidValue, match="k1"):
+                    look_up()
+            await writer.set("k1", b"1")
+            await asyncio.sleep(1)
+            assert mirror.copy() == {"k1": 1, "k2": 2}
+
+    run(program)
+
+
+def test_a_mirror_keeps_its_bound_and_is_stale_until_all_keys_fit_again() -> None:
+    items = {f"k{number}": bytes(10_000) for number in range(30)}
+
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        async with cache.mirror("k", bytes_max=100_000, refresh=3) as mirror:
+            await cache.set_many(items)
+            await asyncio.sleep(8)
+            assert (len(mirror), mirror.is_stale) == (9, True)
+            with pytest.raises(Misuse, match="bytes_max"):
+                await cache.mirror("k", bytes_max=100_000).__aenter__()
+            await cache.delete_many(list(items)[:25])
+            await until(lambda: not mirror.is_stale)
+            assert set(mirror) == set(list(items)[25:])
+
+    run(program)
+
+
+def test_a_mirror_reads_more_than_its_link_carries_in_one_call() -> None:
+    async def program(cluster: Any) -> int:
+        reader, writer = await cluster.client(call_timeout=0.05), await cluster.client()
+        await writer.set_many({f"k{number}": bytes(100_000) for number in range(100)})
+        await asyncio.sleep(3)
+        async with reader.mirror("k") as mirror:
+            return len(mirror)
+
+    assert run(program, timeline="at 1 s slow client 1 to 1250 kB/s; never heal") == 100
+
+
+def test_a_mirror_drops_evicted_keys_beside_a_dead_node() -> None:
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        async with cache.mirror("k", refresh=5) as mirror:
+            for number in range(100):
+                await cache.set(f"k{number * 7 % 60}", bytes(40_000))
+                await asyncio.sleep(0.02)
+            await asyncio.sleep(20)
+            assert (set(mirror), mirror.is_stale) == ({key async for key in cache.keys("k")}, False)
+            assert 0 < len(mirror) < 60
+
+    run(program, timeline="at 0 s kill n0; never heal", memory_mib=0.5, shards=4)
+
+
+def test_a_mirror_raises_before_its_start_and_after_its_client_is_closed() -> None:
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        with pytest.raises(Misuse, match="not async"):
+            cache.mirror("k", on_change=asyncio.sleep)
+        mirror = cache.mirror("k")
+        with pytest.raises(Misuse, match="has not begun"):
+            mirror.get("k")
+        async with mirror:
+            with pytest.raises(Misuse, match="only once"):
+                await mirror.__aenter__()
+            await cache.close()
+            with pytest.raises(Misuse, match="closed"):
+                mirror.get("k")
+
+    run(program)
+
+
+def test_a_blocking_mirror_follows_changes_while_its_caller_sleeps() -> None:
+    def program(cluster: Any) -> list[Any]:
+        cache = cluster.sync_client()
+        cache.set("k", b"1")
+        with cache.mirror("k") as mirror:
+            before = mirror["k"]
+            cache.set("k", b"2")
+            time.sleep(15)
+            return [before, mirror["k"], mirror.is_stale]
+
+    assert run(program) == [b"1", b"2", False]
