@@ -24,6 +24,7 @@ from sim.product.mutants import (
     scopes,
     shapes,
     verify,
+    watches,
 )
 from sim.protocol.mutants.base import mutants_in
 
@@ -45,5 +46,6 @@ PRODUCT_MUTANTS = mutants_in(
     scopes,
     shapes,
     verify,
+    watches,
     catalogue,
 )

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeVar
 
 from quorumcache.client import Client
@@ -22,6 +22,7 @@ from sim.machines.environment import FastKey
 from sim.machines.nodes import Machine, NodeProgram
 from sim.machines.process import current
 from sim.product.plan import OP_TIME_US
+from sim.product.whole.copies import EventCopy, difference
 from sim.product.whole.hazards import cut_off
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import HEALING_S_MAX
@@ -41,6 +42,9 @@ _LOOK_S: Final = 0.25
 #: By then, nodes have reaped a tombstone, and have repeated a forward four times.
 _ABSENCE_S: Final = 8.0
 _VALUES: Final = {f"drill{number}": b"%d" % number for number in range(12)}
+_REWRITTEN: Final = [f"again{number}" for number in range(160)]
+#: The distance of the far nodes, whose answers keep a read under way while the near nodes report a write.
+_FAR_US: Final = 20_000
 _BULK_COUNT: Final = 20
 _BULK_VALUE: Final = bytes(10_000)
 #: Beside its value, an entry needs at most this much on the network for each signer of its certificate.
@@ -146,6 +150,40 @@ class Drills:
         missed_count = sum(cluster.nodes[number] in cluster.group_of(slot) for slot in bulk_slots)
         problem = f"a node gets {sum(counts)} copies of the {missed_count} writes that it has missed"
         self._expect(missed_count <= sum(counts) <= 3 * missed_count, problem)
+
+    async def _rewrite(self) -> None:
+        """A copy follows a watch, while a node catches up on deletions of keys that are being written again."""
+        cluster = self._cluster
+        if self._stage.plan.ballast_kib:
+            return  # Full nodes may evict these keys, and no event tells that.
+        number, *others = cluster.signed.configuration.shard_groups[0].members
+
+        def move_away(distance_us: int) -> None:
+            for index in (number, *others[: cluster.shape.f]):
+                cluster.nodes[index].process.distance_us = distance_us
+
+        async def work(client: Client) -> None:
+            copy = EventCopy(client, "again")
+            async with self._without([number]):
+                await client.delete_many(_REWRITTEN)
+                following = asyncio.create_task(copy.follow())
+                await copy.begun.wait()
+            move_away(_FAR_US)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_COMPARISON_S):  # Until the watch reads many hints at a time.
+                    while copy.events_count < len(_REWRITTEN) // 8:  # noqa: ASYNC110
+                        await asyncio.sleep(0.005)
+            await asyncio.sleep(self._draw.uniform(0, 0.05))
+            await client.set_many(dict.fromkeys(_REWRITTEN, b"new"))
+            await asyncio.sleep(_COMPARISON_S)
+            problem = await difference(lambda: copy.values, lambda: client.get_many(_REWRITTEN))
+            self._expect(not problem, f"a copy that follows a watch: {problem}")
+            following.cancel()
+
+        await self._in_client("default", lambda client: client.set_many(dict.fromkeys(_REWRITTEN, b"old")))
+        await asyncio.sleep(_OP_TIME_S)
+        await self._in_client("default", work)
+        move_away(0)
 
     async def _refill(self) -> None:
         """The size of the data bounds the time and the traffic of a recovery, also behind the slow link."""

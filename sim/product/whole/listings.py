@@ -7,8 +7,9 @@ from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from quorumcache.errors import Misuse
-from sim.product.whole.action_run import ActionRun, Actions
+from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.records import COLLECTIONS, VALUES, Key
+from sim.product.world.blocking import is_in_thread
 
 ACTIONS: Final = Actions()
 
@@ -49,6 +50,27 @@ async def list_keys(run: ActionRun) -> None:
     run.expect(len(found) == sum(key.name in found for key in keys), f"{pattern or prefix!r} gives {found}")
     for key in keys:
         run.saw_existence(key, key.name in found).sees_stale = True
+
+
+@ACTIONS.on(*VALUES, *COLLECTIONS, weight=0.5)
+async def _mirror(run: ActionRun) -> None:
+    """Read the keys of a family through a new mirror. copies.py keeps a mirror for the whole run."""
+    options: dict[str, Any] = {"on_change": bool, "refresh": "1m", "bytes_max": 1 << 20}
+    if is_in_thread():
+        with run.program.blocking_within(run.family.space).mirror(run.family.prefix, **options) as blocking:
+            found = blocking.copy()
+    else:
+        async with run.client.mirror(run.family.prefix, **options) as mirror:
+            found = mirror.copy()
+    closed = blocking if is_in_thread() else mirror
+    shown = {name: closed.get(name) for name in closed.keys()}  # noqa: SIM118 - this calls the method
+    run.expect(closed.is_stale and len(closed.values()) == len(shown), "a closed mirror is not stale, or changes")
+    run.expect(dict(closed.items()) == shown, "the items of a closed mirror differ from its look-ups")
+    for key in run.family.keys:
+        if key.space in VALUES:
+            run.saw(key, found.get(key.name, MISSING))
+        else:
+            run.saw_existence(key, key.name in found)
 
 
 async def deleting(run: ActionRun, keys: Sequence[Key], call: Callable[[], Any], *, counts: bool = True) -> None:

@@ -18,6 +18,7 @@ CASES = {
     "hung-team": {"drill": "group", "shape": "teams"},
     "hung-single-node": {"drill": "group", "shape": "single"},
     "removal": {"drill": "removal", "shape": "five"},
+    "rewritten-keys": {"drill": "rewrite"},
     "old-file": {"drill": "file"},
     "slow-recovery": {"drill": "refill", "link_mbit": 10},
     "full-node-on-slow-link": {"drill": "group", "shape": "single", "ballast_kib": 2048, "link_mbit": 10},

@@ -1,0 +1,153 @@
+"""Keeps copies of a namespace: a mirror, and a dict that follows a watch. At the end, both equal the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from quorumcache.client import Client, Gap, Mirror, WatchEvent
+from quorumcache.client.collections.any_type import handle_of
+from quorumcache.errors import Unavailable
+from sim.product.whole.program import Program
+from sim.product.whole.records import COLLECTIONS, KEY_START, VALUES, Records
+
+#: After the last write and fault, a copy gets this time to catch up.
+_CATCHING_UP_S: Final = 15.0
+_GLANCE_S: Final = 0.25
+#: The namespaces whose events carry enough to keep a copy.
+FOLLOWED: Final = (*VALUES, "maps")
+
+
+async def read_keys(client: Client[Any], names: Iterable[Any]) -> dict[Any, Any]:
+    """Return the values of those keys that exist, for any type of namespace."""
+    if client.namespace_name not in COLLECTIONS:
+        return await client.get_many(names)
+    snapshots = {name: await handle_of(client._operations, name).snapshot() for name in names}
+    return {name: snapshot.value for name, snapshot in snapshots.items() if snapshot is not None}
+
+
+class EventCopy:
+    """A dict of values or maps that follows a watch, as the manual says."""
+
+    def __init__(self, client: Client[Any], prefix: str) -> None:
+        self._client = client
+        self._prefix = prefix
+        self.values: dict[Any, Any] = {}
+        #: Is set when it has read all keys.
+        self.begun = asyncio.Event()
+        self.events_count = 0
+
+    async def follow(self) -> None:
+        """Apply the events for ever. After an error, begin again."""
+        while True:
+            with suppress(Unavailable):
+                async with self._client.watch(self._prefix, values=True, expired=True, interval=0.02) as watch:
+                    await self._read_all()
+                    async for event in watch:
+                        await (self._read_all() if isinstance(event, Gap) else self._apply(event))
+            await asyncio.sleep(_GLANCE_S)
+
+    async def _read_all(self) -> None:
+        self.values = await read_keys(self._client, [name async for name in self._client.keys(self._prefix)])
+        self.begun.set()
+
+    async def _apply(self, event: WatchEvent[Any]) -> None:
+        self.events_count += 1
+        if event.field is not None:
+            fields = self.values.setdefault(event.key, {})
+            fields.pop(event.field, None)
+            fields.update({} if event.deleted else {event.field: event.value})
+        elif self._client.namespace_name == "maps" or event.expires_at_us:
+            # The event of an expiry may come before earlier changes, and that of a map does not say what is left.
+            self.values.pop(event.key, None)
+            self.values |= await read_keys(self._client, [event.key])
+        elif event.deleted:
+            self.values.pop(event.key, None)
+        else:
+            self.values[event.key] = event.value
+
+
+def filled(values: dict[Any, Any]) -> dict[Any, Any]:
+    """Leave out empty maps, and values such as tagged results, which `get` does not show. Events do not tell these."""
+    return {name: value for name, value in values.items() if value not in (None, {})}
+
+
+async def difference(copy: Callable[[], dict[Any, Any] | None], read: Callable[[], Awaitable[dict[Any, Any]]]) -> str:
+    """Wait until `copy()` equals the result of `read`, and return "". Return the difference if that takes too long.
+
+    `copy` returns None while it is stale.
+    """
+    problem = "the cluster cannot be read"
+    for _ in range(round(_CATCHING_UP_S / _GLANCE_S)):
+        with suppress(Unavailable):
+            truth, held = await read(), copy()
+            if held == truth:
+                return ""
+            problem = "it stays stale" if held is None else _first_difference(held, truth)
+        await asyncio.sleep(_GLANCE_S)
+    return problem
+
+
+def _first_difference(held: dict[Any, Any], truth: dict[Any, Any]) -> str:
+    name = min(name for name in {*held, *truth} if held.get(name, ...) != truth.get(name, ...))
+    return f"{name} is {held.get(name, 'missing')!r:.200}, but {truth.get(name, 'missing')!r:.200} in the cluster"
+
+
+class CopyKeeper:
+    """Keeps a mirror of `space` during the whole run. It also keeps an `EventCopy`, unless nodes may evict keys."""
+
+    def __init__(self, records: Records, space: str) -> None:
+        self._records = records
+        self._space = space
+        self._program = Program(records, "app")
+        self._mirror: Mirror[Any] | None = None
+        self._copy: EventCopy | None = None
+        self._tasks = [self._program.process.create_task(self._keep_mirror())]
+        if space in FOLLOWED and not records.stage.plan.ballast_kib:
+            self._tasks.append(self._program.process.create_task(self._keep_copy()))
+
+    async def check(self) -> None:
+        """Give the verdict `copies`. No program may write meanwhile."""
+        await self._program.run(self._compare, self._program.process)
+
+    def stop(self) -> None:
+        """End the program."""
+        self._program.process.kill()
+
+    async def _keep_mirror(self) -> None:
+        # Only evictions need a refresh. It would hide lost events.
+        refresh_s = 1 if self._records.stage.plan.ballast_kib else 3600
+        while self._mirror is None:
+            with suppress(Unavailable):
+                client = self._program.within(self._space)
+                self._mirror = await client.mirror(KEY_START, refresh=refresh_s).__aenter__()
+            await asyncio.sleep(_GLANCE_S)
+
+    async def _keep_copy(self) -> None:
+        self._copy = EventCopy(self._program.within(self._space), KEY_START)
+        await self._copy.follow()
+
+    async def _compare(self) -> None:
+        for task in self._tasks:
+            if task.done():
+                task.result()
+        problem = await difference(self._mirrored, self._read)
+        self._records.expect(not problem, f"the mirror of {self._space}: {problem}", "copies")
+        if (copy := self._copy) is not None:
+            problem = await difference(lambda: filled(copy.values), self._read_filled)
+            self._records.expect(not problem, f"the copy that follows a watch of {self._space}: {problem}", "copies")
+
+    def _mirrored(self) -> dict[Any, Any] | None:
+        if self._mirror is None:
+            return None
+        values = self._mirror.copy()  # This raises if the mirror has ended.
+        return None if self._mirror.is_stale else values
+
+    async def _read(self) -> dict[Any, Any]:
+        names = [key.name for key in self._records.keys_of(self._space) if key.writes]
+        return await read_keys(self._program.within(self._space), names)
+
+    async def _read_filled(self) -> dict[Any, Any]:
+        return filled(await self._read())
