@@ -9,7 +9,10 @@ from typing import Any
 
 import pytest
 
-from quorumcache import Client, InvalidValue, Misuse, Unavailable
+from quorumcache import Client, InvalidValue, Misuse, PermissionDenied, Unavailable
+from quorumcache.core.config import NamespaceInfo, amend
+from quorumcache.net.epoch_change import move
+from sim.machines.environment import signed_by_admin
 from tests.client.test_watch_copies import run
 
 
@@ -206,6 +209,21 @@ def test_a_mirror_raises_before_its_start_and_after_its_client_is_closed() -> No
                 mirror.get("k")
 
     run(program)
+
+
+def test_a_revocation_ends_the_mirror_of_that_key_and_takes_its_values_from_others() -> None:
+    async def program(cluster: Any) -> None:
+        ada, eve = [await cluster.client(name, namespace="private") for name in ("ada", "eve")]
+        await ada.set("k1", b"good")
+        await eve.set("k2", b"bad")
+        async with ada.mirror("k", refresh="1h") as kept, eve.mirror("k") as lost:
+            before = cluster.configuration
+            await move(before, signed_by_admin(amend.revoke_writer(before, "eve")), timeout_s=20, on_progress=bool)
+            await until(lambda: kept.copy() == {"k1": b"good"} and not kept.is_stale)
+            with pytest.raises(PermissionDenied):
+                await until(lambda: not lost.get("k1"))
+
+    run(program, writers=["ada", "eve"], namespaces=[NamespaceInfo("private", readers=("ada", "eve"))])
 
 
 def test_a_blocking_mirror_follows_changes_while_its_caller_sleeps() -> None:

@@ -89,7 +89,7 @@ class Follower:
         if not self.begun.is_set():
             raise error
         self._note_gap()
-        if not self._has_logged_outage:
+        if not self._has_logged_outage and not self._operations.connection.is_closed:
             self._has_logged_outage = True
             _log.warning("the mirror of %r is stale: %s", self._prefix, error)
 

@@ -127,12 +127,12 @@ class Mirror(Mapping[Key, V]):
     # --- internals ---
 
     def _held(self) -> dict[Key, Held]:
+        if self._operations.connection.is_closed and not self._is_closed:
+            raise Misuse("the client of this mirror is closed")
         if self._error is not None:
             raise self._error.with_traceback(None)
         if not self._follower.begun.is_set():
             raise Misuse("the mirror has not begun: enter it with `async with` first")
-        if self._operations.connection.is_closed and not self._is_closed:
-            raise Misuse("the client of this mirror is closed")
         return self._content.held
 
     def _like_prefix(self, key: Any) -> Any:
