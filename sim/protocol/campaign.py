@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import traceback
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 from sim.base.jobs import mapped
 from sim.protocol.checkers.base import EXCUSES_SEPARATOR
 from sim.protocol.checkers.promises import by_promise
 from sim.protocol.results import run
-from sim.protocol.settings import SimConfig
+from sim.protocol.settings import BadSetting, SimConfig
 
 _CHUNK = 8
 
@@ -64,9 +66,11 @@ def run_chunk(config: SimConfig, seeds: Sequence[int]) -> list[Result]:
     for seed in seeds:
         try:
             found = run(config, seed)
-        except Exception as crash:
-            crash.add_note(f"This happened in seed {seed}.")
+        except BadSetting:
             raise
+        except Exception as crash:  # noqa: BLE001 - it fails this seed, whose replay shows the whole traceback
+            results.append(Result(seed, "", "crash", _text_of(crash), 0, 0, 0, 0.0, {}))
+            continue
         violation = found.violations[0] if found.violations else None
         results.append(
             Result(
@@ -82,6 +86,11 @@ def run_chunk(config: SimConfig, seeds: Sequence[int]) -> list[Result]:
             )
         )
     return results
+
+
+def _text_of(crash: Exception) -> str:
+    place = traceback.extract_tb(crash.__traceback__)[-1]
+    return f"{type(crash).__name__} in {place.name} ({Path(place.filename).name}:{place.lineno}): {crash}"
 
 
 def results_of(config: SimConfig, seeds: range, *, jobs: int = 1) -> Iterator[Result]:

@@ -97,6 +97,8 @@ class AuditLoad(Load):
     def _cross_check(self, client: ClientProcess, node: int, slot: bytes) -> Program[None]:
         if client.core.verifies:  # Only an `Inquiry` gets a node's own words from such a client.
             client = self.cluster.clients[0]
+        if node >= len(client.configuration.nodes):  # That client is in another epoch, which has fewer nodes.
+            return
         core = client.core
         configuration = client.configuration
         began_us = self.cluster.now_us
