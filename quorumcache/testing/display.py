@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from html import escape
 from typing import Any, Final, NamedTuple
 
+from quorumcache.core.config import Configuration
 from quorumcache.testing.history import EXAMPLES_MAX, Verdict
 
 CALLS_TABLE: Final = ("id", "time_s", "writer", "call", "key", "value", "outcome", "latency_ms")
@@ -21,6 +22,11 @@ def fault_sentence(kind: str, target: str, detail: str) -> str:
     if kind == "lie":
         return f"let {target} lie {detail}"
     return f"{'partition' if kind == 'split' else kind} {target} {detail}".rstrip()
+
+
+def counters_in(configuration: Configuration) -> tuple[str, ...]:
+    """Return the namespaces in which a write adds its value."""
+    return tuple(info.name for info in configuration.namespaces if info.type == "counter")
 
 
 def key_in(row: Mapping[str, Any]) -> str:

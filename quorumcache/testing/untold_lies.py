@@ -5,13 +5,16 @@ from __future__ import annotations
 import warnings
 from typing import Final
 
-_ADVICE: Final = (
-    "Choose another lie, or add calls that it applies to: 'stale' needs a read of a key that was written twice"
-)
+_NEEDS: Final = {"stale": "a read of a key that was written twice"}
 
 
 class NoLieWarning(UserWarning):
     """A node was to lie, but got no request that its lie applies to."""
+
+
+def _advice_on(lie: str) -> str:
+    need = f"{lie!r} needs {_NEEDS[lie]}" if lie in _NEEDS else "`quorumcache sim lies` says what each lie changes"
+    return f"Choose another lie, or add calls that it applies to: {need}"
 
 
 def warn_if_no_lie(node: int, behaviour: str, told: int) -> None:
@@ -19,7 +22,7 @@ def warn_if_no_lie(node: int, behaviour: str, told: int) -> None:
     if not told:
         warnings.warn(
             f"node {node} had the behaviour {behaviour!r} but told no lie, so this test proves nothing about liars. "
-            + _ADVICE,
+            + _advice_on(behaviour),
             NoLieWarning,
             stacklevel=3,
         )
@@ -31,6 +34,6 @@ def warn_of_untold(node: int, lie: str) -> None:
     If warnings are errors, it is only shown, because a correct program may inject a lie that no call meets.
     """
     try:
-        warnings.warn(f"n{node} never told the lie {lie!r}. {_ADVICE}", NoLieWarning, stacklevel=3)
+        warnings.warn(f"n{node} never told the lie {lie!r}. {_advice_on(lie)}", NoLieWarning, stacklevel=3)
     except NoLieWarning as warning:
         warnings.showwarning(warning, NoLieWarning, "quorumcache", 0)

@@ -51,6 +51,7 @@ class Links:
     """The routes between processes such as "n0" and "client 1".
 
     `distances` is a graph, a table, the name of a topology, one round trip in milliseconds, or None for no distance.
+    `jitter_ms` replaces the mean jitter of each route, unless an edge on its path has its own.
     """
 
     def __init__(
@@ -60,12 +61,14 @@ class Links:
         places: Sequence[str] = (),
         client_places: Sequence[str] = (),
         first_client: int = 0,
+        jitter_ms: float | None = None,
     ) -> None:
         self.distances = distances
         self.faults: list[LinkFault] = []
         self._names: dict[str, Names] = {}
         self._graph: nx.DiGraph | None = None
         self._first_client = first_client
+        self._jitter_ms = jitter_ms
         self._routes: dict[tuple[str, str], Route | None] = {}
         known = distances.places if isinstance(distances, Topology | Latencies) else ()
         #: The place for each label, and for each process that does not take its place in turn.
@@ -179,13 +182,13 @@ class Links:
         state = LinkState.of(faults, self._names.get(source, (source,)), self._names.get(target, (target,)))
         if state.is_cut:
             return None
-        route: Route | None = Route()
+        route: Route | None = _with_jitter(Route(), self._jitter_ms)
         if self.graph is not None:
-            route = _shortest(self.graph, here, there)
+            route = _shortest(self.graph, here, there, self._jitter_ms)
         elif isinstance(self.distances, Latencies | str):
-            route = Route(*one_way_us(self.distances, here, there))
+            route = _with_jitter(Route(*one_way_us(self.distances, here, there)), self._jitter_ms)
         elif isinstance(self.distances, float):
-            route = _route_of(self.distances * (source != target))
+            route = _with_jitter(_route_of(self.distances * (source != target)), self._jitter_ms)
         if route is None:
             return None
         bandwidth = min(filter(None, (route.bandwidth, state.bandwidth)), default=0)
@@ -230,15 +233,21 @@ def _route_of(round_trip_ms: float) -> Route:
     return Route(max(1, round(round_trip_ms * 500)), round(round_trip_ms * 500 * _JITTER_SHARE))
 
 
-def _shortest(graph: nx.DiGraph, here: str, there: str) -> Route | None:
+def _with_jitter(route: Route, jitter_ms: float | None) -> Route:
+    return route if jitter_ms is None else route._replace(jitter_us=round(1000 * jitter_ms))
+
+
+def _shortest(graph: nx.DiGraph, here: str, there: str, jitter_ms: float | None) -> Route | None:
     if here == there:
-        return Route(*one_way_us("zones", here, there))
+        return _with_jitter(Route(*one_way_us("zones", here, there)), jitter_ms)
     try:
         round_trip_ms, path = nx.single_source_dijkstra(graph, here, there, weight="round_trip_ms")
     except nx.NetworkXNoPath:
         return None
     edges = [graph.edges[pair] for pair in pairwise(path)]
-    return _route_of(round_trip_ms)._replace(
+    if any("jitter_ms" in edge for edge in edges):
+        jitter_ms = sum(edge.get("jitter_ms", _JITTER_SHARE * edge["round_trip_ms"] / 2) for edge in edges)
+    return _with_jitter(_route_of(round_trip_ms), jitter_ms)._replace(
         loss=1 - math.prod(1 - edge["loss"] for edge in edges),
         bandwidth=math.ceil(min((edge["bandwidth"] for edge in edges if edge["bandwidth"]), default=0)),
     )

@@ -92,6 +92,8 @@ OUTCOMES: Final = (OK, MISS, FAILED, UNKNOWN, PENDING)
 #: The `detail` of an operation that nobody waits for.
 CLIENT_CRASHED: Final = "its client crashed"
 _OP_KINDS: Final = ("read", "write", "delete", "touch")
+#: The types of keys in a summary. "primary" stands for plain keys in that mode.
+CALL_TYPES: Final = ("plain", "primary", "counter", "set", "map", "siblings", "exact")
 
 
 class Op:
@@ -206,6 +208,13 @@ class Timing(NamedTuple):
     outcome: str
     start_us: int
     latency_ms: float | None
+    key_type: str = "plain"
+
+
+def type_of(op: Op) -> str:
+    """Return the type of the operation's key, one of CALL_TYPES. The recorder of a program notes it in `known`."""
+    name = op.known.get("key type", op.type)
+    return "primary" if op.primary else name if name in CALL_TYPES else "plain"
 
 
 def group_of(kind: str) -> str:
@@ -214,12 +223,12 @@ def group_of(kind: str) -> str:
 
 
 class CallLog:
-    """All calls of a workload, in 18 bytes each. Each figure of a run comes from here.
+    """All calls of a workload, in 19 bytes each. Each figure of a run comes from here.
 
     The closing checks are no calls, and neither are operations whose client crashed.
     """
 
-    _PACKED: Final = Struct("<BBqq")
+    _PACKED: Final = Struct("<BBBqq")
 
     def __init__(self) -> None:
         self._data = bytearray()
@@ -231,7 +240,7 @@ class CallLog:
         for op in ops:
             if op.phase == "faults" and op.detail != CLIENT_CRASHED:
                 took_us = -1 if op.end_us is None else op.end_us - op.start_us
-                codes = _OP_KINDS.index(op.kind), OUTCOMES.index(op.outcome)
+                codes = _OP_KINDS.index(op.kind), OUTCOMES.index(op.outcome), CALL_TYPES.index(type_of(op))
                 self._data += self._PACKED.pack(*codes, op.start_us, took_us)
                 self.costs[group_of(op.kind)].update(dict(enumerate(op.known.get("costs", ()))))
 
@@ -239,8 +248,9 @@ class CallLog:
         return len(self._data) // self._PACKED.size
 
     def __iter__(self) -> Iterator[Timing]:
-        for kind, outcome, start_us, took_us in self._PACKED.iter_unpack(self._data):
-            yield Timing(_OP_KINDS[kind], OUTCOMES[outcome], start_us, None if took_us < 0 else took_us / 1000)
+        for kind, outcome, key_type, start_us, took_us in self._PACKED.iter_unpack(self._data):
+            latency_ms = None if took_us < 0 else took_us / 1000
+            yield Timing(_OP_KINDS[kind], OUTCOMES[outcome], start_us, latency_ms, CALL_TYPES[key_type])
 
 
 class Access(msgspec.Struct, eq=False):

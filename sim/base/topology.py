@@ -15,7 +15,12 @@ from quorumcache.errors import Misuse
 from sim.base.latencies import PLACES_MAX, ROUND_TRIP_MS_MAX
 
 #: The attributes of an edge, each with its highest value.
-_ATTRIBUTES: Final = {"round_trip_ms": ROUND_TRIP_MS_MAX, "loss": 0.9, "bandwidth": 1e12}
+_ATTRIBUTES: Final = {
+    "round_trip_ms": ROUND_TRIP_MS_MAX,
+    "loss": 0.9,
+    "bandwidth": 1e12,
+    "jitter_ms": ROUND_TRIP_MS_MAX,
+}
 
 
 class Edge(NamedTuple):
@@ -26,6 +31,7 @@ class Edge(NamedTuple):
     round_trip_ms: float
     loss: float
     bandwidth: float
+    jitter_ms: float | None = None
 
 
 @dataclass(frozen=True)
@@ -41,7 +47,8 @@ class Topology:
         graph = nx.DiGraph(name=self.name)
         graph.add_nodes_from(self.places)
         for here, there, *figures in self.edges:
-            graph.add_edge(here, there, **dict(zip(_ATTRIBUTES, figures, strict=True)))
+            given = {name: x for name, x in zip(_ATTRIBUTES, figures, strict=True) if x is not None}
+            graph.add_edge(here, there, **given)
         return graph
 
     def __str__(self) -> str:
@@ -78,7 +85,7 @@ def topology_of(source: Any) -> Topology | str:
 
 def _quickest_edge(graph: nx.Graph, here: object, there: object) -> Edge:
     parallel = graph[here][there].values() if graph.is_multigraph() else [graph[here][there]]
-    return min(_edge_of(str(here), str(there), attributes) for attributes in parallel)
+    return min((_edge_of(str(here), str(there), attributes) for attributes in parallel), key=lambda edge: edge[:-1])
 
 
 def _edge_of(here: str, there: str, attributes: Mapping[str, Any]) -> Edge:
@@ -88,4 +95,5 @@ def _edge_of(here: str, there: str, attributes: Mapping[str, Any]) -> Edge:
     for name, most in _ATTRIBUTES.items():
         if not (isinstance(value := attributes.get(name, 0), Real) and 0 <= float(value) <= most):
             raise Misuse(f"{where} has {name} = {value!r:.40}; it must be a number from 0 to {most:g}")
-    return Edge(here, there, *(float(attributes.get(name, 0)) for name in _ATTRIBUTES))
+    round_trip_ms, loss, bandwidth, jitter_ms = (float(attributes.get(name, 0)) for name in _ATTRIBUTES)
+    return Edge(here, there, round_trip_ms, loss, bandwidth, jitter_ms if "jitter_ms" in attributes else None)

@@ -21,14 +21,13 @@ from sim.protocol.engine.adversary import adversary_of
 from sim.protocol.settings import BadSetting, SimConfig, name_of
 
 
-def lasting_lies(config: SimConfig, seed: int) -> dict[str, str]:
-    """Return the lie of each node that lies for the whole run."""
+def lasting_lies(config: SimConfig, seed: int) -> dict[str, tuple[str, ...]]:
+    """Return the lies of each node that lies for the whole run."""
     if by_node := config.lies_by_node:
-        return {f"n{number}": lie for number, lie in by_node.items()}
+        return {f"n{number}": (lie,) for number, lie in by_node.items()}
     draw = random.Random(f"{seed} liars")
     numbers = config.liar_numbers or draw.sample(range(config.nodes), adversary_of(config).liars or 0)
-    lies = DRAWN_REAL_LIES if config.lies is None else config.lies
-    return {f"n{number}": draw.choice(lies) for number in numbers if lies}
+    return {f"n{number}": config.lies or (draw.choice(DRAWN_REAL_LIES),) for number in numbers if config.lies != ()}
 
 
 class ProgramLiar(Behaviour, FalseValues):
@@ -49,6 +48,7 @@ class ProgramLiar(Behaviour, FalseValues):
         self.stale = Stale(key.sign)
         #: Gets each request whose answer is a lie, with the effect of `tracing.Lie` and the honest answer.
         self.on_lie: Callable[[m.Request, str, m.Reply | None], None] = lambda request, effect, honest: None
+        self._choices: tuple[str, ...] = ()
         self._own = {name_of(lie): lie for lie in config.own_lies}
         self._percent = 100 if config.lie_percent is None else config.lie_percent
         self._on_error = on_error
@@ -66,8 +66,9 @@ class ProgramLiar(Behaviour, FalseValues):
         """Raise BadSetting."""
         raise BadSetting("node.conspiracy works only in sim.run without a program: use node.replay for old values")
 
-    def begin(self, lie: str) -> None:
-        """Tell `lie` from now on."""
+    def begin(self, lie: str, *others: str) -> None:
+        """Tell `lie` from now on. With `others`, choose one of all these for each answer."""
+        self._choices = (lie, *others)
         self.telling, self.told, self._behaviours = lie, 0, {}
 
     def behaviour(self, name: str) -> Behaviour:
@@ -81,6 +82,8 @@ class ProgramLiar(Behaviour, FalseValues):
     def tell(self, node: Node, request: m.Request, honest: m.Reply) -> m.Reply | None:
         if self.draw.randrange(100) >= self._percent:
             return honest
+        if len(self._choices) > 1:
+            self.telling = self.draw.choice(self._choices)
         self.late_us = 0
         reply = super().tell(node, request, honest)
         is_late = self.late_us > 0 or self.telling == "slow"

@@ -45,6 +45,7 @@ def record_program(config: SimConfig, seed: int, watch: Callable[[Sent], None] |
         config=config,
         seed=seed,
         plan=_plan_of(simulation, ending.faults),
+        configuration=simulation.cluster.configuration,
         ops=record.ops,
         op_count=record.op_count,
         messages=record.messages,
@@ -73,10 +74,17 @@ def record_program(config: SimConfig, seed: int, watch: Callable[[Sent], None] |
         verdict=verdict,
         told=frozenset((lie.node, lie.lie) for lie in recorder.lies),
         doubts=tuple(doubts),
-        chosen_round_trip_ms=simulation.network.chosen_round_trip_ms,
+        chosen_round_trip_ms=_round_trip_ms(simulation) if config.links().distances is None else None,
         work={} if simulation.cores is None else dict(simulation.cores.work),
     )
     return Trace(run, recorder.slots, recorder.lies)
+
+
+def _round_trip_ms(simulation: Simulation) -> float:
+    """Return the mean round trip of a run whose settings have no distances."""
+    route = simulation.config.program_links().route("client 1", "n0")
+    assert route is not None, "no fault has begun"
+    return 2 * (simulation.network.latency_us + route.latency_us + route.jitter_us) / 1000
 
 
 def _span_of(fault: PlannedFault, start_us: int, simulation: Simulation) -> Span | LinkSpan:
@@ -103,12 +111,14 @@ def _plan_of(simulation: Simulation, faults: Iterable[PlannedFault]) -> Plan:
     """Return a plan without steps, which says who has lied, and what the limits were."""
     config = simulation.config
     configuration = simulation.cluster.configuration
-    told = [*simulation.lasting_lies.items(), *((fault.target, fault.lie) for fault in faults if fault.lie)]
+    distances = simulation.network.links.distances
+    told = [(name, lie) for name, lies in simulation.lasting_lies.items() for lie in lies]
+    told += [(fault.target, fault.lie) for fault in faults if fault.lie]
     liars = sorted({name for name, _ in told}, key=simulation.address_of)
     return replace(
         plan_of(SimConfig(features=(), operations=1, byzantine_writers=0), 0),
         steps=(),
-        topology=config.topology if isinstance(config.topology, str) else "a program's network",
+        topology=distances if isinstance(distances, str) else "a program's network",
         shards=configuration.shards,
         max_skew_us=configuration.max_skew_us,
         op_time_us=configuration.op_time_us,

@@ -84,6 +84,7 @@ class Recorder:
         client = self._client_of(connection) or len(self.simulation.lives) + 1
         op = Op(self.record.op_count, client, 0, asked.kind, asked.slot, asked.value[:SHOWN_BYTES_MAX], "faults")
         op.start_us = start_us
+        op.known["key type"] = "primary" if connection.engine.configuration.is_primary(asked.slot) else asked.key_type
         if self._is_listening:
             self.record.add(op)
             self._open.setdefault(connection, {})[op.id] = op

@@ -37,8 +37,6 @@ class RoutedNetwork(Network):
 
     def __init__(self, world: World, links: Links) -> None:
         super().__init__(world, _latency_us(world.seed) if links.distances is None else 0)
-        #: The mean round trip that the seed has chosen, or None if `links` has the distances.
-        self.chosen_round_trip_ms = 2 * self.latency_us / 1000 if links.distances is None else None
         self.links = links
         self.cut_off: set[str] = set()
         #: The name of the node or client at each socket.

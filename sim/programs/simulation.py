@@ -1,4 +1,4 @@
-"""The nodes and one program on virtual time, with the time limits of a `LocalCluster`."""
+"""The nodes and one program on virtual time, with the configuration of a `LocalCluster`."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from quorumcache.client import Client, SyncClient
 from quorumcache.core import messages as m
-from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, WriterInfo
-from quorumcache.core.config.sharing import with_sharing
+from quorumcache.core.config import NamespaceInfo, NodeInfo, WriterInfo
+from quorumcache.core.config.first import new_configuration
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
 from quorumcache.driver import polling
@@ -23,6 +23,7 @@ from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.engine import Engine
 from quorumcache.errors import Misuse
 from quorumcache.files.founding import NAMESPACES
+from quorumcache.testing.differences import QUICK_SKEW_US
 from quorumcache.testing.rights import namespaces_for, writers_for
 from quorumcache.wire.handshake import Channel
 from sim.base.clock import World
@@ -37,9 +38,6 @@ from sim.programs.lying import ProgramLiar, lasting_lies
 from sim.programs.routes import RoutedNetwork
 from sim.programs.work import NodeWork, charge_work
 from sim.protocol.settings import SimConfig
-
-_LOCAL_SKEW_US: Final = 100_000
-_LOCAL_SHARDS: Final = 64
 
 
 class SimulatedCluster:
@@ -59,19 +57,17 @@ class SimulatedCluster:
             )
         elif (writers, namespaces) != (None, None):
             raise Misuse("a SimConfig has its own writers and namespaces: leave these arguments out")
-        op_time_us = 1000 * (config.op_time_ms or 0) or Configuration.op_time_us
         names = [f"n{number}" for number in range(config.nodes)]
         usual = NAMESPACES if config.namespaces is None else NAMESPACES[:1]
         self.f = config.f
         self.writers = {name: FastKey(f"writer {name}") for name in writers_for(config.rights, config.writers)}
-        configuration = Configuration(
+        self.configuration = new_configuration(
             cluster_id="simulated",
             f=self.f,
-            # Few shards make a run quick, but only many spread a load over all nodes.
-            shards=config.shards or (2 if config.costs is None else _LOCAL_SHARDS),
-            op_time_us=op_time_us,
-            grace_us=min(op_time_us, Configuration.grace_us) if config.grace_ms is None else 1000 * config.grace_ms,
-            max_skew_us=_LOCAL_SKEW_US,
+            shards=config.real_shards,
+            op_time_us=config.real_op_time_us,
+            grace_us=config.real_grace_us,
+            max_skew_us=QUICK_SKEW_US,
             tls=False,
             admins=(FastKey("admin").public,),
             admins_needed=1,
@@ -79,8 +75,8 @@ class SimulatedCluster:
             namespaces=namespaces_for(config.rights, usual, config.namespaces or ()),
             writers=tuple(WriterInfo(name, key.public) for name, key in self.writers.items()),
             rights=config.rights,
+            share_maps=config.share_maps,
         )
-        self.configuration = with_sharing(configuration)
         self.signed = signed_by_admin(self.configuration)
         self._clients: list[Client | SyncClient] = []
 
@@ -119,7 +115,7 @@ class Simulation:
         self.cluster = cluster = SimulatedCluster(config)
         names = [node.name for node in cluster.configuration.nodes]
         self.world = world = World(seed)
-        self.network = RoutedNetwork(world, config.links())
+        self.network = RoutedNetwork(world, config.program_links())
         #: Clients that go by the name of another one, and so share its place and faults.
         self.aliases: dict[str, str] = {}
         #: The name of the client of each engine.
@@ -140,9 +136,9 @@ class Simulation:
         self._draw, self.product_draw = world.random("nodes"), world.random("product")
         limits = NodeLimits() if config.memory_mib is None else NodeLimits.within(round(config.memory_mib * 2**20))
         self._machines = {name: Machine(cluster.configuration, FastKey(name), limits) for name in names}
-        self._offsets_us = {name: self._draw.randint(-_LOCAL_SKEW_US // 2, _LOCAL_SKEW_US // 2) for name in names}
+        self._offsets_us = {name: self._draw.randint(-QUICK_SKEW_US // 2, QUICK_SKEW_US // 2) for name in names}
         self.liars = {name: ProgramLiar(name, FastKey(name), config, world, self.loop.abort) for name in names}
-        #: By node: the lie that it tells for the whole run.
+        #: By node: the lies that it tells for the whole run.
         self.lasting_lies = lasting_lies(config, seed)
         self._shifts_us = dict.fromkeys(names, 0)
         self._processes: list[IdlingProcess] = [self.loop]
@@ -177,8 +173,8 @@ class Simulation:
 
     def start(self, *names: str) -> None:
         """Start these nodes, or all."""
-        for name, lie in () if names else self.lasting_lies.items():
-            self.let_lie(name, lie)
+        for name, lies in () if names else self.lasting_lies.items():
+            self.let_lie(name, *lies)
         for name in names or self._machines:
             number = len(self._processes) + 1
             offset_us = self._offsets_us[name] + self._shifts_us[name]
@@ -189,9 +185,9 @@ class Simulation:
             node.notice = self._notice
             node.work = None if self.cores is None else NodeWork(self.cores, process)
 
-    def let_lie(self, name: str, lie: str) -> None:
-        """Let a node tell one of the run's known lies, or be "honest"."""
-        self.liars[name].begin(lie)
+    def let_lie(self, name: str, lie: str, *others: str) -> None:
+        """Let a node tell one of the run's known lies, or be "honest". With `others`, it chooses for each answer."""
+        self.liars[name].begin(lie, *others)
         self._machines[name].behaviour = None if lie == "honest" else self.liars[name]
 
     def shift(self, name: str, shift_us: int) -> None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 import networkx as nx
 
+from quorumcache.core.config import Configuration
 from quorumcache.core.model import TIME_US_MAX
 from quorumcache.testing.history import Verdict
 from quorumcache.testing.timeline import LinkSpan, Span
@@ -45,6 +46,8 @@ class Run:
     config: SimConfig
     seed: int
     plan: Plan
+    #: The configuration of the first epoch.
+    configuration: Configuration
     ops: list[Op]
     op_count: int
     messages: list[tuple[int, int, int, int, int, int]]
@@ -105,7 +108,7 @@ class Run:
 
     @property
     def network(self) -> str:
-        """The network in a few words. The plan calls all distances of the user's own "regions"."""
+        """The network in a few words."""
         config = self.config
         if config.round_trip_ms is not None:
             return f"round trips of {config.round_trip_ms:g} ms"
@@ -182,6 +185,7 @@ def result_of(engine: Engine, start_us: int, began: float, checkers: tuple[type[
         config=config,
         seed=seed,
         plan=plan,
+        configuration=engine.chain[0],
         ops=record.ops,
         op_count=record.op_count,
         messages=record.messages,

@@ -23,12 +23,10 @@ from sim.protocol.checkers.linearizability import Linearizability
 from sim.protocol.engine import final_phase, majority
 from sim.protocol.engine.administrators import Administrators
 from sim.protocol.engine.cluster import Cluster
+from sim.protocol.engine.experiment import further_steps
 from sim.protocol.engine.faults import Faults
 from sim.protocol.engine.loads import start_loads
 from sim.protocol.engine.plan import (
-    FIRST_EXACT_KEY,
-    FIRST_FIELDS_KEY,
-    FIRST_PRIMARY_KEY,
     Plan,
     Step,
     further,
@@ -62,6 +60,7 @@ class Engine(Cluster):
         self._lanes: dict[tuple[int, int], list[tuple[int, tuple[Any, ...]]]] = {}
         self._running: dict[tuple[int, int], int] = {}
         self._later_played = 0
+        self._last_end_us = 0
 
     def ended(self, op: Op) -> None:
         """Tell the checkers that an operation ended, and start a fault that waited for it."""
@@ -99,14 +98,17 @@ class Engine(Cluster):
         loads = start_loads(self)
         if self.director is not None:
             self.director.begin(SCRIPTS[self.plan.drama](self.director))
+        draw_steps = further_steps if self.config.is_experiment else further
         start_us = self.world.now_us
         limit_us = start_us + 3 * self.plan.span_us + 20 * self.plan.op_time_us
         while self._is_busy(start_us + self.plan.span_us) and not self.world.stopped:
+            if self.config.is_experiment:  # It makes all its calls, unless these no longer end.
+                limit_us = max(limit_us, self._last_end_us + 20 * self.plan.op_time_us)
             if self.world.now_us >= limit_us:
                 break
             self.world.run_until(min(self.world.now_us + 100_000, limit_us))
             if not self._lanes and self._later_played < self.plan.later:
-                steps = further(self.plan, self.config, self.seed, self._later_played)
+                steps = draw_steps(self.plan, self.config, self.seed, self._later_played)
                 self._later_played += sum(len(ops) for _, _, _, ops in steps)
                 self._load(steps)
         self._lanes.clear()
@@ -159,29 +161,16 @@ class Engine(Cluster):
         if not steps or self.phase != "faults":
             return
         _, ops = steps.pop()
-        client = self.clients[place[0]]
         self._running[place] = len(ops)
-        for kind, key, ttl_us, full in ops:
-            if key >= FIRST_PRIMARY_KEY:
-                slot = self.primary_slots[(key - FIRST_PRIMARY_KEY) % len(self.primary_slots)]
-                client.start(kind, slot, phase="faults", lane=place[1], ttl_us=ttl_us, full=full)
-                continue
-            if key >= FIRST_EXACT_KEY:
-                slot = self.exact_slots[(key - FIRST_EXACT_KEY) % len(self.exact_slots)]
-                client.start_exact(kind, slot, phase="faults", lane=place[1], ttl_us=ttl_us)
-                continue
-            if key >= FIRST_FIELDS_KEY:
-                typed, base = self.keys[(key - FIRST_FIELDS_KEY) % len(self.keys)]
-                client.start_keyed(kind, typed, base, phase="faults", lane=place[1], ttl_us=ttl_us)
-                continue
-            client.start(
-                kind, self.slots[key % self.plan.keys], phase="faults", lane=place[1], ttl_us=ttl_us, full=full
-            )
+        self.faults.note_calls(len(ops))
+        for planned in ops:
+            self.start_call(*place, planned)
 
     def _op_ended(self, op: Op) -> None:
         if op.phase != "faults":
             return
         self._caller.ended(op)
+        self._last_end_us = self.world.now_us
         place = (op.client, op.lane)
         left = self._running.get(place, 0) - 1
         self._running[place] = left

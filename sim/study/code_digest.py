@@ -32,6 +32,7 @@ _DECIDING: Final = {
         "version.py",
         "testing/behaviours.py",
         "testing/calls.py",
+        "testing/differences.py",
         "testing/false_replies.py",
         "testing/guesses.py",
         "testing/history.py",

@@ -76,6 +76,8 @@ def checkable(found: Run) -> list[Access]:
     """Return the operations on registers and exact keys, and the transactions, in the order of their starts."""
     if len(found.ops) < found.op_count:
         raise BadSetting("this run has dropped its first operations, which a checker needs: raise operations_kept")
+    if found.plan.key_type == EXACT:
+        raise BadSetting('this form of a history has no increments: choose the form "lines"')
     plain = [op for op in found.ops if not op.type and not op.primary]
     exact = [op for op in found.ops if op.type == EXACT]
     # A miss proves nothing if the value may have expired, or a Byzantine writer may have deleted it.

@@ -18,6 +18,7 @@ from quorumcache.version import VERSION
 from sim.base.record import MISS, OK, PENDING, UNKNOWN, Access, Op
 from sim.protocol.results import Run
 from sim.protocol.settings import BadSetting
+from sim.protocol.world.exact_client import INCREMENT
 from sim.study import foreign_histories
 from sim.study.recipe import Recipe, command_for
 
@@ -95,6 +96,8 @@ def _condition(op: Op) -> dict[str, Any]:
     word = op.known.get("word", "set")
     if word == "set":
         return {}
+    if word == INCREMENT:
+        return {"kind": word}
     row: dict[str, Any] = {}
     if word != "drop":
         expected = _text(op.known["expected"]) if word == "swap" else None

@@ -20,6 +20,7 @@ class Settings(Description, total=False):
     byzantine_writers: int | None
     pieces: bool
     keys: int | None
+    key_type: str | None
     crypto: str
     wire: bool
     features: Sequence[str] | None

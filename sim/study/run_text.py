@@ -5,12 +5,11 @@ from __future__ import annotations
 import math
 import re
 import textwrap
-from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from quorumcache.testing.behaviours import BEHAVIOURS
-from sim.base.record import group_of
+from quorumcache.testing.differences import differences_from_init
 from sim.protocol.checkers.promises import MEANINGS, by_promise, promise_of
 from sim.protocol.results import Run
 from sim.protocol.scripts import SCRIPTS
@@ -82,10 +81,12 @@ def _setup(found: Run) -> Iterator[str]:
     config, plan = found.config, found.plan
     tolerance = "a majority quorum that trusts all" if config.majority else f"f = {config.f} may fail or lie"
     yield f"cluster: {_some(config.nodes, 'node')} ({tolerance}), {_some(plan.shards, 'shard')}"
+    if differences := differences_from_init(found.configuration):
+        yield f"unlike a real cluster: {', '.join(differences)}"
     if plan.spares:
         yield f"spare nodes, which may join: {', '.join(f'n{config.nodes + x}' for x in range(plan.spares))}"
     yield f"network: {found.network}; a call times out after {plan.op_time_us / 1e6:g} s"
-    keys = _some(plan.key_count, "shared key")
+    keys = _some(plan.key_count, f"shared {plan.key_type} key" if plan.key_type else "shared key")
     length_s = ((found.healed_us or found.end_us) - found.start_us) / 1e6
     calls = _some(len(found.calls), "call")
     yield f"workload: {calls} by {_some(config.clients, 'client')} on {keys}, in {length_s:.1f} s"
@@ -98,18 +99,18 @@ def _setup(found: Run) -> Iterator[str]:
 
 def _chosen(found: Run) -> Iterable[str]:
     config, plan = found.config, found.plan
-    is_free = config.timeline is None
+    is_free = not config.is_experiment
     names_liars = config.liars or config.timeline_liars
     choices = {
         "the script and its settings": plan.drama and config.drama in (None, "any"),
         "the network": is_free and config.links().distances is None,
         "the features": is_free and config.features is None,
-        "the number of keys": plan.steps and config.keys is None,
-        "the number of shards": config.shards is None,
+        "the number of keys": is_free and plan.steps and config.keys is None,
+        "the number of shards": is_free and config.shards is None,
         "faults": plan.faults,
         "the liars": plan.byzantine and not names_liars,
         "their lies": any(plan.lies) and config.lies is None and bool(config.liars or not names_liars),
-        "how often they lie": plan.byzantine and config.lie_percent is None and not names_liars,
+        "how often they lie": is_free and plan.byzantine and config.lie_percent is None and not names_liars,
         "the writers' attacks": any(plan.schemes) and config.schemes is None,
         "the calls": config.workload is None,
         "the jitter of messages": True,
@@ -160,12 +161,13 @@ def _liars(found: Run, count: LieCount) -> Iterator[str]:
 def _results(found: Run) -> Iterator[str]:
     summary = tables.summary(found)
     rows = [["", "count", "availability", "median", "p99"]]
-    for kind in ("read", "write"):
-        outcomes = Counter(call.outcome for call in found.calls if group_of(call.kind) == kind)
-        latencies = [figure(summary[f"{kind}_p{percent}_ms"], "{:.2f} ms") for percent in (50, 99)]
-        rows.append(
-            [f"{kind}s", str(outcomes.total()), figure(tables.availability(found, outcomes), "{:.3f}"), *latencies]
-        )
+    used = summary["key_types"].split(",")
+    for key_type in ("", *used) if len(used) > 1 else ("",):
+        for kind in ("read", "write"):
+            name = f"{key_type}_{kind}".lstrip("_")
+            latencies = [figure(summary[f"{name}_p{percent}_ms"], "{:.2f} ms") for percent in (50, 99)]
+            share = figure(summary[f"{name}_available"], "{:.3f}")
+            rows.append([f"{key_type} {kind}s".lstrip(), str(summary[f"{name}_ops"]), share, *latencies])
     yield from aligned(rows)
     if tables.is_cut_short(found):
         yield "There is no availability, because a violation stopped the calls."

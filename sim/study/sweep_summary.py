@@ -9,15 +9,30 @@ from typing import TYPE_CHECKING, Any, Final
 from sim.protocol.checkers.promises import promise_of
 from sim.protocol.engine.features import HINDERING
 from sim.protocol.settings import word_for
+from sim.study.labels import label_for
 from sim.study.percentiles import samples_needed
 from sim.study.run_text import AVAILABILITY, LATENCIES, aligned, figure
+from sim.study.tables import pandas
 
 if TYPE_CHECKING:
     import pandas as pd
+    from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-_COLUMNS: Final = ("runs", "availability", "lowest availability", "read median", "write median", "violated")
-_PANELS: Final = {"available": "availability", "read_p50_ms": "read median (ms)", "write_p50_ms": "write median (ms)"}
+_COLUMNS: Final = (
+    "runs",
+    "availability",
+    "lowest availability",
+    "of reads",
+    "of writes",
+    "read median",
+    "write median",
+    "violated",
+)
+_TYPE_COLUMNS: Final = ("key-type", "read availability", "write availability", "read median", "write median")
+_PANELS: Final = ("read_available", "read_p50_ms", "write_available", "write_p50_ms")
+#: A panel has a logarithmic axis if its highest figure is so many times its lowest.
+_LINEAR_RATIO_MAX: Final = 30
 #: The width of the picture and of a line's sample in its legend, in characters.
 _LEGEND_CHARS: Final = 120
 _HANDLE_CHARS: Final = 8
@@ -26,13 +41,51 @@ _HANDLE_CHARS: Final = 8
 def sweep_text(table: pd.DataFrame, varied: Sequence[str]) -> str:
     """Return a line for each combination of the settings `varied`, and notes on how to read them."""
     rows = [[*map(_word_for, varied), *_COLUMNS]]
-    for values, runs in table.groupby(list(varied), dropna=False) if varied else [((), table)]:
+    for values, runs in _groups(table, varied):
         shares = [figure(share, "{:.3f}") for share in (runs["available"].mean(), runs["available"].min())]
-        medians = [figure(runs[f"{kind}_p50_ms"].mean(), "{:.2f} ms") for kind in ("read", "write")]
         violated = runs["violated"][runs["violations"] > 0].map(promise_of).value_counts()
         verdict = ", ".join(f"{name} in {count}" for name, count in violated.items()) or "nothing"
-        rows.append([*map(_text_of, values), str(len(runs)), *shares, *medians, verdict])
-    return "\n".join([*aligned(rows), "", *_notes(table)])
+        rows.append([*map(_text_of, values), str(len(runs)), *shares, *_means(runs), verdict])
+    return "\n".join([*aligned(rows), "", *_type_lines(table, varied), *_notes(table)])
+
+
+def _groups(table: pd.DataFrame, names: Sequence[str]) -> Any:
+    """Return the runs of each combination. The values of a setting keep the order in which they were given."""
+    if not names:
+        return [((), table)]
+    ordered = table.sort_values(list(names), key=lambda column: pandas().Series(column.factorize()[0]))
+    return ordered.groupby(list(names), dropna=False, sort=False)
+
+
+def _means(runs: pd.DataFrame) -> list[str]:
+    shares = [figure(runs[f"{kind}_available"].mean(), "{:.3f}") for kind in ("read", "write")]
+    return shares + [figure(runs[f"{kind}_p50_ms"].mean(), "{:.2f} ms") for kind in ("read", "write")]
+
+
+def _mixes_types(table: pd.DataFrame) -> bool:
+    return bool(table["key_types"].str.contains(",").any())
+
+
+def _by_type(table: pd.DataFrame) -> pd.DataFrame:
+    """Return a row for each type of key in each run, with the figures of that type."""
+    rows = []
+    for run in table.to_dict("records"):
+        used = run["key_types"].split(",")
+        for key_type in filter(None, used):
+            own = {name: run[f"{key_type}_{name}"] for name in _PANELS if len(used) > 1}
+            rows.append(run | own | {"key_type": key_type})
+    return pandas().DataFrame(rows)
+
+
+def _type_lines(table: pd.DataFrame, varied: Sequence[str]) -> list[str]:
+    """Return a second table if runs mix types of keys, because a median over them all can hide a slow type."""
+    if not _mixes_types(table):
+        return []
+    names = [name for name in varied if name != "key_type"]
+    rows = [[*map(_word_for, names), *_TYPE_COLUMNS]]
+    for (key_type,), of_type in _groups(_by_type(table), ["key_type"]):
+        rows += [[*map(_text_of, values), key_type, *_means(runs)] for values, runs in _groups(of_type, names)]
+    return ["The runs mix types of keys. Each type has these figures:", *aligned(rows), ""]
 
 
 def _notes(table: pd.DataFrame) -> Iterator[str]:
@@ -47,16 +100,19 @@ def _notes(table: pd.DataFrame) -> Iterator[str]:
     free = table[table["config_timeline"].isna()]
     if count := sum(map(_has_chosen_faults, free.itertuples())):
         yield f"Seeds chose faults, such as crashes, in {count} of {len(table)} runs. --faults 0 switches that off."
-    disturbed = free[free["config_faults"] > 0]
+    disturbed = table[~table["is_experiment"]]
+    if len(disturbed):
+        yield f"{len(disturbed)} of {len(table)} runs search for bugs, with other timers than a real cluster."
+        yield "For an experiment, give --faults 0, or else --features and a distance."
     if (disturbed["config_byzantine_nodes"].isna() & (disturbed["config_liars"] == "")).any():
         yield "Seeds chose how many nodes lie. --liars sets that."
     if ((table["liar_nodes"] != "") & (table["config_liars"] == "") & table["config_timeline"].isna()).any():
         yield "Seeds chose which nodes lie. Names set that, as in --liars n0, and --out shows it."
     if disturbed["config_byzantine_writers"].isna().any():
         yield "Seeds chose how many writers attack. --byzantine-writers sets that."
-    if free["config_features"].isna().any():
+    if disturbed["config_features"].isna().any():
         yield 'Seeds chose the kinds of keys and calls. --features "" gives plain reads and writes.'
-    if free[["config_topology", "config_round_trip_ms", "config_latencies"]].isna().all(axis=1).any():
+    if disturbed[["config_topology", "config_round_trip_ms", "config_latencies"]].isna().all(axis=1).any():
         yield "Seeds chose the network. --topology or --round-trip-ms sets it."
 
 
@@ -66,12 +122,14 @@ def _has_chosen_faults(run: Any) -> bool:
 
 
 def save_plot(table: pd.DataFrame, varied: Sequence[str], path: Path) -> None:
-    """Draw the summary over the first setting of `varied`, with a line for each combination of the others."""
+    """Draw the summary over one setting of `varied`, with a line for each combination of the others."""
     from matplotlib import pyplot
 
     from sim.study import canvas, plots
 
-    x, *others = varied or ["seed"]
+    if _mixes_types(table) and table["config_features"].notna().all() and "key_type" not in varied:
+        table, varied = _by_type(table), [*(varied or ["seed"]), "key_type"]
+    x, *others = _with_number_first(table, varied, plots.LINES_MAX) or ["seed"]
     by = "combination" if others else None
     if others:
         table = table.assign(combination=_combinations(table, others))
@@ -79,18 +137,35 @@ def save_plot(table: pd.DataFrame, varied: Sequence[str], path: Path) -> None:
             x, by = ", ".join(map(_word_for, varied)), None
             table[x] = [", ".join(map(_text_of, row)) for row in table[list(varied)].itertuples(index=False)]
     with pyplot.style.context(canvas.PAPER_STYLE):
-        picture, axes = pyplot.subplots(1, len(_PANELS), figsize=(8, 2.6), layout="constrained")
-        for ax, (column, label) in zip(axes, _PANELS.items(), strict=True):
+        picture, axes = pyplot.subplots(2, 2, figsize=(8, 5), layout="constrained")
+        for ax, column in zip(axes.flat, _PANELS, strict=True):
             if table[column].notna().any():
                 plots.sweep(table, x, column, by, ax, has_legend=False)
-                ax.set_ylim(0, 1.05 * (table[column].max() or 1))
+                _scale(ax, table[column], is_time=column.endswith("_ms"))
             else:
                 ax.set_title("no run has this figure")
-            ax.set(xlabel=_word_for(x), ylabel=label)
+            ax.set(xlabel=label_for(x), ylabel=label_for(column))
         if by:
             _add_legend(picture)
         picture.savefig(path, dpi=150)
     pyplot.close(picture)
+
+
+def _with_number_first(table: pd.DataFrame, varied: Sequence[str], lines_max: int) -> list[str]:
+    """Return `varied` with the x axis in front. A number goes before names, if there are enough lines for the rest."""
+    for name in varied:
+        others = [each for each in varied if each != name]
+        if table[name].dtype.kind in "if" and len(table[others].drop_duplicates()) <= lines_max:
+            return [name, *others]
+    return list(varied)
+
+
+def _scale(ax: Axes, figures: pd.Series[float], *, is_time: bool) -> None:
+    if is_time and figures.max() > _LINEAR_RATIO_MAX * figures.min() > 0:
+        ax.set_yscale("log")
+        ax.yaxis.set_major_formatter("{x:g}")
+    else:
+        ax.set_ylim(0, 1.05 * (figures.max() or 1))
 
 
 def _add_legend(picture: Figure) -> None:
@@ -102,7 +177,10 @@ def _add_legend(picture: Figure) -> None:
 
 def _combinations(table: pd.DataFrame, names: list[str]) -> list[str]:
     rows = table[names].to_dict("records")
-    return [", ".join(f"{_word_for(name)} {_text_of(row[name])}" for name in names) for row in rows]
+    return [
+        ", ".join(f"{_word_for(name)} {_text_of(row[name])}".removeprefix("key-type ") for name in names)
+        for row in rows
+    ]
 
 
 def _word_for(setting: str) -> str:

@@ -28,7 +28,18 @@ from sim.protocol.engine.joins import Joins
 from sim.protocol.engine.layout import configuration_of, graph_for
 from sim.protocol.engine.losses import ANY_TIME_US, Losses
 from sim.protocol.engine.own_parts import as_judged, calls_for
-from sim.protocol.engine.plan import Plan, calm, compares, keeps_state, liars_in, reachable
+from sim.protocol.engine.plan import (
+    FIRST_EXACT_KEY,
+    FIRST_FIELDS_KEY,
+    FIRST_PRIMARY_KEY,
+    OpPlan,
+    Plan,
+    calm,
+    compares,
+    keeps_state,
+    liars_in,
+    reachable,
+)
 from sim.protocol.settings import SimConfig, name_of
 from sim.protocol.world.addresses import Directory, Port
 from sim.protocol.world.clients import ClientProcess
@@ -87,13 +98,14 @@ class Cluster(Observer):
         ]
         self.primary_slots = [slot_of(NAMESPACE, b"key %d" % i) for i in range(plan.primary_keys)]
         self.configuration = configuration_of(config, plan, suite, [*self._names, *evil])
-        names = dict.fromkeys(call.key for call in self.calls) or [f"key {i}" for i in range(plan.keys)]
-        self.slots = [slot_of(b"sim", name.encode()) for name in names]
+        #: The names of the keys that calls use, in the order of their numbers.
+        self.key_names = [*dict.fromkeys(call.key for call in self.calls)] or [f"key {i}" for i in range(plan.keys)]
+        self.slots = [slot_of(b"sim", name.encode()) for name in self.key_names]
         if plan.drama:
             self.slots.append(slot_of(b"sim", b"stage"))
         #: (type, slot of the base) of each key with fields.
-        self.keys = [(kind, slot_of(kind.encode(), b"key %d" % i)) for i, kind in enumerate(plan.types)]
-        self.exact_slots = [slot_of(EXACT_TYPE.encode(), b"key %d" % i) for i in range(plan.exact)]
+        self.keys = [(kind, self._slot_of(kind, i)) for i, kind in enumerate(plan.types)]
+        self.exact_slots = [self._slot_of(EXACT_TYPE, i) for i in range(plan.exact)]
         self.accesses: list[Access] = []
         #: The expiry time of each value that an operation in `accesses` writes.
         self.expiries_us: dict[bytes, int] = {}
@@ -125,7 +137,8 @@ class Cluster(Observer):
         if "ballast" in plan.features:
             room += room // 2  # Until the first restart (loads/ballast.py).
         limits = NodeLimits(
-            open_max=4,  # The few clients of a run should reach this limit.
+            # The few clients of a search should reach this limit.
+            open_max=NodeLimits().open_max if config.is_experiment else 4,
             bytes_max=room if plan.entries_max else 256 << 20,
             stored_bytes_max=room if plan.entries_max else 0,
             promises_max=plan.promises_max or 100_000,
@@ -154,6 +167,8 @@ class Cluster(Observer):
                     changes if byzantine else plan.features,
                 )
             )
+        for node in self.nodes if config.is_experiment else ():
+            node.gathers = False
         for i, lies, percent in zip(plan.byzantine, plan.lies, plan.lie_percent, strict=True):
             if i >= total or i not in liars:
                 continue
@@ -176,7 +191,7 @@ class Cluster(Observer):
                 suite.verify,
                 self,
                 plan.features,
-                config.is_control,
+                config.is_control or config.is_experiment,
             )
             for i in range(count)
         ]
@@ -204,6 +219,10 @@ class Cluster(Observer):
         ]
 
     # --- building ---
+
+    def _slot_of(self, key_type: str, number: int) -> bytes:
+        name = self.key_names[number] if key_type == self.plan.key_type else f"key {number}"
+        return slot_of(key_type.encode(), name.encode())
 
     def _network_of(self, address: int) -> Any:
         """Return the network as the process at `address` sees it. If epochs change, each process has its own view."""
@@ -260,6 +279,22 @@ class Cluster(Observer):
     def now_us(self) -> int:
         """The true time."""
         return self.world.now_us
+
+    def start_call(self, number: int, lane: int, planned: OpPlan) -> Op:
+        """Let the client with this number begin an operation of the workload."""
+        client = self.clients[number]
+        kind, key, ttl_us, full = planned
+        if key >= FIRST_PRIMARY_KEY:
+            slot = self.primary_slots[(key - FIRST_PRIMARY_KEY) % len(self.primary_slots)]
+        elif key >= FIRST_EXACT_KEY:
+            slot = self.exact_slots[(key - FIRST_EXACT_KEY) % len(self.exact_slots)]
+            return client.start_exact(kind, slot, phase="faults", lane=lane, ttl_us=ttl_us)
+        elif key >= FIRST_FIELDS_KEY:
+            typed, base = self.keys[(key - FIRST_FIELDS_KEY) % len(self.keys)]
+            return client.start_keyed(kind, typed, base, phase="faults", lane=lane, ttl_us=ttl_us)
+        else:
+            slot = self.slots[key % self.plan.keys]
+        return client.start(kind, slot, phase="faults", lane=lane, ttl_us=ttl_us, full=full)
 
     def excuse_for_loss(self, slot: bytes, time_us: int) -> str:
         """See `View.excuse_for_loss`."""

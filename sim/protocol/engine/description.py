@@ -28,6 +28,7 @@ class ClusterDescription(TypedDict, total=False):
     grace_ms: int | None
     topology: str | nx.Graph | None
     round_trip_ms: float | None
+    jitter_ms: float | None
     latencies: str | PathLike[str] | Mapping[tuple[str, str], float] | Mapping[str, Any] | pd.DataFrame | None
     places: Sequence[str | int]
     client_places: Sequence[str | int]
@@ -38,6 +39,7 @@ class ClusterDescription(TypedDict, total=False):
     byzantine_nodes: int | None
     lie_percent: int | None
     over: bool
+    share_maps: bool | None
     memory_mib: float | None
     costs: Costs | Mapping[str, float] | str | None
     cores: int | None

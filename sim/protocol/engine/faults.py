@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import deque
 from typing import Final
 
 from quorumcache.core import messages as m
@@ -27,12 +28,27 @@ class Faults:
         self._cluster = cluster
         self._over = False
         self._ambushes: list[int] = []
+        #: The numbers of the faults that wait for their share of the calls, and how many calls have begun.
+        self._waiting: deque[int] = deque()
+        self._call_count = 0
 
     def schedule(self) -> None:
-        """Schedule all faults of the plan."""
-        world = self._cluster.world
-        for number, fault in enumerate(self._cluster.plan.faults):
-            world.at(world.now_us + fault[0], self._begin, number)
+        """Schedule all faults of the plan. On a user's own network, they follow the progress of drawn calls."""
+        cluster = self._cluster
+        has_own_distances = not isinstance(cluster.config.links().distances, str | None)
+        if cluster.plan.steps and (cluster.config.is_experiment or has_own_distances):
+            self._waiting.extend(range(len(cluster.plan.faults)))
+            return
+        for number, fault in enumerate(cluster.plan.faults):
+            cluster.world.at(cluster.now_us + fault[0], self._begin, number)
+
+    def note_calls(self, count: int) -> None:
+        """Note that `count` more calls begin. A fault at a third of the plan's span begins after a third of them."""
+        cluster = self._cluster
+        self._call_count += count
+        reached_us = cluster.plan.span_us * self._call_count // cluster.config.operations
+        while self._waiting and cluster.plan.faults[self._waiting[0]][0] <= reached_us:
+            cluster.world.at(cluster.now_us, self._begin, self._waiting.popleft())
 
     def end(self) -> None:
         """End the nodes' faults: start those that are down, and let slow ones answer quickly again."""

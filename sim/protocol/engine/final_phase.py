@@ -20,6 +20,7 @@ from sim.protocol.world.reformed import ReformedNode, can_reform, is_honest
 
 _REGISTERS_MAX = 8
 _PRIMARY_KEYS_MAX = 4
+_TYPED_KEYS_MAX = 20
 #: After Byzantine nodes have turned honest, repair may take this many times as long as nodes remember a deleted key.
 _REPAIR_SPAN = 10
 _FIRST_WRITES = {"counter": "add 2", "siblings": "blind"}
@@ -37,17 +38,18 @@ def play(cluster: Cluster) -> None:
     _plain_keys(cluster, cluster.primary_slots[:_PRIMARY_KEYS_MAX], able)
     list_all(cluster)
     near = _near_writers(cluster)
-    for number in range(len(cluster.keys)):
+    for number in range(len(cluster.keys[:_TYPED_KEYS_MAX])):
         _key(cluster, number, near)
     # A write would repair a key. So after an outage, every second one stays as it is until nodes stop.
-    for number in range(0, len(cluster.exact_slots) if near else 0, 2 if "outage" in cluster.plan.features else 1):
+    exact_count = len(cluster.exact_slots[:_TYPED_KEYS_MAX]) if near else 0
+    for number in range(0, exact_count, 2 if "outage" in cluster.plan.features else 1):
         _exact_key(cluster, number, near, ("set", "swap", "drop", "add"))
     if len(able) > 1 and not cluster.plan.promises_max:
         # All clients write to one slot at the same time, and every write has to succeed.
         cluster.phase = "race"
         _wait_for_room(cluster)
         cluster.wait_for_all([c.start("write", cluster.slots[0], phase="race") for c in able])
-        for kind, base in cluster.keys:
+        for kind, base in cluster.keys[:_TYPED_KEYS_MAX]:
             _wait_for_room(cluster)
             what = {"counter": "add 1", "siblings": "blind"}.get(kind, "put ")
             texts = [f"{what}{i}" if what == "put " else what for i in range(len(near))]
@@ -80,11 +82,11 @@ def with_fewer_nodes(cluster: Cluster) -> None:
         _wait_for_room(cluster)
         for turn, kind in enumerate(("write", "read")):
             cluster.wait_for_all([near[(number + turn) % len(near)].start(kind, slot, phase="final")])
-    for number, (kind, base) in enumerate(cluster.keys):
+    for number, (kind, base) in enumerate(cluster.keys[:_TYPED_KEYS_MAX]):
         _wait_for_room(cluster)
         for turn, what in enumerate((_FIRST_WRITES.get(kind, "put 1"), "read")):
             cluster.wait_for_all([near[(number + turn) % len(near)].start_keyed(what, kind, base, phase="final")])
-    for number in range(len(cluster.exact_slots)):
+    for number in range(len(cluster.exact_slots[:_TYPED_KEYS_MAX])):
         _exact_key(cluster, number, near, ("swap",))
 
 

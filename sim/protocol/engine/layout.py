@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
 
 import networkx as nx
 
 from quorumcache.core.config import Configuration, NamespaceInfo, NodeInfo, WriterInfo
 from quorumcache.core.config.amend import in_teams
+from quorumcache.core.config.first import new_configuration
 from quorumcache.core.config.rules import QUOTA_BYTES_MIN
 from sim.base.clock import World
 from sim.base.crypto import Suite
@@ -35,25 +38,30 @@ def configuration_of(config: SimConfig, plan: Plan, suite: Suite, writers: Seque
     if "ballast" in plan.features:
         has_quota = {"evict", "epochs"}.isdisjoint(plan.features)
         namespaces.append(NamespaceInfo(BALLAST, quota_bytes=QUOTA_BYTES_MIN if has_quota else 0))
-    zones = ("", "a", "b") if config.nodes > 3 * config.f + 1 else ("",)
-    nodes = tuple(
-        NodeInfo(i, f"n{i}", suite.key(f"node {i}").public, "", zones[i % len(zones)], 1) for i in range(config.nodes)
-    )
-    configuration = Configuration(
+    nodes = tuple(NodeInfo(i, f"n{i}", suite.key(f"node {i}").public, "") for i in range(config.nodes))
+    build = new_configuration if config.is_experiment else _for_search
+    configuration = build(
+        config.f,
+        nodes,
         cluster_id="sim",
-        f=config.f,
         shards=plan.shards,
         max_skew_us=plan.max_skew_us,
         op_time_us=plan.op_time_us,
         grace_us=plan.grace_us,
         admins=(suite.key(ADMIN).public,),
         admins_needed=1,
-        # Clusters of 3f+2 nodes get no teams, so that runs test that placement too.
-        nodes=in_teams(nodes, 3 * config.f + 1) if config.nodes > 3 * config.f + 2 else nodes,
         namespaces=tuple(namespaces),
         writers=tuple(WriterInfo(name.replace(" ", "-"), suite.key(name).public) for name in dict.fromkeys(writers)),
     )
     return with_tenant(configuration, writers[: config.clients], plan) if "rights" in plan.features else configuration
+
+
+def _for_search(f: int, nodes: Sequence[NodeInfo], **fields: Any) -> Configuration:
+    """Return a configuration that also tests zones. With 3f+2 nodes, it tests the placement without teams."""
+    n = 3 * f + 1
+    zones = ("", "a", "b") if len(nodes) > n else ("",)
+    zoned = tuple(replace(node, zone=zones[node.index % len(zones)]) for node in nodes)
+    return Configuration(f=f, nodes=in_teams(zoned, n) if len(nodes) > n + 1 else zoned, **fields)
 
 
 def graph_for(config: SimConfig, plan: Plan, world: World, nodes: int, others: int) -> nx.DiGraph:

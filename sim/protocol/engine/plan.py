@@ -1,4 +1,4 @@
-"""Draws a run's plan from its seed: the operations, the faults, and who lies and how.
+"""Draws the plan of a search for bugs from its seed: the operations, the faults, and who lies and how.
 
 A plan is plain data, so that a failing plan can be made smaller and run again.
 """
@@ -40,10 +40,10 @@ FaultPlan = tuple[int, str, int, int, int]
 #: A plan has at most this many operations. A longer run draws further ones when these have been played.
 STRETCH: Final = 20_000
 #: The number of the first key with fields, and of the first key that is written by compare-and-set.
-FIRST_FIELDS_KEY: Final = 1000
-FIRST_EXACT_KEY: Final = 2000
+FIRST_FIELDS_KEY: Final = 10_000
+FIRST_EXACT_KEY: Final = 20_000
 #: The number of the first key in mode primary.
-FIRST_PRIMARY_KEY: Final = 3000
+FIRST_PRIMARY_KEY: Final = 30_000
 #: With default settings, this share of the seeds plays a script. Most of these play it alone: that is quick, and other
 #: faults often keep a script from its goal.
 _SCRIPT_CHANCE: Final = 0.35
@@ -106,11 +106,13 @@ class Plan(msgspec.Struct, frozen=True):
     primary_ack: int = 1
     #: How many nodes there are besides those of the first configuration.
     spares: int = 0
+    #: The type of all keys that the calls use, or "" if the features decide.
+    key_type: str = ""
 
     @property
     def key_count(self) -> int:
         """The number of keys of all kinds that clients share."""
-        return self.keys + len(self.types) + self.exact + self.primary_keys
+        return self.keys if self.key_type else self.keys + len(self.types) + self.exact + self.primary_keys
 
 
 def liars_in(plan: Plan) -> frozenset[int]:
@@ -137,7 +139,7 @@ def reachable(plan: Plan) -> bool:
     """Return whether all correct nodes are reachable, answer at once and have room, during the whole run."""
     # If nodes have room for only a few entries, a write may get FULL again and again while the entries are young.
     hindered = plan.drama or any(name in plan.features for name in (*HINDERING, "few_promises", "evict"))
-    return plan.topology != "regions" and not hindered
+    return plan.topology in ("rack", "zones") and not hindered
 
 
 def compares(plan: Plan) -> bool:
@@ -168,7 +170,7 @@ def _may_draw_script(config: SimConfig) -> bool:
 
 
 def plan_of(config: SimConfig, seed: int) -> Plan:
-    """Return the plan that `seed` gives with these settings."""
+    """Return the plan with which `seed` searches for bugs. An experiment has its own plan (experiment.py)."""
     draw = random.Random(f"{seed} plan")
     script = _script_of(config, seed)
     needs = SCRIPT_NEEDS.get(script, Needs())
@@ -195,89 +197,28 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
     if script:
         wanted = config.f
     byzantine = tuple(sorted(draw.sample(range(config.nodes), min(wanted, most))))
-    lies = tuple(_some(draw, DRAWN_LIES) if config.lies is None else config.lies for _ in byzantine)
+    lies = tuple(some_of(draw, DRAWN_LIES) if config.lies is None else config.lies for _ in byzantine)
     lie_percent = tuple(draw.choice((100, 100, 60, 30)) for _ in byzantine)
     writers = config.byzantine_writers
     if writers is None:
         writers = draw.choice((0, 0, 1, 1, 2))
     if script:
         writers = max(1, writers)
-    schemes = tuple(_some(draw, tuple(SCHEMES)) if config.schemes is None else config.schemes for _ in range(writers))
+    schemes = tuple(some_of(draw, tuple(SCHEMES)) if config.schemes is None else config.schemes for _ in range(writers))
 
     lanes = draw.choice((1, 1, 2)) if "burst" not in features else draw.choice((2, 3))
     pace = Pace(draw.choice((0.3, 0.5, 0.7)), draw.randrange(keys), lanes, 0)
     first = min(config.operations, STRETCH)
-    steps = _steps(draw, config, features, keys, pace, first)
+    steps = drawn_steps(draw, config, features, keys, pace, first)
     per_lane = max(1, config.operations // (config.clients * lanes))
     # Checkpoints and recoveries take seconds, and operations have to go on meanwhile.
     is_long = "wear" in features or "within_f" in features
     think_us = draw.choice((20_000, 60_000, 120_000) if is_long else (5_000, 20_000, 60_000)) * (5 if wide else 1)
-    kept_us = 3 * op_time_us + 4_000 * config.max_skew_ms
-    if "outage" in features:
-        think_us = _OUTAGE_SPAN * kept_us // per_lane
-    span_us = per_lane * (think_us + (300_000 if wide else 8_000)) + 200_000
-    if "lull" in features:
-        span_us += 4 * (op_time_us + 2_000 * config.max_skew_ms)
-    if "rolling" in features:
-        span_us += config.nodes * (3 * op_time_us + 200_000)  # Each node waits 2 op_time before it asks for its data.
-    orders = 0
-    spares = 0
-    if "epochs" in features:
-        # Use separate random numbers, so that the seed's other choices do not depend on these.
-        changing = random.Random(f"{seed} epochs")
-        orders = 0 if script else changing.choice((1, 1, 2, 3))
-        spares = SPARES
-        orders = SPARES if "turnover" in features else orders
-        span_us += _ORDER_US * orders
-        evil = tuple(number for number in range(config.nodes, config.nodes + spares) if changing.random() < 0.3)
-        evil = evil if config.byzantine_nodes is None and config.f and not script else ()
-        byzantine += evil
-        lies += tuple(_some(changing, DRAWN_LIES) if config.lies is None else config.lies for _ in evil)
-        lie_percent += tuple(changing.choice((100, 100, 60, 30)) for _ in evil)
-        if config.lies is None:
-            lies = tuple((*some, *_some(changing, DRAWN_EPOCH_LIES)) for some in lies)
+    think_us = pause_us_for(config, features, think_us, per_lane, op_time_us)
+    call_us = (300_000 if wide else 8_000) if isinstance(distances, str) else usual_call_us(config)
+    span_us = per_lane * (think_us + call_us) + 200_000 + further_span_us(config, seed, features, script, op_time_us)
     pace = msgspec.structs.replace(pace, think_us=think_us)
-    types: tuple[str, ...] = ()
-    if "types" in features:
-        # Use separate random numbers, as above.
-        typed = random.Random(f"{seed} types")
-        types = tuple(typed.choice(_TYPES) for _ in range(typed.choice((1, 1, 2, 3))))
-        steps = _typed(typed, steps, types, features)
-        if config.lies is None:
-            lies = tuple((*some, *_some(typed, DRAWN_KEY_LIES)) for some in lies)
-        if config.schemes is None:
-            schemes = tuple((*some, *_some(typed, tuple(KEY_SCHEMES))) for some in schemes)
-    exact = 0
-    if "exact" in features:
-        chosen = random.Random(f"{seed} exact")
-        exact = _OUTAGE_KEYS if "outage" in features else chosen.choice((1, 1, 2))
-        expires = "expire" in features or chosen.random() < 0.5
-        steps = _on_exact_keys(chosen, steps, exact, expires=expires, share=0.4 if types else 0.7)
-        if config.lies is None:
-            lies = tuple((*some, *_some(chosen, DRAWN_EXACT_LIES)) for some in lies)
-        if config.schemes is None:
-            schemes = tuple((*some, *_some(chosen, tuple(EXACT_SCHEMES))) for some in schemes)
-        proving = random.Random(f"{seed} proofs")
-        if config.lies is None and proving.random() < 0.4:
-            lies = tuple((*some, *DRAWN_PROOF_LIES) for some in lies)
-        if config.schemes is None and proving.random() < 0.4:
-            schemes = tuple((*some, *PROOF_SCHEMES) for some in schemes)
-        batching = random.Random(f"{seed} batches")
-        if config.schemes is None and batching.random() < 0.4:
-            schemes = tuple((*some, *_some(batching, tuple(BATCH_SCHEMES))) for some in schemes)
-    if needs.key_type == "exact":
-        exact += 1  # The script's own key, which no step of the plan uses.
-    elif needs.key_type:
-        types = (*types, needs.key_type)
-    primary_keys = 0
-    primary_ack = 1
-    if "primary" in features:
-        # Use separate random numbers, as above.
-        primary = random.Random(f"{seed} primary")
-        primary_keys = primary.choice((1, 3, 6))
-        primary_ack = primary.randint(1, config.f + 1)
-        steps = _in_mode_primary(primary, steps, primary_keys, features)
-    return Plan(
+    plan = Plan(
         features=features,
         topology=topology,
         keys=keys,
@@ -294,18 +235,126 @@ def plan_of(config: SimConfig, seed: int) -> Plan:
         entries_max=draw.choice((1, 2, 3)) if "evict" in features else 0,
         promises_max=draw.choice((3, 6, 12)) if "few_promises" in features else 0,
         span_us=span_us,
-        steps=_timed(steps, pace),
-        faults=tuple(
-            sorted(_faults(draw, config, features, span_us, op_time_us, kept_us) + _epoch_times(seed, orders, span_us))
-        ),
+        steps=timed(steps, pace),
+        faults=drawn_faults(draw, config, features, span_us, op_time_us),
         pace=pace,
         later=config.operations - first,
         drama=script,
+    )
+    return with_features(plan, config, seed)
+
+
+def usual_call_us(config: SimConfig) -> int:
+    """Return about how long a call takes without faults: one and a half round trips to a quorum."""
+    links = config.links("rack")
+    routes = (links.route("client 0", f"n{number}") for number in range(config.nodes))
+    return 3 * sorted(route.latency_us + route.jitter_us for route in routes if route)[2 * (config.nodes - 1) // 3]
+
+
+def pause_us_for(config: SimConfig, features: tuple[str, ...], usual_us: int, per_lane: int, op_time_us: int) -> int:
+    """Return a client's mean pause. With the feature "outage", the calls have to outlast the memory of nodes."""
+    return _OUTAGE_SPAN * _kept_us(config, op_time_us) // per_lane if "outage" in features else usual_us
+
+
+def further_span_us(config: SimConfig, seed: int, features: tuple[str, ...], script: str, op_time_us: int) -> int:
+    """Return the time that features need beyond that of the calls."""
+    span_us = 0
+    if "lull" in features:
+        span_us += 4 * (op_time_us + 2_000 * config.max_skew_ms)
+    if "rolling" in features:
+        span_us += config.nodes * (3 * op_time_us + 200_000)  # Each node waits 2 op_time before it asks for its data.
+    if "epochs" in features:
+        span_us += _ORDER_US * _order_count(random.Random(f"{seed} epochs"), features, script)
+    return span_us
+
+
+def _kept_us(config: SimConfig, op_time_us: int) -> int:
+    """Return for how long nodes remember a deleted key."""
+    return 3 * op_time_us + 4_000 * config.max_skew_ms
+
+
+def _order_count(draw: random.Random, features: tuple[str, ...], script: str) -> int:
+    count = 0 if script else draw.choice((1, 1, 2, 3))
+    return SPARES if "turnover" in features else count
+
+
+def with_features(plan: Plan, config: SimConfig, seed: int) -> Plan:
+    """Return `plan` with the epochs and kinds of keys that its features ask for, and their lies and attacks.
+
+    Each feature has its own random numbers, so that the seed's other choices do not depend on it.
+    """
+    return _with_kinds_of_keys(_with_epochs(plan, config, seed) if "epochs" in plan.features else plan, config, seed)
+
+
+def _with_epochs(plan: Plan, config: SimConfig, seed: int) -> Plan:
+    draw = random.Random(f"{seed} epochs")
+    orders = _epoch_times(seed, _order_count(draw, plan.features, plan.drama), plan.span_us)
+    evil = tuple(number for number in range(config.nodes, config.nodes + SPARES) if draw.random() < 0.3)
+    evil = evil if config.byzantine_nodes is None and config.f and not plan.drama else ()
+    lies = plan.lies + tuple(some_of(draw, DRAWN_LIES) if config.lies is None else config.lies for _ in evil)
+    lie_percent = plan.lie_percent + tuple(draw.choice((100, 100, 60, 30)) for _ in evil)
+    if config.lies is None:
+        lies = tuple((*some, *some_of(draw, DRAWN_EPOCH_LIES)) for some in lies)
+    return msgspec.structs.replace(
+        plan,
+        byzantine=plan.byzantine + evil,
+        lies=lies,
+        lie_percent=lie_percent,
+        faults=tuple(sorted(plan.faults + orders)),
+        spares=SPARES,
+    )
+
+
+def _with_kinds_of_keys(plan: Plan, config: SimConfig, seed: int) -> Plan:
+    features, steps, lies, schemes = plan.features, plan.steps, plan.lies, plan.schemes
+    needs = SCRIPT_NEEDS.get(plan.drama, Needs())
+    types: tuple[str, ...] = ()
+    if "types" in features:
+        typed = random.Random(f"{seed} types")
+        types = tuple(typed.choice(_TYPES) for _ in range(typed.choice((1, 1, 2, 3))))
+        steps = _typed(typed, steps, types, features)
+        if config.lies is None:
+            lies = tuple((*some, *some_of(typed, DRAWN_KEY_LIES)) for some in lies)
+        if config.schemes is None:
+            schemes = tuple((*some, *some_of(typed, tuple(KEY_SCHEMES))) for some in schemes)
+    exact = 0
+    if "exact" in features:
+        chosen = random.Random(f"{seed} exact")
+        exact = _OUTAGE_KEYS if "outage" in features else chosen.choice((1, 1, 2))
+        expires = "expire" in features or chosen.random() < 0.5
+        steps = _on_exact_keys(chosen, steps, exact, expires=expires, share=0.4 if types else 0.7)
+        if config.lies is None:
+            lies = tuple((*some, *some_of(chosen, DRAWN_EXACT_LIES)) for some in lies)
+        if config.schemes is None:
+            schemes = tuple((*some, *some_of(chosen, tuple(EXACT_SCHEMES))) for some in schemes)
+        proving = random.Random(f"{seed} proofs")
+        if config.lies is None and proving.random() < 0.4:
+            lies = tuple((*some, *DRAWN_PROOF_LIES) for some in lies)
+        if config.schemes is None and proving.random() < 0.4:
+            schemes = tuple((*some, *PROOF_SCHEMES) for some in schemes)
+        batching = random.Random(f"{seed} batches")
+        if config.schemes is None and batching.random() < 0.4:
+            schemes = tuple((*some, *some_of(batching, tuple(BATCH_SCHEMES))) for some in schemes)
+    if needs.key_type == "exact":
+        exact += 1  # The script's own key, which no step of the plan uses.
+    elif needs.key_type:
+        types = (*types, needs.key_type)
+    primary_keys = 0
+    primary_ack = 1
+    if "primary" in features:
+        primary = random.Random(f"{seed} primary")
+        primary_keys = primary.choice((1, 3, 6))
+        primary_ack = primary.randint(1, config.f + 1)
+        steps = _in_mode_primary(primary, steps, primary_keys, features)
+    return msgspec.structs.replace(
+        plan,
+        steps=steps,
+        lies=lies,
+        schemes=schemes,
         types=types,
         exact=exact,
         primary_keys=primary_keys,
         primary_ack=primary_ack,
-        spares=spares,
     )
 
 
@@ -316,20 +365,22 @@ def further(plan: Plan, config: SimConfig, seed: int, played: int) -> tuple[Step
     """
     draw = random.Random(f"{seed} steps after {played}")
     count = min(plan.later - played, STRETCH)
-    return _timed(_steps(draw, config, plan.features, plan.keys, plan.pace, count), plan.pace)
+    return timed(drawn_steps(draw, config, plan.features, plan.keys, plan.pace, count), plan.pace)
 
 
-def _timed(steps: tuple[Step, ...], pace: Pace) -> tuple[Step, ...]:
+def timed(steps: tuple[Step, ...], pace: Pace) -> tuple[Step, ...]:
+    """Return `steps` with their waits in microseconds."""
     return tuple((c, lane, int(pace.think_us * wait / 1000), ops) for c, lane, wait, ops in steps)
 
 
-def _some(draw: random.Random, names: tuple[str, ...]) -> tuple[str, ...]:
+def some_of(draw: random.Random, names: tuple[str, ...]) -> tuple[str, ...]:
+    """Draw one, a few or all of `names`."""
     count = min(len(names), draw.choice((1, 2, 3, 5, len(names))))
     chosen = set(draw.sample(range(len(names)), count))
     return tuple(name for number, name in enumerate(names) if number in chosen)
 
 
-def _steps(
+def drawn_steps(
     draw: random.Random, config: SimConfig, features: tuple[str, ...], keys: int, pace: Pace, count: int
 ) -> tuple[Step, ...]:
     """Draw steps with `count` operations in all. Waits are in thousandths of the think time."""
@@ -438,9 +489,11 @@ def _epoch_times(seed: int, count: int, span_us: int) -> tuple[FaultPlan, ...]:
     return tuple((draw.randrange(span_us // 10, span_us), "epoch", 0, 0, draw.getrandbits(30)) for _ in range(count))
 
 
-def _faults(
-    draw: random.Random, config: SimConfig, features: tuple[str, ...], span_us: int, op_time_us: int, kept_us: int
+def drawn_faults(
+    draw: random.Random, config: SimConfig, features: tuple[str, ...], span_us: int, op_time_us: int
 ) -> tuple[FaultPlan, ...]:
+    """Draw the faults that `features` ask for. They begin within `span_us`."""
+    kept_us = _kept_us(config, op_time_us)
     kinds = [kind for kind in FAULT_KINDS if kind in features]
     faults: list[FaultPlan] = []
     for _ in range(config.faults if kinds else 0):

@@ -7,7 +7,6 @@ import random
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from quorumcache.core.model import slot_of
 from quorumcache.testing.calls import Call
 from quorumcache.testing.timeline import Event, LinkFault, LinkSpan, Span, Spans, node_of
 from sim.base.clock import World
@@ -15,10 +14,13 @@ from sim.base.links import Links
 from sim.base.record import MISS, Op
 from sim.protocol.adversary.own_lies import OwnLiar
 from sim.protocol.engine.cluster import Cluster
+from sim.protocol.engine.experiment import on_typed_key
 from sim.protocol.settings import BadSetting, SimConfig, name_of, without_numpy
 from sim.protocol.world.nodes import NodeProcess
 
 _STEPS_AHEAD_MAX: Final = 10_000
+#: In `Op.known` of a call on a key with a type: the kind that the workload has asked for.
+ASKED_KIND: Final = "asked kind"
 
 
 class Stage:
@@ -247,6 +249,8 @@ class Caller:
         self._cluster = cluster
         self._start_us = cluster.now_us
         self._calls = iter(cluster.calls)
+        self._key_numbers = {name: number for number, name in enumerate(cluster.key_names)}
+        self._draw = cluster.world.random("names")
         #: By the number of its open read: each "fetch".
         self._fetches: dict[int, Call] = {}
         #: The numbers of the operations that have not ended.
@@ -273,8 +277,14 @@ class Caller:
 
     def _start(self, kind: str, call: Call) -> Op:
         assert call.client is not None
-        slot = slot_of(b"sim", call.key.encode())
+        cluster = self._cluster
         ttl_us = round(call.ttl_s * 1e6) if kind == "write" else 0
-        op = self._cluster.clients[call.client].start(kind, slot, phase="faults", ttl_us=ttl_us)
+        number = self._key_numbers[call.key]
+        if cluster.plan.key_type in ("", "plain"):
+            op = cluster.clients[call.client].start(kind, cluster.slots[number], phase="faults", ttl_us=ttl_us)
+        else:
+            planned = on_typed_key((kind, number, ttl_us, False), cluster.plan.key_type, self._draw)
+            op = cluster.start_call(call.client, 0, planned)
+            op.known[ASKED_KIND] = kind
         self.open.add(op.id)
         return op

@@ -1,7 +1,7 @@
 """A client's compare-and-set operations in the simulator.
 
-A plan calls them "read", "add", "set", "swap" and "drop". `op.known["told"]` is the header that the client had read
-when it proposed its change.
+A plan calls them "read", "add", "set", "swap", "drop" and "increment". `op.known["told"]` is the header that the client
+had read when it proposed its change.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorumcache.core.client.coordinator import Coordinator
+from quorumcache.core.client.exact.combined import Addition, Joining
 from quorumcache.core.client.exact.draft import Changer, Creating, Replacement, Unconditional
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Unchanged
 from quorumcache.core.model import DELETE, PUT, header_expires_at, header_stamp, header_writer
@@ -17,6 +18,7 @@ from sim.base.record import MISS, OK, Op
 #: The type of these operations, and the name of their namespace.
 EXACT: Final = "exact"
 WORDS: Final = ("read", "add", "set", "swap", "drop")
+INCREMENT: Final = "increment"
 
 
 class ExactClient:
@@ -32,9 +34,13 @@ class ExactClient:
         self._core = core
 
     def start(self, op: Op, word: str, ttl_us: int) -> None:
-        """Queue an operation. `word` is one of WORDS."""
+        """Queue an operation. `word` is INCREMENT, or one of WORDS."""
         if word == "read":
             self._core.read(op.slot, op)
+        elif word == INCREMENT:
+            op.value = b""  # It becomes the new number.
+            op.known.update(word=word, value=b"", ttl_us=ttl_us)
+            self._core.exact(op.slot, Joining(Creating(Addition(1, op.start_us + ttl_us if ttl_us else 0))), op)
         else:
             self._core.exact(op.slot, self._change(op, word, ttl_us), op)
 
@@ -64,7 +70,7 @@ class ExactClient:
             op.fields = [(outcome.header, b"")]
             op.expires_at_us = header_expires_at(outcome.header)
             self._seen[op.slot] = outcome.salted[16:]
-            if not isinstance(outcome, Decided):
+            if not isinstance(outcome, Decided) or op.known["word"] == INCREMENT:
                 op.value, op.writer = outcome.salted[16:], header_writer(outcome.header)
         elif isinstance(outcome, Unchanged):
             op.outcome = MISS

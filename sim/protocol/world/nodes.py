@@ -176,7 +176,8 @@ class NodeProcess:
         self._trusted: Configuration | None = None
         self._random = world.random(f"node {number}")
         self._frames = Frames(world, world.random(f"frames {number}"), self._answer_frame)
-        self._gathers = "exact" in features
+        #: Whether votes and locks wait for further requests. That tests their batches, but adds latency.
+        self.gathers = "exact" in features
         self._splits = "pieces" in features and self._random.random() < _SPLITTING_NODES
         self._joining_at_crash: Joining = ()
         self._shown_state = "active"
@@ -348,7 +349,7 @@ class NodeProcess:
             is_client = len(self.configuration.nodes) <= source < FOREIGN
             if is_client and self._splits and self._split(lifecycle, source, message):
                 return
-            if not (is_client and self._gathers and self._frames.takes(source, message)):
+            if not (is_client and self.gathers and self._frames.takes(source, message)):
                 self._answer_frame([(source, message)])
 
     def answer(self, source: int, request: m.Request, now_us: int) -> m.Reply:

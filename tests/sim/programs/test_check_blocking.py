@@ -187,7 +187,7 @@ def test_a_process_that_dies_while_it_dials_keeps_no_other_from_connecting() -> 
         await cache.set("k", b"1")
         assert await cache.get("k") == b"1"
 
-    sim.check(program, [0], faults=0, time_s_max=30)
+    sim.check(program, [0], faults=0, round_trip_ms=2, time_s_max=30)
 
 
 def test_the_report_of_a_hang_leaves_out_killed_threads() -> None:

@@ -57,7 +57,7 @@ def test_the_report_has_the_calls_and_medians_of_the_summary(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("words", "says"), [("--seed 1 --jitter 0.1", "--jitter"), ("x", "whole number"), ("--seed 1 2", "one seed")]
+    ("words", "says"), [("--seed 1 --wobble 0.1", "--wobble"), ("x", "whole number"), ("--seed 1 2", "one seed")]
 )
 def test_a_wrong_word_is_named(capsys, words, says):
     with pytest.raises(SystemExit, match="2"):

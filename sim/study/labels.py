@@ -1,0 +1,28 @@
+"""The words and units that an axis shows for a column of a sweep."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from sim.protocol.settings import word_for
+
+_UNITS: Final = {"ms": "ms", "s": "s", "mib": "MiB", "percent": "%"}
+_WORDS: Final = {"available": "availability", "p50": "median latency", "p99": "p99 latency", "ops": "calls"}
+_LABELS: Final = {
+    "hit": "hit ratio",
+    "lie_percent": "answers with a lie (%)",
+    "op_time_ms": "timeout of a call (ms)",
+    "grace_ms": "grace time (ms)",
+    "virtual_s": "virtual time (s)",
+    "wall_s": "real time (s)",
+}
+
+
+def label_for(column: str) -> str:
+    """Return the label of a column, as in "write median latency (ms)" for `write_p50_ms`."""
+    name = word_for(re.sub("^(config|chosen|value)_", "", column))
+    words = [_WORDS.get(word, word) for word in name.split("_")]
+    if len(words) > 1 and words[-1] in _UNITS:
+        words[-1] = f"({_UNITS[words[-1]]})"
+    return _LABELS.get(name) or " ".join(words)
