@@ -59,6 +59,7 @@ def _no_failover(patches: Patches) -> None:
     keys=4,
     operations=10,
     topology="rack",
+    op_time_ms=500,
 )
 def _newer_for_ever(patches: Patches) -> None:
     patches.set(PutBatch, "_doubted", lambda self, write: [])
