@@ -29,6 +29,11 @@ def counters_in(configuration: Configuration) -> tuple[str, ...]:
     return tuple(info.name for info in configuration.namespaces if info.type == "counter")
 
 
+def late_write_s(configuration: Configuration) -> float:
+    """Return for how long after its call a write with an unknown outcome can still replace a later one."""
+    return 2 * (configuration.op_time_us + configuration.max_skew_us) / 1e6
+
+
 def key_in(row: Mapping[str, Any]) -> str:
     """Return the key of a row of `ops`, with its namespace and field if it has any."""
     key: str = row["key"] if row["namespace"] == "default" else f"{row['namespace']}/{row['key']}"
