@@ -110,31 +110,56 @@ def test_a_lone_writer_asks_for_no_turn(monkeypatch: pytest.MonkeyPatch, call: C
     assert not asked
 
 
-@pytest.mark.parametrize(("seconds", "settings"), [(1, NEAR), (60, FAR | LIAR)], ids=["near", "far beside a liar"])
-def test_the_multi_of_three_gateways_takes_turns(
-    monkeypatch: pytest.MonkeyPatch, seconds: float, settings: dict[str, Any]
-) -> None:
-    monkeypatch.setattr(server, "listening", lambda *_: contextlib.nullcontext([]))
-    commands = [words(*each.split()) for each in ("MULTI", "INCR a", "DECR b", "EXEC")]
+MULTI = ("MULTI", "INCR a", "DECR b", "EXEC")
 
+
+@pytest.fixture
+def without_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "listening", lambda *_: contextlib.nullcontext([]))
+
+
+async def last_reply(gateway: server.RedisGateway, *commands: str) -> Any:
+    stage = SimpleNamespace(run_in=lambda _, call: call())
+    host: Any = SimpleNamespace(server=gateway, process=asyncio.get_running_loop(), stage=stage)
+    return (await Gateway.call(host, [words(*each.split()) for each in commands]))[-1]
+
+
+@pytest.mark.usefixtures("without_sockets")
+def test_a_near_gateway_does_not_hold_other_keys_behind_slow_transactions() -> None:
+    async def program(cluster: Any) -> float:
+        caches = await connect(cluster, 4)
+        gateway = server.RedisGateway(await cluster.client(), Settings(scripts=False))
+        await gateway.start()
+        slow = asyncio.gather(*map(transact_slowly, caches))
+        await asyncio.sleep(3)
+        began_s = time.monotonic()
+        await asyncio.gather(last_reply(gateway, *MULTI), last_reply(gateway, "GET b"))
+        took_s = time.monotonic() - began_s
+        await slow
+        assert await caches[0].get("a") == 5
+        return took_s
+
+    assert simulate(program, **NEAR) < 0.5  # Virtual seconds.
+
+
+@pytest.mark.usefixtures("without_sockets")
+def test_the_multi_of_three_distant_gateways_takes_turns() -> None:
     async def program(cluster: Any) -> list[list[Any]]:
         gateways = [server.RedisGateway(await cluster.client(), Settings(scripts=False)) for _ in range(3)]
         for gateway in gateways:
             await gateway.start()
         await asyncio.sleep(2)
-        end_s = time.monotonic() + seconds
+        end_s = time.monotonic() + 60
 
         async def work(gateway: server.RedisGateway) -> list[Any]:
-            stage = SimpleNamespace(run_in=lambda _, call: call())
-            host: Any = SimpleNamespace(server=gateway, process=asyncio.get_running_loop(), stage=stage)
             replies = []
             while time.monotonic() < end_s:
-                replies.append((await Gateway.call(host, commands))[-1])
+                replies.append(await last_reply(gateway, *MULTI))
             return replies
 
         return await asyncio.gather(*map(work, gateways))
 
-    replies = simulate(program, **settings)
+    replies = simulate(program, **FAR, **LIAR)
     counts = list(map(len, replies))
     assert {reply for each in replies for reply in each} == {(n, -n) for n in range(1, sum(counts) + 1)}
     assert min(counts) >= 0.5 * max(counts)

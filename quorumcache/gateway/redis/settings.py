@@ -37,7 +37,7 @@ class Settings:
     #: Key prefix -> the namespaces for those keys of database 0 that begin with it.
     prefixes: Mapping[bytes, DatabaseNames] = field(default_factory=dict)
     #: How long a command may wait for the cluster: for one round of its operations, or for its job in the executor.
-    #: A job may also wait four times as long for its turn at a contended key.
+    #: Far from the nodes, a job may also wait four times as long for its turn at a contended key.
     timeout_s: float = STEP_S_MAX
     #: The time after which an idle connection is closed; 0 for never.
     idle_s: float = 0.0

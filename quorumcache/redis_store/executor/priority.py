@@ -1,4 +1,4 @@
-"""Gives priority to a batch that keeps losing to other gateways, and cannot wait for a turn at the nodes.
+"""Gives priority to a batch that keeps losing to other gateways, and does not wait for a turn at the nodes.
 
 A commit of several keys or with pages is slower than a compare-and-set, so a busy gateway could win every race. The
 loser therefore names its keys in a hidden record. Busy gateways read that record, and start no batch for these keys
