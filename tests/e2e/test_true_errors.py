@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from quorumcache import OutcomeUnknown, QuorumCacheError
+from quorumcache import DeadlineExceeded, OutcomeUnknown, QuorumCacheError
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.redis_store.errors import error_reply_of
 from quorumcache.storage import NotStored, SqliteStorage
@@ -51,3 +51,18 @@ async def test_a_write_beside_a_liar_names_the_node_that_did_not_answer(monkeypa
         with pytest.raises(OutcomeUnknown, match="n2 did not answer; n3 accepts only"):
             await client.set("other", b"new")
         await late
+
+
+@pytest.mark.parametrize("is_blocking", [False, True])
+def test_an_error_after_a_short_call_timeout_names_the_liar_and_the_silent_node(is_blocking: bool) -> None:
+    with LocalCluster(live=True, tls=False) as cluster:
+        client = cluster.sync_client() if is_blocking else cluster.run(cluster.client())
+        wait = (lambda result: result) if is_blocking else cluster.run
+        wait(client.set("key", b"old"))
+        cluster.inject("let n1 lie forged-value; pause n2")
+        with pytest.raises(DeadlineExceeded, match=r"; n1 sent an invalid answer; n2 did not answer$"):
+            wait(client.namespace(call_timeout=0.4).get("key"))
+        cluster.inject("pause n3")
+        with pytest.raises(OutcomeUnknown, match=r"; n2, n3 did not answer: .* keeps trying for up to"):
+            wait(client.namespace(call_timeout=0.4).set("key", b"new"))
+        cluster.inject("heal")
