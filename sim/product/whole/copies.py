@@ -147,7 +147,8 @@ class CopyKeeper:
 
     async def _read(self) -> dict[Any, Any]:
         names = [key.name for key in self._records.keys_of(self._space) if key.writes]
-        return await read_keys(self._program.within(self._space), names)
+        # The program's own timeout may be too short for all keys at once.
+        return await read_keys(self._program.within(self._space).namespace(call_timeout=_CATCHING_UP_S), names)
 
     async def _read_filled(self) -> dict[Any, Any]:
         return filled(await self._read())
