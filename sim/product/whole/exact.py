@@ -39,16 +39,17 @@ def adding(by: int, life: Life) -> Effect:
 
 @ACTIONS.on("exact", weight=4)
 async def cas(run: ActionRun) -> None:
-    """Replace a value that the key has had lately."""
+    """Replace or delete a value that the key has had lately."""
     key, content, (ttl, life) = run.key, run.content(), run.ttl()
     expected = run.draw.choice([MISSING, *(each for each in key.known[-2:] if each is not None)])
     fits = has(expected)
-    text = f"from {expected!r:.40} to {content!r:.40} for {life.ttl_s}"
-    with run.writing(step := run.may(key, text, lambda old: Value(content, life) if fits(old) else old)):
-        if expected is MISSING and run.flip(0.7):
+    new, made = (ABSENT, None) if run.flip(0.2) else (content, Value(content, life))
+    text = f"from {expected!r:.40} to {new!r:.40} for {life.ttl_s}"
+    with run.writing(step := run.may(key, text, lambda old: made if fits(old) else old)):
+        if expected is MISSING and made is not None and run.flip(0.7):
             token = await run.client.add(key.name, content, ttl=ttl)
         else:
-            token = await run.client.cas(key.name, ABSENT if expected is MISSING else expected, content, ttl=ttl)
+            token = await run.client.cas(key.name, ABSENT if expected is MISSING else expected, new, ttl=ttl)
     run.found(step, token, lambda old: fits(old) == (token is not None))
     if token is not None:
         run.expect(

@@ -252,3 +252,26 @@ async def test_values_of_loaders_can_be_compared_and_updated(exact: tuple[LocalC
     assert await client.cas("one", 1, 2)
     assert await client.cas("none", ABSENT, 2) is None
     assert await client.update("none", lambda value: [value]) == [None]
+
+
+@pytest.mark.parametrize("value", [b"1", b"", bytes(1_100_000)], ids=["small", "empty", "large"])
+async def test_cas_with_absent_deletes_only_the_expected_value(
+    exact: tuple[LocalCluster, Client], value: bytes
+) -> None:
+    _, client = exact
+    first = await client.add("k", value)
+    assert await client.cas("k", b"other", ABSENT) is None
+    assert await client.cas("k", ABSENT, ABSENT) is None
+    assert await client.get("k") == value
+    assert await client.cas("k", value, ABSENT) > first
+    assert not await client.exists("k")
+    assert await client.cas("k", value, ABSENT) is None
+    assert await client.cas("k", ABSENT, ABSENT)
+
+
+async def test_cas_drops_the_time_to_live_and_none_matches_no_missing_key(exact: tuple[LocalCluster, Client]) -> None:
+    numbers = exact[1].namespace(serializer="json")
+    assert await numbers.cas("k", None, 1) is None
+    await numbers.set("k", 1, ttl=60)
+    assert await numbers.cas("k", 1, 2)
+    assert await numbers.ttl("k") == float("inf")
