@@ -167,9 +167,9 @@ async def test_a_client_of_http_1_0_is_not_told_to_continue(port: int) -> None:
     assert await answer_to(port, sent) == (204, b"")
 
 
-async def test_a_get_ignores_conditions_and_ranges(port: int, client: Client) -> None:
+async def test_a_get_ignores_dates_and_ranges(port: int, client: Client) -> None:
     await client.set("whole", b"value")
-    for header in ("If-None-Match: *", 'If-Match: "1"', "Range: bytes=0-1"):
+    for header in ("If-Modified-Since: Fri, 01 Jan 2100 00:00:00 GMT", "Range: bytes=0-1"):
         assert await answer_to(port, request("GET", "/v1/default/whole", None, header)) == (200, b"value")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from quorumcache.core.client.pending_write import PendingWrite
 from quorumcache.core.turns import Turns
 from quorumcache.driver.exact import locks
+from quorumcache.gateway.conditions import Condition
 from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
 
@@ -17,6 +18,11 @@ def _marks_pass_the_queue(patches: Patches) -> None:
 @add("17, turns, client 8: a renewal waits behind those who want the lock", workload="whole", rivals="lock")
 def _renewal_waits(patches: Patches) -> None:
     patches.set(locks, "Urgent", lambda change: change)
+
+
+@add("HTTP conditions: any tag matches", workload="whole", action="http.if_unchanged")
+def _any_tag_matches(patches: Patches) -> None:
+    patches.set(Condition, "passes_match", lambda self, tag: self.match is None or tag is not None)
 
 
 @add("4, write 6: each attempt gives a write more time", workload="whole", has_late_writes=True)

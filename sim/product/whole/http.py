@@ -17,7 +17,7 @@ from quorumcache.errors import Misuse, OutcomeUnknown, PermissionDenied, Unavail
 from quorumcache.gateway.http import HttpGateway
 from sim.product.whole import collections
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
-from sim.product.whole.model import Life
+from sim.product.whole.model import Life, Value
 from sim.product.whole.records import VALUES
 from sim.product.whole.values import put
 
@@ -26,7 +26,13 @@ _ERRORS: Final = {400: Misuse, 403: PermissionDenied, 503: Unavailable, 504: Out
 
 
 async def _ask(run: ActionRun, method: str, query: str = "", body: bytes = b"", once: str = "") -> Any:
-    """Return the body of the answer, or MISSING. Raises the error that its status stands for."""
+    """Return the body of the answer, or MISSING. Raises as `_answer` does."""
+    answer = await _answer(run, method, query, body, {"Idempotency-Key": once} if once else {})
+    return MISSING if answer.status == 404 else answer.body
+
+
+async def _answer(run: ActionRun, method: str, query: str, body: bytes, headers: dict[str, str]) -> Any:
+    """Return the gateway's answer. Raises the error that its status stands for."""
 
     async def parts() -> AsyncIterator[bytes]:
         yield body
@@ -36,12 +42,12 @@ async def _ask(run: ActionRun, method: str, query: str = "", body: bytes = b"", 
     path = f"/v1/{run.family.space}/{quote(run.key.name)}?{query}"
     request: Any = SimpleNamespace(method=method, host="localhost", raw_path=path, rel_url=URL(path, encoded=True))
     request.match_info = {"namespace": run.family.space}
-    request.headers = CIMultiDict({"Idempotency-Key": once} if once else {})
+    request.headers = CIMultiDict(headers)
     request.content, request.content_length, request.body_exists = SimpleNamespace(iter_any=parts), len(body), True
     answer: Any = await gateway._guard(request, gateway._key)
-    if answer.status >= 400 and answer.status != 404:
+    if answer.status >= 400 and answer.status not in (404, 412):
         raise _ERRORS.get(answer.status, AssertionError)(answer.text)
-    return MISSING if answer.status == 404 else answer.body
+    return answer
 
 
 def _ttl(run: ActionRun) -> tuple[str, Life]:
@@ -61,6 +67,34 @@ async def _value(run: ActionRun) -> None:
         content, (query, life) = run.content(), _ttl(run)
         with run.writing(put(run, run.key, content, life)):
             await _ask(run, "PUT", query, content)
+
+
+@ACTIONS.on("exact", weight=2, place="task")
+async def _if_unchanged(run: ActionRun) -> None:
+    """Read a key, and replace or delete it with its ETag as the condition."""
+    with run.part() as reading:
+        found = await _answer(reading, "GET", "", b"", {})
+        seen = found.body if found.status == 200 else None
+        reading.saw(run.key, seen, lambda old: seen == (old and old.content))
+    condition = {"If-None-Match": "*"} if seen is None else {"If-Match": found.headers["ETag"]}
+    await run.work(run.draw.choice((0, 0, 0.05)))
+    content, (query, life) = run.content(), _ttl(run)
+    made = None if run.flip(0.2) else Value(content, life)
+
+    def fits(old: Value | None) -> bool:
+        return bool(seen == (old and old.content))
+
+    with run.part() as writing:
+        text = f"from {seen!r:.40} to {made and content!r:.40} for {life.ttl_s}"
+        with writing.writing(step := writing.may(run.key, text, lambda old: made if fits(old) else old)):
+            request = ("DELETE", "", b"") if made is None else ("PUT", query, content)
+            answer = await _answer(writing, *request, condition)
+    if is_written := answer.status == 204:
+        step.overwrites = True
+    else:
+        step.effects = {}
+    if is_written or seen is None:  # The model knows no versions, and a value that has returned gets 412 too.
+        run.found(step, answer.status, lambda old: fits(old) == is_written)
 
 
 @ACTIONS.on("counters", place="task")
