@@ -65,4 +65,6 @@ def test_an_error_after_a_short_call_timeout_names_the_liar_and_the_silent_node(
         cluster.inject("pause n3")
         with pytest.raises(OutcomeUnknown, match=r"; n2, n3 did not answer: .* keeps trying for up to"):
             wait(client.namespace(call_timeout=0.4).set("key", b"new"))
+        with pytest.raises(DeadlineExceeded, match=r"; n2, n3 did not answer$"):
+            wait(client.namespace(call_timeout=0.4).scan())
         cluster.inject("heal")
