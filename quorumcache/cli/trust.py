@@ -13,6 +13,7 @@ class ProofTrust(TypedDict, total=False):
     trusted_admins: Collection[bytes]
     admins_needed: int
     trusted: Collection[bytes]
+    cluster_id: str
 
 
 def trust_of(cluster: Path | None) -> ProofTrust:
@@ -24,4 +25,9 @@ def trust_of(cluster: Path | None) -> ProofTrust:
         return {}
     own = read_cluster_file(cluster).configuration
     earlier = [signed.configuration.digest for signed in history_beside(cluster_file_of(cluster))]
-    return {"trusted_admins": own.admins, "admins_needed": own.admins_needed, "trusted": [own.digest, *earlier]}
+    return {
+        "trusted_admins": own.admins,
+        "admins_needed": own.admins_needed,
+        "trusted": [own.digest, *earlier],
+        "cluster_id": own.cluster_id,
+    }

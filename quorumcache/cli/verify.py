@@ -70,7 +70,7 @@ def verify(
             err=True,
         )
     if value:
-        write_value(_bare(proven.value or b""))
+        write_value(proven.value or b"")
         return
     _explain(proven)
 
@@ -94,13 +94,6 @@ def _check_against_present(proven: ProvenWrite, cluster: Path) -> bool:
     return then.epoch < present.epoch and bool(proven.granted_by) and len(remaining) <= present.f
 
 
-def _bare(value: bytes) -> bytes:
-    """Return the value without the times that a client may have stored with it to refresh the value early."""
-    from quorumcache.driver.values.envelope import present
-
-    return present(value).data or b""
-
-
 def _explain(proven: ProvenWrite) -> None:
     from rich.table import Table
 
@@ -119,7 +112,7 @@ def _explain(proven: ProvenWrite) -> None:
     if proven.value is None:
         table.add_row("value", "deleted")
     else:
-        value = _bare(proven.value)
+        value = proven.value
         table.add_row("value", f"{escape(as_text(value, SHOWN_BYTES_MAX))}  [dim]{len(value)} bytes[/dim]")
     status = "" if proven.writer_status == "active" else f" [yellow]({proven.writer_status} in this epoch)[/yellow]"
     table.add_row("written by", f"{escape(proven.writer)}{status}  [dim]{proven.writer_key.hex()}[/dim]")

@@ -79,10 +79,11 @@ def check_evidence(
     trusted_admins: Collection[bytes] | None = None,
     trusted: Collection[bytes] = (),
     admins_needed: int = 1,
+    cluster_id: str | None = None,
 ) -> Conviction:
     """Return who the evidence file `data` convicts, and of what.
 
-    Raises InvalidProof, with the reason, if it convicts nobody.
+    Raises InvalidProof, with the reason, if it convicts nobody, or is of another cluster than `cluster_id`.
 
     `trusted_admins` are 32-byte public keys. Enough of them must have signed the configuration, unless its digest is in
     `trusted`. Without `trusted_admins`, the result only shows that the file is consistent. The caller then has to judge
@@ -100,7 +101,7 @@ def check_evidence(
     if file.format != EVIDENCE_FORMAT:
         raise InvalidProof(f"the file is not in the format {EVIDENCE_FORMAT!r}, but in {file.format!r}")
     signed = configuration_in(file.configuration)
-    require_trusted(signed, trusted_admins, trusted, admins_needed)
+    require_trusted(signed, trusted_admins, trusted, admins_needed, cluster_id)
     configuration = signed.configuration
     try:
         verdict = proves(file.proof, Verifier(verify, [configuration]))

@@ -17,6 +17,7 @@ from quorumcache.core.config.files import TEXT_CHARS_MAX, parse_toml, to_toml
 from quorumcache.core.model import DELETE, Entry, Malformed, slot_parts, stamp_parts
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.orphans import grants_for
+from quorumcache.core.types.envelopes import without_envelope
 from quorumcache.errors import ConfigurationError, InvalidProof
 from quorumcache.wire.codec import Unreadable, decode_whole, encode_whole
 from quorumcache.wire.keys import verify
@@ -40,7 +41,7 @@ class ProvenWrite:
     namespace: str
     key: bytes
     field: bytes
-    #: None if the write was a delete.
+    #: The serialized value, as `get` finds it. None if the write was a delete.
     value: bytes | None
     written_us: int
     #: 0 if the entry never expires.
@@ -82,21 +83,24 @@ def require_trusted(
     trusted_admins: Collection[bytes] | None,
     trusted: Collection[bytes],
     admins_needed: int,
+    cluster_id: str | None = None,
 ) -> None:
     """Raise InvalidProof if too few of the `trusted_admins` signed the configuration.
 
     Every configuration passes if `trusted_admins` is None, and so does one whose digest is in `trusted`.
+    But with a `cluster_id`, it has to be of that cluster.
     """
     admins = {admin for admin, _ in signed.signatures}
     configuration = signed.configuration
-    if trusted_admins is None or configuration.digest in trusted:
-        return
-    if len(admins & set(trusted_admins)) < max(admins_needed, configuration.admins_needed):
+    needs_admins = trusted_admins is not None and configuration.digest not in trusted
+    if needs_admins and len(admins & set(trusted_admins or ())) < max(admins_needed, configuration.admins_needed):
         raise InvalidProof(
             f"the configuration in the proof (cluster {configuration.cluster_id}, epoch {configuration.epoch}) is not "
             "signed by the administrators you trust: it is forged, or of another cluster. If your cluster had other "
             "administrators then, check it with the cluster file of that epoch"
         )
+    if cluster_id not in (None, configuration.cluster_id):
+        raise InvalidProof(f"it comes from the cluster {configuration.cluster_id}, and not from {cluster_id}")
 
 
 def check_proof(
@@ -105,6 +109,7 @@ def check_proof(
     trusted_admins: Collection[bytes] | None = None,
     trusted: Collection[bytes] = (),
     admins_needed: int = 1,
+    cluster_id: str | None = None,
 ) -> ProvenWrite:
     """Return the content of the proof `data`. Raises InvalidProof, with the reason, if it is not valid.
 
@@ -113,7 +118,7 @@ def check_proof(
     judge whether the administrators in it are the right ones.
 
     Pass your own configuration's `admins_needed`. Otherwise one administrator could forge a configuration that asks for
-    only one signature.
+    only one signature. Pass its `cluster_id` too, because your administrators may also sign for other clusters.
     """
     try:
         proof = decode_whole(data, _Proof)
@@ -124,7 +129,7 @@ def check_proof(
     signed = configuration_in(proof.configuration)
     configuration = signed.configuration
     admins = tuple(admin for admin, _ in signed.signatures)
-    require_trusted(signed, trusted_admins, trusted, admins_needed)
+    require_trusted(signed, trusted_admins, trusted, admins_needed, cluster_id)
     entry = proof.entry
     verifier = Verifier(verify, [configuration])
     if entry.certificate.configuration != configuration.digest:
@@ -148,7 +153,7 @@ def check_proof(
         namespace.decode("ascii"),
         key,
         field,
-        None if header.kind == DELETE else entry.value,
+        None if header.kind == DELETE else entry.value if field else without_envelope(entry.value),
         stamp_parts(header.stamp)[0],
         header.expires_at_us,
         writer.name,

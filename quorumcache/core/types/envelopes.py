@@ -1,0 +1,28 @@
+"""The layout of an envelope: a few bytes that a client may store before the value of a plain or exact key.
+
+driver/values/envelope.py writes and interprets them.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+#: The start of an envelope. No UTF-8, JSON, msgpack or pickle begins with 0xC1.
+MAGIC: Final = b"\xc1qc\x01"
+#: MAGIC, the kind of content, compute_us, fresh_until_us.
+ENVELOPE: Final = struct.Struct(">4sBIQ")
+#: The kinds of content.
+PLAIN, COMPUTED, NONE = 0, 1, 2
+
+
+def has_envelope(stored: bytes) -> bool:
+    """Return whether `stored` begins with an envelope."""
+    return stored[:4] == MAGIC and len(stored) >= ENVELOPE.size and stored[4] <= NONE
+
+
+def without_envelope(stored: bytes) -> bytes:
+    """Return the serialized value in `stored`. It is empty for a loader's None."""
+    if not has_envelope(stored):
+        return stored
+    return b"" if stored[4] == NONE else stored[ENVELOPE.size :]
