@@ -22,7 +22,16 @@ _SHORT: Final = (
     *(r.ReadEntry, r.ReadSlot, r.AddToCounter, r.ListKeys, r.AskRoom, w.CheckCopy, w.AskFeeds, w.Listen),
     *(w.WaitForTurn, w.Renew, w.Leave, w.EndWatch, w.Withdraw, StampRange, r.RenewNonce, w.Counted),
 )
-_LONG: Final = (r.ReadVersions, r.CommitWrites, w.Write, w.Exact, w.ExactSwap, w.ExactWrite, w.CheckCopies)
+_LONG: Final = (
+    r.ReadVersions,
+    r.CommitWrites,
+    w.Write,
+    w.Exact,
+    w.ExactSwap,
+    w.ExactWrite,
+    w.CheckCopies,
+    w.EncodedFor,
+)
 _BYTES_MAX: Final[dict[type, int]] = {x: w.FRAME_BYTES_MAX if x in _LONG else SHORT_BYTES_MAX for x in _SHORT + _LONG}
 _BOUNDED: Final = Meta(max_length=w.LIST_ITEMS_MAX)
 

@@ -54,7 +54,15 @@ class Shared:
         engine = self.engine
         knowledge = self.engine.knowledge
         evidence = list(knowledge.evidence)
-        state = w.State(self.problem, engine.is_lost, engine.unreachable, knowledge.counts, evidence, takes_counts=True)
+        state = w.State(
+            self.problem,
+            engine.is_lost,
+            engine.unreachable,
+            knowledge.counts,
+            evidence,
+            takes_counts=True,
+            takes_formats=True,
+        )
         self.state_frame, self.version = w.frame_of(state), self._version()
 
     def _version(self) -> object:
@@ -77,7 +85,7 @@ class Shared:
         knowledge = engine.knowledge
         texts = {digest: to_toml(each) for digest, each in engine.signed.items()}
         earlier = [to_toml(SignedConfiguration(each)) for each in knowledge.earlier_configurations]
-        self.requests = Requests(configuration, encryptions)
+        self.requests = Requests(configuration, encryptions, engine.guard)
         self.description = w.Description(
             texts.pop(configuration.digest), knowledge.writer, knowledge.verifies, [*secrets]
         )

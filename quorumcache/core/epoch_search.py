@@ -89,6 +89,10 @@ class EpochSearch:
             self._asked[request_id] = info.index
             self.outbox.append(((info.index,), m.Follow(request_id, self.configuration.digest, self._history)))
 
+    def end_history(self) -> None:
+        """Ask no longer for earlier configurations, because the caller has all that it needs."""
+        self._history = False
+
     def hurry(self, now_us: int) -> None:
         """Ask again soon, because something has changed."""
         self._wait_us = ASK_US

@@ -27,6 +27,7 @@ from quorumcache.files.text_file import NotText
 
 KEY_BYTES: Final = 32
 ID_BYTES: Final = 8
+HIDDEN_NAME_BYTES: Final = 32
 NONCE_BYTES: Final = 24
 TAG_BYTES: Final = 16
 #: How many bytes encryption adds. The result is: u8 form, id of the data key, nonce, ciphertext with its tag.
@@ -92,7 +93,7 @@ class DataKeys:
     def hidden_name(self, key: bytes) -> bytes:
         """Return the 32 bytes that nodes see instead of an entry's key. The same key always gives the same bytes."""
         assert self._names is not None, "asked for hidden names without a key for them"
-        return blake2b(key, key=self._names, digest_size=32, person=_FOR_NAMES).digest()
+        return blake2b(key, key=self._names, digest_size=HIDDEN_NAME_BYTES, person=_FOR_NAMES).digest()
 
     def seal(self, place: bytes, stamp: bytes, value: bytes) -> bytes:
         """Return `value` encrypted for `place` (see `place_of`) and `stamp`. It grows by `SEALED_BYTES_MORE` bytes."""

@@ -20,7 +20,15 @@ MESSAGES_PER_FRAME_MAX: Final = 256
 #: The largest payload: enough for eight answers with values of 1 MiB and their certificates.
 PAYLOAD_BYTES_MAX: Final = 12 << 20
 
-_encoder: Final = msgspec.msgpack.Encoder()
+
+def as_bytes(value: object) -> bytes:
+    """Return the value of a subclass of bytes, such as a marked slot, which msgspec does not encode by itself."""
+    if not isinstance(value, bytes):
+        raise TypeError(f"objects of type {type(value).__name__} cannot be encoded")
+    return bytes(value)
+
+
+_encoder: Final = msgspec.msgpack.Encoder(enc_hook=as_bytes)
 _requests: Final = msgspec.msgpack.Decoder(
     Annotated[list[m.AnyRequest], msgspec.Meta(max_length=MESSAGES_PER_FRAME_MAX)]
 )

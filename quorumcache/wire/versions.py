@@ -15,6 +15,8 @@ from quorumcache.version import PROTOCOL, PROTOCOL_MIN
 PROTOCOLS_HEADER: Final = "Quorumcache-Protocols"
 #: Marks a session without which its client can work. A node that knows the header sends it back.
 EXTRA_HEADER: Final = "Quorumcache-Extra"
+#: The node's epoch. It only makes a client ask for the signed configurations.
+EPOCH_HEADER: Final = "Quorumcache-Epoch"
 OWN_PROTOCOLS: Final = f"{PROTOCOL_MIN}-{PROTOCOL}"
 
 
@@ -22,6 +24,11 @@ def protocols_in(header: str | None) -> range:
     """Return the versions that `header` names: none if it is malformed, and 1 if it is missing."""
     found = re.fullmatch(r"([0-9]{1,4})-([0-9]{1,4})", "1-1" if header is None else header)
     return range(int(found[1]), int(found[2]) + 1) if found else range(0)
+
+
+def epoch_in(header: str | None) -> int:
+    """Return the epoch that `header` names, or 0 if it is missing or malformed."""
+    return int(header) if header is not None and re.fullmatch(r"[0-9]{1,18}", header) else 0
 
 
 def mismatch(protocols: range, configuration: Configuration) -> str:

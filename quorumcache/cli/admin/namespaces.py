@@ -10,6 +10,7 @@ from quorumcache.cli.admin.drafts import ApplyOption, OutOption, draft_change, g
 from quorumcache.cli.admin.plan import current
 from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption
+from quorumcache.cli.output import say
 from quorumcache.core.config.rules import TYPES
 
 NamespaceArgument: TypeAlias = Annotated[str, typer.Argument(metavar="NAMESPACE", help="The namespace's name.")]
@@ -69,7 +70,15 @@ def add_namespace(
         encryption="client" if encrypt else "none",
         hide_keys=hide_keys,
     )
-    draft_change(file, config, amend.add_namespace(config, space), out, apply_with)
+    after = amend.add_namespace(config, space)
+    if encrypt:
+        say(
+            f"Warning: if an earlier namespace had the name {namespace}, clients of version 0.10.0 or older keep "
+            "sending it keys and values in the clear. Before they use the new one, upgrade them, or restart them with "
+            "the new cluster.toml. That includes agents and gateways.",
+            err=True,
+        )
+    draft_change(file, config, after, out, apply_with)
 
 
 def set_namespace(

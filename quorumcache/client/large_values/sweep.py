@@ -65,7 +65,7 @@ async def _has_ended(space: Operations, value_id: bytes, owner_slot: bytes, list
     key = key_in(space.bytes_of(owner_slot, owner), is_exact=space.is_exact)
     if not 0 < len(key) <= KEY_BYTES_MAX:
         return True
-    slot = slot_of(space.namespace.encode(), key)
+    slot = space.stored_slot(slot_of(space.namespace.encode(), key))
     raise_if_failed(root := await space.read(slot))
     if type(root) is Found and is_root(root.salted):
         layout = layout_of(slot, root.salted[SALT_BYTES:])

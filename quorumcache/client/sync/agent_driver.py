@@ -128,11 +128,18 @@ class AgentDriver:
         """Get the outcomes of the messages in `left`. Return False if nothing was sent."""
         if (agent_socket := self._agent_socket or self._connect()) is None:
             return False
+        view = self.engine.knowledge
+        formats = view.guard.formats
+        if view.guard.ended and any(view.guard.refusal(requests[number - 1]) for number in left):
+            return False  # The event loop refuses them.
         try:
             agent_us = now_us() + agent_socket.clock.lead_us
             data = b"".join([w.frame_of(each, number, agent_us) for number, each in left.items()])
             if len(data) > w.FRAME_BYTES_MAX:
                 return False  # The event loop refuses a request that is too large.
+            if formats is not agent_socket.formats:
+                agent_socket.formats = formats
+                data = view.formats_frame(formats) + data
             agent_socket.send(data, self.limit_us)
             while left and agent_socket.wait(self.limit_us):
                 for answer, number in agent_socket.receive():

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.operation import Operation
+from quorumcache.core.client.outcome import NO_PERMISSION, Failed, Outcome
 
 #: If too few nodes answer within this time, the client's own configuration decides.
 DENIAL_WAIT_US_MAX: Final = 1_000_000
@@ -22,6 +23,9 @@ class Denial(NamedTuple):
     token: Any
     detail: str
     retry: Callable[[Any], None]
+    namespace: bytes = b""
+    #: The outcome, if it is not the denial.
+    instead: Outcome | None = None
 
 
 class EpochCheck(Operation):
@@ -61,4 +65,4 @@ class EpochCheck(Operation):
         self.finished = True
         self._context.forget(self._request.id)
         for denial in self.denials:
-            self._context.deny(denial.token, denial.detail)
+            self._context.finish([denial.token], denial.instead or Failed(NO_PERMISSION, denial.detail))

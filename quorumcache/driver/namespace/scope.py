@@ -13,9 +13,10 @@ from typing import Any, Final, TypeVar, cast
 from quorumcache.driver.namespace.operations import MANY_MAX, Operations
 from quorumcache.driver.namespace.scope_memory import Deferred, ScopeMemory, ended
 from quorumcache.driver.runtime.connection import Connection
+from quorumcache.driver.runtime.outcomes import is_format_error
 from quorumcache.driver.runtime.process import are_threads_green, this_process
 from quorumcache.driver.values.arguments import Key
-from quorumcache.errors import OutcomeUnknown, QuorumCacheError
+from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
 
 Call = TypeVar("Call", bound=Callable[..., Coroutine[Any, Any, Any]])
 
@@ -177,18 +178,25 @@ def as_barrier(call: Call) -> Call:
     """Make a call a barrier. Its first argument is an `Operations`, or has one as `_operations`.
 
     The call waits for the deferred writes, raises their errors, and then runs outside all scopes.
+    It runs again if its namespace gets another format. Its first run has only changed the namespace that is gone.
     """
 
     @wraps(call)
     async def barrier(owner: Any, /, *args: Any, **kwargs: Any) -> Any:
         if SCOPE.get() is None:
+            try:
+                return await call(owner, *args, **kwargs)
+            except Unavailable as error:
+                has_used_up_arguments = any(isinstance(each, Iterator) for each in (*args, *kwargs.values()))
+                if has_used_up_arguments or not is_format_error(error):
+                    raise
             return await call(owner, *args, **kwargs)
         await settle(owner if isinstance(owner, Operations) else owner._operations)
         scopes = open_scopes()
         with outside_scopes():
             for scope in scopes:
                 scope.raise_at_barrier()
-            return await call(owner, *args, **kwargs)
+            return await barrier(owner, *args, **kwargs)
 
     return cast("Call", barrier)
 

@@ -12,9 +12,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumcache.core.client.coordinator import Coordinator
+from quorumcache.core.client.denials import Denial
 from quorumcache.core.client.exact.room import RoomQuestion
 from quorumcache.core.client.exact.waiting import Waiting, leave, renew
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Heard
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Heard, Missed
 from quorumcache.core.client.transaction.runner import Callback
 from quorumcache.driver.runtime import requests as r
 from quorumcache.driver.runtime.base import BaseEngine
@@ -25,6 +26,7 @@ from quorumcache.driver.runtime.weights import admit
 from quorumcache.net.link import Link
 
 _OTHER_SHARDS: Final = Failed(UNAVAILABLE, "the cluster has another number of shards now: list again, from the start")
+_NO_NAMESPACE: Final = "the configuration has no such namespace"
 
 
 class RequestHost(BaseEngine):
@@ -33,6 +35,8 @@ class RequestHost(BaseEngine):
     _core: Coordinator
     adders: Adders
     links: dict[int, Link]
+    #: The requests for removed namespaces that get another try, because a later epoch has come.
+    resubmitted: list[tuple[r.Request, Token]]
 
 
 def _read_entry(engine: RequestHost, request: r.ReadEntry, token: Token) -> None:
@@ -172,3 +176,24 @@ HANDLERS: Final[dict[type, Callable[[RequestHost, Any, Token], None]]] = {
     r.LeaveQueue: _leave_queue,
     r.RenewNonce: _renew_nonce,
 }
+
+
+def _guarded(engine: RequestHost, request: r.Request, token: Token) -> None:
+    refusal = engine.guard.refusal(request)
+    if refusal is None and not engine.guard.is_removed(request):
+        HANDLERS[type(request)](engine, request, token)
+    elif type(request) in r.WITHOUT_PLACE:
+        tell(token, Heard({}))
+    elif refusal is not None:
+        engine._core.finish([token], refusal)
+    else:
+        # Nodes must not see the request. They may be in an epoch that has added the namespace again, with encryption.
+        is_read = isinstance(request, r.ReadEntry | r.ReadSlot | r.ReadCopy)
+        misses = is_read and engine.configuration.rights_table.reading_is_open
+        instead = Missed(engine.configuration.q) if misses else None
+        denial = Denial(token, _NO_NAMESPACE, lambda _: engine.resubmitted.append((request, token)), instead=instead)
+        engine._core.denials.append(denial)
+
+
+#: Takes the place of `HANDLERS` once a namespace has been removed, or has changed its format.
+GUARDED_HANDLERS: Final = dict.fromkeys(HANDLERS, _guarded)

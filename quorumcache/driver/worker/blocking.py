@@ -8,6 +8,7 @@ import socket
 from collections.abc import Iterator
 from typing import Any, Final
 
+from quorumcache.core.config.formats import Formats
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.process import for_threads
 from quorumcache.driver.worker import messages as w
@@ -38,6 +39,8 @@ class BlockingSocket:
         self._poll.register(self._socket, select.POLLIN)
         #: Whether the last `send` has handed any byte to the system.
         self.has_sent = False
+        #: The formats that the agent has been told last.
+        self.formats: Formats | None = None
 
     def greet(self, until_us: float) -> None:
         """Return when the agent has accepted the worker."""

@@ -28,6 +28,8 @@ class _LentKeys(DataKeys):
         self._view = view
         self._namespace = namespace
         self._check()
+        #: The keys that the agent has sent last. It sends none once the namespace is no longer encrypted.
+        self._last = view.data_keys.get(namespace)
 
     @property
     def ids(self) -> tuple[str, ...]:
@@ -40,6 +42,8 @@ class _LentKeys(DataKeys):
         return self._present().seal(place, stamp, value)
 
     def open(self, place: bytes, stamp: bytes, sealed: bytes) -> bytes:
+        if self._last is not None and self._namespace not in self._view.encrypted:
+            return self._last.open(place, stamp, sealed)
         return self._present().open(place, stamp, sealed)
 
     def __repr__(self) -> str:
@@ -48,13 +52,15 @@ class _LentKeys(DataKeys):
     def _present(self) -> DataKeys:
         view = self._view
         if self._namespace not in view.data_keys:  # A hidden key is needed before the first call connects.
+            self._check()
             try:
                 with closing(BlockingSocket(view)) as connection:
                     connection.greet(math.inf)
             except SocketFailed as error:
                 raise Unavailable(str(error)) from None
             self._check()
-        return view.data_keys[self._namespace]
+        keys = self._last = view.data_keys[self._namespace]
+        return keys
 
     def _check(self) -> None:
         if self._namespace not in self._view.encrypted:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import logging
 import socket
 import time
 from collections.abc import Callable
@@ -24,6 +25,7 @@ from quorumcache.gateway.redis.state.shared import SharedState
 from quorumcache.net import stopping
 from quorumcache.net.accepting import accept_all, keep_alive
 from quorumcache.net.slow_clients import SlowPeers
+from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.executor.memory import ReplyBudget
 
 SWEEP_S: Final = 1.0
@@ -31,6 +33,8 @@ SWEEP_S: Final = 1.0
 AUTHENTICATION_S_MAX: Final = 10.0
 #: A stopping gateway runs other commands until this long after the last item of a blocking command.
 AFTER_POP_S: Final = 1.0
+
+_log: Final = logging.getLogger("quorumcache.redis")
 
 assert commands.LOADED, "the commands are in the table"
 
@@ -53,11 +57,37 @@ class RedisGateway(SharedState):
         self.tls = settings.tls
         #: Called while the databases are outdated. They then refuse commands, so replace the gateway.
         self.on_outdated: Callable[[], None] = lambda: None
+        self._warned: set[str] = set()
         self._accepting: list[asyncio.Task[None]] = []
         self._handshakes: set[asyncio.Task[None]] = set()
         self._sweeper: asyncio.TimerHandle | None = None
         self._ending: asyncio.Task[None] | None = None
         self._ids = itertools.count(1 + worker.number, worker.count) if worker else itertools.count(1)
+
+    @property
+    def why_outdated(self) -> str:
+        """The change of the cluster that a database cannot follow, or an empty string."""
+        return next(filter(None, (part.why_outdated for part in self._parts())), "")
+
+    def _parts(self) -> list[Database]:
+        return [part for database in self.databases.values() for _, part in database.parts]
+
+    def _warn_of_shown_keys(self) -> None:
+        """Warn once for each namespace whose hidden keys appear in the namespaces of hashes and sets."""
+        for part in self._parts():
+            name = part.strings.namespace
+            info = part.strings.configuration.namespace(name.encode())
+            if part.collections and info is not None and info.hide_keys and name not in self._warned:
+                self._warned.add(name)
+                _log.warning(
+                    "nodes see the keys that the namespace %s hides, because the gateway also looks for each key in "
+                    "%s. To keep them hidden, name no namespace for hashes or sets: --database N=%s, or --prefix "
+                    "PREFIX=%s",
+                    name,
+                    " and ".join(space.namespace for space in part.collections.values()),
+                    name,
+                    name,
+                )
 
     async def start(self) -> None:
         """Start to listen, unless this is a worker. Raises OSError if an address is not available."""
@@ -187,8 +217,10 @@ class RedisGateway(SharedState):
                 connection.refuse("ERR no authentication in time")
             elif 0 < self.idle_s < idle_s and not (session.subscriptions or session.is_monitor) and connection.is_idle:
                 connection.abort()
-        if self.databases[0].is_outdated:
+        if self.why_outdated:
             self.on_outdated()
+        if self.worker is None or self.worker.number == 0:
+            self._warn_of_shown_keys()
         self.counts.tick()
         if self.others is not None:
             self.others.publish(self.totals())

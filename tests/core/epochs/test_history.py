@@ -162,3 +162,16 @@ def test_a_client_keeps_asking_for_history_after_it_moves() -> None:
     core = move_to_epoch(late.core, [harmless(second)], world.now_us)
     assert core.epoch_watcher.lacks_history
     assert core.epoch_watcher.deadline_us is not None
+
+
+def test_a_client_that_has_the_history_asks_for_it_no_longer_while_a_node_is_silent() -> None:
+    """The question goes on until all nodes have answered, and each answer would have all configurations."""
+    world = World()
+    core = Person(world, "w1", harmless(FIRST)).core
+    watcher = core.epoch_watcher
+    watcher.ask_for_next_epoch(world.now_us)
+    assert {request.history for _, request in core.outbox} == {True}
+    core.outbox.clear()
+    watcher.known = [FIRST]
+    watcher.wake(watcher.deadline_us)
+    assert {request.history for _, request in core.outbox} == {False}
