@@ -21,7 +21,7 @@ from aiohttp import WSMessage, WSMsgType
 from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.net.statuses import NodeReport
 from quorumcache.telemetry.node_status import NodeStatus
-from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER
+from quorumcache.wire.versions import EPOCH_HEADER, OWN_PROTOCOLS, PROTOCOLS_HEADER
 from sim.base.clock import World
 from sim.machines.process import Process, current
 
@@ -49,6 +49,8 @@ class Network:
         self.listeners: dict[str, tuple[Process, Callable[[Socket], object]]] = {}
         #: Address -> a function that returns the part of that node's status which is simulated.
         self.statuses: dict[str, Callable[[], NodeStatus]] = {}
+        #: The address of a node -> a function that returns its epoch.
+        self.epochs: dict[str, Callable[[], int]] = {}
         #: After this time, connections neither stall nor break.
         self.faulty_until_us = 0
         #: The end of the last partition or long stall.
@@ -151,6 +153,8 @@ class Network:
         near = Socket(self, current())
         far = Socket(self, process)
         near.peer, far.peer = far, near
+        if address in self.epochs:
+            near.handshake_headers[EPOCH_HEADER] = str(self.epochs[address]())
         process.call_soon(accept, far)
         return near
 

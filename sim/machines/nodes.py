@@ -18,6 +18,7 @@ from aiohttp import WSMsgType
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
+from quorumcache.core.config.formats import formats_in
 from quorumcache.core.node.held_requests import HeldRequests
 from quorumcache.core.node.lifecycle import Lifecycle
 from quorumcache.core.node.lifecycle.membership import Moved
@@ -68,6 +69,8 @@ class Machine:
         #: Whether the node was ever told to lie.
         self.has_lied = False
         self._behaviour: Behaviour | None = None
+        #: Lets a checker see each request that arrives.
+        self.on_request: Callable[[m.Request], None] | None = None
 
     @property
     def behaviour(self) -> Behaviour | None:
@@ -142,10 +145,13 @@ class NodeProgram:
         self.lifecycle.start(now_us)
         if machine.state.disk is None:  # A real node creates its database at once too.
             machine.state.write(self.node, Journal())
+        self._configuration = self.node.configuration
+        self._channels: dict[Socket, handshake.Channel] = {}
         self._tasks = JobTasks(self.lifecycle, key, self._clock_us, self._store)
         address = self.node.configuration.nodes[self.node.index].address
         network.listeners[address] = process, lambda socket: process.create_task(self._serve(socket))
         network.statuses[address] = lambda: {"writer_uses": writer_uses(self.node)}
+        network.epochs[address] = lambda: self.node.configuration.epoch
         process.call_soon(self._tick)
 
     @property
@@ -213,18 +219,31 @@ class NodeProgram:
                 if not isinstance(event, Moved):
                     raise event
             self._tasks.update()
+            self._tell_of_epoch()
         if self._held and self._held.has_news(node):
             self.process.call_soon(self._tell_of_changes)
+
+    def _tell_of_epoch(self) -> None:
+        """Do as `NodeServer.moved` does."""
+        before = self._configuration
+        self._configuration = self.node.configuration
+        if formats_in(before) != formats_in(self._configuration):
+            for socket, channel in self._channels.items():
+                if self._configuration.node_by_key(channel.client) is None:
+                    self.process.call_soon(self._answer_late, socket, channel, m.Ping(m.NOTICE_ID, before.digest))
+
+    def _answer_late(self, socket: Socket, channel: handshake.Channel, request: m.Request) -> None:
+        if socket in self._late_frames and (reply := self._handle(request, channel.client)) is not None:
+            frame = channel.sealer.seal(codec.join([codec.encode(reply)]))
+            if not self._late_frames[socket].hold(frame):
+                socket.send(WSMsgType.BINARY, frame)
 
     def _tell_of_changes(self) -> None:
         membership = self.lifecycle.membership
         for (socket, channel), request in self._held.due(
             membership.node if membership.is_serving else None, self._clock_us()
         ):
-            if (reply := self._handle(request, channel.client)) is not None:
-                frame = channel.sealer.seal(codec.join([codec.encode(reply)]))
-                if not self._late_frames[socket].hold(frame):
-                    socket.send(WSMsgType.BINARY, frame)
+            self._answer_late(socket, channel, request)
 
     def _delay_s(self) -> float:
         return 0 if self.machine.behaviour is None else self.machine.behaviour.delay_s
@@ -249,6 +268,7 @@ class NodeProgram:
             socket.cut()
             return
         frames = self._late_frames[socket] = LateFrames(socket.send_bytes, self._delay_s)
+        self._channels[socket] = channel
         while (message := await socket.receive()).type is not WSMsgType.CLOSED:
             if message.type is WSMsgType.PING:
                 await socket.pong(message.data)
@@ -260,6 +280,7 @@ class NodeProgram:
                         frame = await self.machine.behaviour.frame(frame)
                     if frame is not None:
                         await frames.send(frame)
+        del self._channels[socket]
         self._late_frames.pop(socket).stop()
         self._held.forget((socket, channel), self._clock_us())
 
@@ -274,6 +295,8 @@ class NodeProgram:
         if self.machine.behaviour is None:
             lifecycle.ballots.gather()
         for request in requests:
+            if self.machine.on_request is not None:
+                self.machine.on_request(request)
             session[0].peer.process.took(step_of(type(request)))
             reply = self._handle(request, client)
             if reply is not None and not self._held.hold(session, client, request, reply, self.node, self._clock_us()):

@@ -16,7 +16,7 @@ from sim.product.whole.as_async import AsAsync
 from sim.product.whole.records import Records
 from sim.product.world.agents import SimulatedAgent
 from sim.product.world.blocking import ThreadedProcess, finish, is_in_thread
-from sim.product.world.cluster import DATA_SECRETS, Cluster
+from sim.product.world.cluster import DATA_SECRETS, NAMES_SECRET, Cluster
 
 T = TypeVar("T")
 
@@ -55,7 +55,7 @@ class Program:
             **draw.choice(({"timeout": 2}, {"connect_timeout": 10})),
             "call_timeout": draw.choice((None, None, 3)),
             "compress": draw.random() < 0.5,
-            "data_keys": DataKeys(draw.sample(DATA_SECRETS, 2)),
+            "data_keys": DataKeys(draw.sample(DATA_SECRETS, 2), names=NAMES_SECRET),
             "strict": True,
             "verify": records.stage.world.random("verify").random() < 0.2,
             "outage_loaders_max": draw.choice((1, 16)),
