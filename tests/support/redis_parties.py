@@ -121,10 +121,10 @@ def before(
     """Let the next caller of an async function sleep while `meanwhile` runs."""
     function = getattr(owner, name)
 
-    async def late(*arguments: Any) -> Any:
+    async def late(*arguments: Any, **options: Any) -> Any:
         monkeypatch.setattr(owner, name, function)
         await meanwhile()
-        return await function(*arguments)
+        return await function(*arguments, **options)
 
     monkeypatch.setattr(owner, name, late)
 
