@@ -27,6 +27,7 @@ LATER_COMMITS = (
     "29cc5e7f",
     "9e4b54ff",
     "70529ee3",
+    "1bd6b900",
 )
 LAST_WITHOUT_TOMBSTONES = "6aec8d87"
 #: Old clients reconnect to a restarted node within this time. The test sleeps that long, because old nodes do not
