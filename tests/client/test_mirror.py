@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import Callable
 from typing import Any
@@ -12,6 +13,7 @@ import pytest
 from quorumcache import Client, InvalidValue, Misuse, PermissionDenied, Unavailable
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.net.epoch_change import move
+from quorumcache.testing import LocalCluster
 from sim.machines.environment import signed_by_admin
 from tests.client.test_watch_copies import run
 
@@ -237,3 +239,12 @@ def test_a_blocking_mirror_follows_changes_while_its_caller_sleeps() -> None:
             return [before, mirror["k"], mirror.is_stale]
 
     assert run(program) == [b"1", b"2", False]
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_a_mirror_is_stale_in_a_forked_process() -> None:
+    with LocalCluster(tls=False) as cluster, cluster.sync_client().mirror("k") as mirror:
+        if not (child := os.fork()):
+            os._exit(int(mirror.is_stale))
+        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 1
+        assert not mirror.is_stale

@@ -15,6 +15,7 @@ from quorumcache.client.mirror.follower import Follower
 from quorumcache.driver.cursor import as_given
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.scope import as_barrier
+from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values.arguments import Duration, Key, integer_of, seconds_of
 from quorumcache.driver.values.value_type import V
 from quorumcache.errors import Misuse
@@ -60,6 +61,7 @@ class Mirror(Mapping[Key, V]):
         #: The error that has ended the mirror before it was closed.
         self._error: BaseException | None = None
         self._is_closed = False
+        self._process = this_process()
 
     def __repr__(self) -> str:
         return f"<Mirror of {self._prefix!r}, {len(self._content.held)} keys{', stale' if self.is_stale else ''}>"
@@ -69,6 +71,7 @@ class Mirror(Mapping[Key, V]):
         """Read all keys. Raises Unavailable if that fails, and Misuse if they need more than `bytes_max`."""
         if self._task is not None or self._is_closed:
             raise Misuse("a mirror can begin only once: make a new one")
+        self._process = this_process()
         self._task = asyncio.create_task(self._follower.run(), name="mirroring")
         self._task.add_done_callback(self._note_end)
         begun = asyncio.create_task(self._follower.begun.wait())
@@ -97,7 +100,8 @@ class Mirror(Mapping[Key, V]):
 
         An outage shows within 2 op_time, which is 10 s by default.
         """
-        return self._is_closed or self._follower.is_stale
+        is_forked = self._process != this_process()
+        return self._is_closed or is_forked or self._follower.is_stale
 
     def copy(self) -> dict[Key, V]:
         """Return the content at one moment as a dict. Unlike `dict(mirror)`, this is safe in any thread."""
