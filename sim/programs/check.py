@@ -78,7 +78,7 @@ def check(
     named = {"timeline": timeline, "writers": writers, "namespaces": namespaces, "rights": rights}
     limits = {"time_s_max": time_s_max, "events_max": events_max}
     given = {name: value for name, value in {**settings, **named, **limits}.items() if value is not UNSET}
-    trial = Trial((base or SimConfig()).but(program=program, **given))
+    trial = Trial((base or SimConfig()).but(program=program, **given), draws_distance=True)
     warn_of(unused_settings(trial.config))
     warn_of(no_effect(name, "sim.check keeps no messages") for name in changed_in(trial.config, "messages_max"))
     values = list[T]()

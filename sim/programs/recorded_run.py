@@ -23,7 +23,10 @@ from sim.protocol.tracing import Sent, Trace
 
 
 def record_program(config: SimConfig, seed: int, watch: Callable[[Sent], None] | None = None) -> Trace:
-    """Return the run that `check` makes for this seed. A failure of the program is a violation. Raises BadSetting."""
+    """Return the run that `check` makes for this seed, except that an experiment without distances is in one rack.
+
+    A failure of the program is a violation. Raises BadSetting.
+    """
     trial = Trial(config)
     record = Record(messages_max=config.messages_max)
     recorder = Recorder(record, watch)

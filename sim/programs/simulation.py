@@ -110,12 +110,12 @@ async def _connect(client: Client) -> None:
 class Simulation:
     """The processes of one seed. Use all other methods inside `running`, and call `start` first."""
 
-    def __init__(self, seed: int, config: SimConfig) -> None:
+    def __init__(self, seed: int, config: SimConfig, *, draws_distance: bool = False) -> None:
         self.config = config
         self.cluster = cluster = SimulatedCluster(config)
         names = [node.name for node in cluster.configuration.nodes]
         self.world = world = World(seed)
-        self.network = RoutedNetwork(world, config.program_links())
+        self.network = RoutedNetwork(world, config.links() if draws_distance else config.program_links())
         #: Clients that go by the name of another one, and so share its place and faults.
         self.aliases: dict[str, str] = {}
         #: The name of the client of each engine.

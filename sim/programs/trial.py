@@ -85,6 +85,8 @@ class Trial:
     """The description that all runs of a program share."""
 
     config: SimConfig
+    #: If the settings have no distances, the seed draws one, also for an experiment.
+    draws_distance: bool = False
 
     @property
     def aims(self) -> bool:
@@ -130,7 +132,7 @@ class Trial:
                 "process, so real calls may fail meanwhile: close the cluster first",
                 stacklevel=1,
             )
-        simulation = Simulation(seed, self.config)
+        simulation = Simulation(seed, self.config, draws_distance=self.draws_distance)
         listening = Patches()
         injector = Injector(simulation, faults, show)
         accept = Lock._accept

@@ -70,6 +70,16 @@ def test_a_lab_takes_share_maps():
         assert lab._simulation.cluster.configuration.separate_maps
 
 
+def test_check_draws_distances_so_that_a_timeline_reaches_a_short_program():
+    async def program(cluster):
+        cache = await cluster.client()
+        for _ in range(30):
+            await cache.set("a", b"x")
+
+    with pytest.raises(AssertionError, match="kill"):
+        sim.check(program, range(10), timeline="at 0.1 s kill n0 n1; at 20 s heal")
+
+
 def calls(draw):
     for number in range(PAIRS):
         yield sim.Call(1 + 3 * number, "write", f"k{number}", 0)

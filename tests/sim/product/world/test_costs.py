@@ -80,7 +80,7 @@ def test_faults_stop_busy_processes_and_their_threads() -> None:
         return {int(at_s) for at_s in times_s if at_s % 1 > 0.3}
 
     story = "at 1 s kill client 1 n0; at 2 s heal; at 3 s pause client 1; at 4 s heal; at 4 s pause n1 n2; at 5 s heal"
-    assert sim.check(program, [0], timeline=story, round_trip_ms=2, costs={"batch_us": 20_000}, cores=2) == [{0, 2, 5}]
+    assert sim.check(program, [0], timeline=story, costs={"batch_us": 20_000}, cores=2) == [{0, 2, 5}]
 
 
 @pytest.mark.parametrize(
