@@ -207,6 +207,11 @@ class Liveness(Checker):
                     return
 
     def _limit_us(self, op: Op) -> int:
+        # In an experiment, a call on a shared map or set also reads the exact slot. Each such look has its op_time.
+        looks: int = op.known.get("looks", 0)
+        return self._own_limit_us(op) + looks * self.view.op_time_us
+
+    def _own_limit_us(self, op: Op) -> int:
         # An operation starts again after its client moves to another epoch.
         begun = 1 + self.view.moves_since(op.client, op.start_us)
         if "large" in self.view.features and op.type and op.kind == "read" and op.slot == op.base:
