@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import networkx as nx
@@ -17,6 +18,7 @@ from sim.base.crypto import Suite
 from sim.base.links import graph_of
 from sim.protocol.engine.plan import Plan
 from sim.protocol.engine.rights import with_tenant
+from sim.protocol.engine.shared_maps import SHARED_TYPES
 from sim.protocol.settings import SCRIPT_NEEDS, Needs, SimConfig
 from sim.protocol.world.exact_client import EXACT
 from sim.protocol.world.primary import NAMESPACE
@@ -32,14 +34,15 @@ def configuration_of(config: SimConfig, plan: Plan, suite: Suite, writers: Seque
     them.
     """
     namespaces = [NamespaceInfo("sim", quota_bytes=SCRIPT_NEEDS.get(plan.drama, Needs()).quota_bytes)]
-    namespaces += [NamespaceInfo(kind, kind) for kind in sorted({*plan.types, *((EXACT,) if plan.exact else ())})]
+    has_exact = plan.exact or may_share_maps(config, plan)
+    namespaces += [NamespaceInfo(kind, kind) for kind in sorted({*plan.types, *((EXACT,) if has_exact else ())})]
     if plan.primary_keys:
         namespaces.append(NamespaceInfo(NAMESPACE.decode(), mode="primary", ack=plan.primary_ack))
     if "ballast" in plan.features:
         has_quota = {"evict", "epochs"}.isdisjoint(plan.features)
         namespaces.append(NamespaceInfo(BALLAST, quota_bytes=QUOTA_BYTES_MIN if has_quota else 0))
     nodes = tuple(NodeInfo(i, f"n{i}", suite.key(f"node {i}").public, "") for i in range(config.nodes))
-    build = new_configuration if config.is_experiment else _for_search
+    build = partial(new_configuration, share_maps=config.share_maps) if config.is_experiment else _for_search
     configuration = build(
         config.f,
         nodes,
@@ -54,6 +57,11 @@ def configuration_of(config: SimConfig, plan: Plan, suite: Suite, writers: Seque
         writers=tuple(WriterInfo(name.replace(" ", "-"), suite.key(name).public) for name in dict.fromkeys(writers)),
     )
     return with_tenant(configuration, writers[: config.clients], plan) if "rights" in plan.features else configuration
+
+
+def may_share_maps(config: SimConfig, plan: Plan) -> bool:
+    """Return whether the run is an experiment with a map or set."""
+    return config.is_experiment and not SHARED_TYPES.isdisjoint(plan.types)
 
 
 def _for_search(f: int, nodes: Sequence[NodeInfo], **fields: Any) -> Configuration:
