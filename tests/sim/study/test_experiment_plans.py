@@ -61,6 +61,15 @@ def test_an_experiment_makes_all_its_calls_however_long_they_take():
     assert run.summary()["ops"] == 72
 
 
+def test_a_fault_function_that_comes_after_the_calls_gives_a_warning():
+    def late(stage):
+        yield 2
+        stage.cut("n0")
+
+    with pytest.warns(sim.NoEffectWarning, match="ended before your functions made a fault"):
+        assert sim.run(faults=[late], operations=10).summary()["faults_done"] == 0
+
+
 def test_faults_0_takes_the_fault_functions_of_a_base_away():
     table = sweep({"faults": [0, [two_nodes_down]]}, base=sim.SimConfig(faults=[two_nodes_down], workload=SHORT))
     assert list(table["available"]) == [1, 0]
