@@ -55,6 +55,18 @@ def condition_of(request: web.Request) -> Condition:
     return Condition(_tags_in(request, "If-Match"), _tags_in(request, "If-None-Match"))
 
 
+def read_condition_of(request: web.Request) -> Condition:
+    """Return the condition of a read. It ignores an empty or malformed header, because the whole value does no harm."""
+
+    def tags_in(name: str) -> tuple[str, ...] | None:
+        try:
+            return _tags_in(request, name) or None
+        except Misuse:
+            return None
+
+    return Condition(tags_in("If-Match"), tags_in("If-None-Match"))
+
+
 def write_condition_of(request: web.Request, operations: Operations) -> Condition:
     """Return the condition of a write. Raises Misuse if the gateway cannot honour it, or a Content-Range.
 

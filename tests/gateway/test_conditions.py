@@ -131,7 +131,8 @@ async def test_a_malformed_condition_changes_nothing(ask: Caller) -> None:
         for name in ("If-Match", "If-None-Match"):
             assert await ask("PUT", f"{name}: {text}", body=b"new") == 400, text
             assert await ask("DELETE", f"{name}: {text}") == 400, text
-    assert await ask("GET", "If-None-Match: bare") == 400
+    for header in ("If-None-Match: bare", "If-Match: bare", "If-Match: "):  # A read is harmless without it.
+        assert await ask("GET", header) == 200
     assert await ask("DELETE", "If-Unmodified-Since: Fri, 01 Jan 2100 00:00:00 GMT") == 400
     assert await ask("GET", f"If-None-Match: {tag}") == 304
 
