@@ -13,6 +13,8 @@ from redis.asyncio import Redis
 
 from quorumcache import Client, Gap, Misuse, PermissionDenied, SqliteStore, SyncClient, WriteBehind
 from quorumcache.core.config import NamespaceInfo, amend
+from quorumcache.frameworks.clients import close_all
+from quorumcache.frameworks.django import QuorumCache
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.gateway.redis.server import RedisGateway
 from quorumcache.gateway.redis.settings import Settings
@@ -20,7 +22,17 @@ from quorumcache.net.http_server import free_ports
 from quorumcache.redis_store.database import DatabaseNames
 from quorumcache.testing import LocalCluster
 from tests.support.agents import LocalAgent
-from tests.support.recreated import ENCRYPTED, HIDDEN, KEYS, OTHERS, PLAIN, change, received_by_nodes, recreate
+from tests.support.recreated import (
+    ENCRYPTED,
+    HIDDEN,
+    KEYS,
+    OTHERS,
+    PLAIN,
+    caught_up,
+    change,
+    received_by_nodes,
+    recreate,
+)
 
 #: The first has the length of a hidden key.
 NAMES = ("SECRET key".ljust(32, "."), "SECRET key")
@@ -65,7 +77,11 @@ async def test_a_running_client_follows_each_format(cluster: LocalCluster, recei
         assert (b"SECRET key" in received) != space.hide_keys
 
 
-async def test_the_first_call_with_an_old_cluster_file_follows(cluster: LocalCluster, received: bytearray) -> None:
+@pytest.mark.parametrize("former", [PLAIN, NamespaceInfo("sessions", mode="primary", ack=4)])
+async def test_the_first_call_with_an_old_cluster_file_follows(
+    cluster: LocalCluster, received: bytearray, former: NamespaceInfo
+) -> None:
+    await recreate(cluster, former)
     old = cluster.signed
     await recreate(cluster, HIDDEN)
     name = NAMES[0]
@@ -76,6 +92,12 @@ async def test_the_first_call_with_an_old_cluster_file_follows(cluster: LocalClu
 
     async def explained(client: Client) -> object:
         return (await client.explain(name)).value
+
+    async def audited_write(client: Client) -> str:
+        return type(await client.write(name, VALUE)).__name__
+
+    async def audited_read(client: Client) -> bytes:
+        return client.data_of(name, await client.read(name))
 
     calls: list[tuple[Any, object]] = [
         (lambda client: client.set(name, VALUE), None),
@@ -90,8 +112,12 @@ async def test_the_first_call_with_an_old_cluster_file_follows(cluster: LocalClu
         (lambda client: client.get_or_set(name, lambda: b"loaded", 60), VALUE),
         (lambda client: client.touch(name, 60), True),
         (lambda client: client.near().get(name), VALUE),
-        (explained, VALUE),
+        (audited_write, "Written"),
+        (audited_read, VALUE),
     ]
+    if former is PLAIN:  # Mode primary has none of these.
+        calls += [(lambda client: client.invalidate_tags(name), None)]
+        calls += [(explained, VALUE), (lambda client: client.set(name, VALUE * 200_000), None)]
     for call, result in calls:
         client = Client(old, key=cluster.writers["default"], namespace="sessions", data_keys=KEYS)
         try:
@@ -117,6 +143,63 @@ async def test_a_blocking_client_follows(cluster: LocalCluster, received: bytear
     finally:
         await asyncio.to_thread(client.close)
     assert b"SECRET" not in received
+
+
+async def test_a_blocking_worker_outlasts_the_removal_of_hidden_keys(cluster: LocalCluster) -> None:
+    await recreate(cluster, HIDDEN)
+    agent = await LocalAgent(cluster, data_keys=KEYS).start()
+    client = await asyncio.to_thread(SyncClient, agent=agent.path, namespace="sessions")
+    try:
+        await asyncio.to_thread(client.set, "key", VALUE)
+        await change(cluster, amend.remove_namespace(cluster.configuration, "sessions"))
+        await caught_up(cluster, agent.client)
+        for _ in range(3):
+            with pytest.raises(PermissionDenied, match="no namespace 'sessions'"):
+                await asyncio.to_thread(client.get, "key")
+        await change(cluster, amend.add_namespace(cluster.configuration, HIDDEN))
+        await caught_up(cluster, agent.client)
+        await asyncio.to_thread(client.set, "key", VALUE)
+        assert await asyncio.to_thread(client.get, "key") == VALUE
+    finally:
+        await asyncio.to_thread(client.close)
+
+
+async def test_a_blocking_worker_goes_on_once_its_agent_has_the_data_keys(cluster: LocalCluster) -> None:
+    agent = await LocalAgent(cluster).start()
+    client = await asyncio.to_thread(SyncClient, agent=agent.path, namespace="sessions")
+    try:
+        await asyncio.to_thread(client.set, "key", VALUE)
+        await recreate(cluster, HIDDEN, agent.client)
+        for _ in range(2):
+            with pytest.raises(Misuse, match=r"data.keys"):
+                await asyncio.to_thread(client.set, "key", VALUE)
+        await agent.stop()
+        agent.options["data_keys"] = KEYS
+        await agent.start()
+        await asyncio.to_thread(client.set, "key", VALUE)
+        assert await asyncio.to_thread(client.get, "key") == VALUE
+    finally:
+        await asyncio.to_thread(client.close)
+
+
+async def test_django_with_an_old_cluster_file_sees_the_locks_of_others(cluster: LocalCluster) -> None:
+    def cache_of(signed: object) -> QuorumCache:
+        options = {"cluster": signed, "key": cluster.writers["default"], "namespace": "sessions", "data_keys": KEYS}
+        return QuorumCache("", {"OPTIONS": options})
+
+    def work(old: object) -> None:
+        with cache_of(cluster.signed).lock("job"):
+            assert not cache_of(old).lock("job").acquire(blocking=False)
+        close_all()
+        cache_of(cluster.signed).set("key", VALUE)
+        assert cache_of(old).has_key("key")
+
+    old = cluster.signed
+    await recreate(cluster, HIDDEN)
+    try:
+        await asyncio.to_thread(work, old)
+    finally:
+        await asyncio.to_thread(close_all)
 
 
 async def test_without_data_keys_each_call_names_the_cause(cluster: LocalCluster, received: bytearray) -> None:
@@ -168,7 +251,7 @@ async def test_a_removed_namespace_gets_no_request_and_may_come_back_as_it_was(
     await change(cluster, amend.remove_namespace(cluster.configuration, "sessions"))
     assert await client.get("first") is None
     assert await client.get(NAMES[0]) is None
-    with pytest.raises(PermissionDenied, match="no such namespace"):
+    with pytest.raises(PermissionDenied, match="no such namespace: 'sessions'"):
         await client.set(NAMES[0], VALUE)
     assert b"SECRET" not in received
     await change(cluster, amend.add_namespace(cluster.configuration, PLAIN))

@@ -52,6 +52,11 @@ async def recreate(cluster: LocalCluster, space: NamespaceInfo, *clients: Any) -
     """Replace the namespace that has the name of `space`. Idle `clients` have to learn of that by themselves."""
     await change(cluster, amend.remove_namespace(cluster.configuration, space.name))
     await change(cluster, amend.add_namespace(cluster.configuration, space))
+    await caught_up(cluster, *clients)
+
+
+async def caught_up(cluster: LocalCluster, *clients: Any) -> None:
+    """Return when `clients` are in the cluster's epoch."""
     async with asyncio.timeout(10):
         while any(each.configuration.epoch < cluster.configuration.epoch for each in clients):  # noqa: ASYNC110
             await asyncio.sleep(0.01)

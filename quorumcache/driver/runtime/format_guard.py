@@ -86,9 +86,9 @@ class FormatGuard:
             return None
         return HiddenSlot if self.formats[namespace].hide_keys else ClearSlot
 
-    def is_removed(self, request: r.Request) -> bool:
-        """Return whether a namespace of `request` has been removed, and not been added again."""
-        return any(name in self.ended and name not in self.formats for name in _namespaces_of(request))
+    def removed_namespace(self, request: r.Request) -> bytes | None:
+        """Return a namespace of `request` that has been removed and not been added again, or else None."""
+        return next((name for name in _namespaces_of(request) if name in self.ended and name not in self.formats), None)
 
     def refusal(self, request: r.Request) -> Failed | None:
         """Return the outcome of a request that was encoded for another format of its namespace, or else None."""

@@ -26,7 +26,6 @@ from quorumcache.driver.runtime.weights import admit
 from quorumcache.net.link import Link
 
 _OTHER_SHARDS: Final = Failed(UNAVAILABLE, "the cluster has another number of shards now: list again, from the start")
-_NO_NAMESPACE: Final = "the configuration has no such namespace"
 
 
 class RequestHost(BaseEngine):
@@ -180,7 +179,8 @@ HANDLERS: Final[dict[type, Callable[[RequestHost, Any, Token], None]]] = {
 
 def _guarded(engine: RequestHost, request: r.Request, token: Token) -> None:
     refusal = engine.guard.refusal(request)
-    if refusal is None and not engine.guard.is_removed(request):
+    removed = engine.guard.removed_namespace(request)
+    if refusal is None and removed is None:
         HANDLERS[type(request)](engine, request, token)
     elif type(request) in r.WITHOUT_PLACE:
         tell(token, Heard({}))
@@ -191,7 +191,8 @@ def _guarded(engine: RequestHost, request: r.Request, token: Token) -> None:
         is_read = isinstance(request, r.ReadEntry | r.ReadSlot | r.ReadCopy)
         misses = is_read and engine.configuration.rights_table.reading_is_open
         instead = Missed(engine.configuration.q) if misses else None
-        denial = Denial(token, _NO_NAMESPACE, lambda _: engine.resubmitted.append((request, token)), instead=instead)
+        detail = f"the configuration has no such namespace: {(removed or b'').decode()!r} was removed"
+        denial = Denial(token, detail, lambda _: engine.resubmitted.append((request, token)), instead=instead)
         engine._core.denials.append(denial)
 
 

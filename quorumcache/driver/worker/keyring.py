@@ -52,19 +52,27 @@ class _LentKeys(DataKeys):
     def _present(self) -> DataKeys:
         view = self._view
         if self._namespace not in view.data_keys:  # A hidden key is needed before the first call connects.
+            if self._last is not None and view.configuration.namespace(self._namespace.encode()) is None:
+                return self._last  # The call has to reach the agent, which knows whether the namespace is back.
             self._check()
             try:
                 with closing(BlockingSocket(view)) as connection:
                     connection.greet(math.inf)
             except SocketFailed as error:
                 raise Unavailable(str(error)) from None
-            self._check()
-        keys = self._last = view.data_keys[self._namespace]
+        if (keys := view.data_keys.get(self._namespace)) is None:
+            raise self._lack()
+        self._last = keys
         return keys
 
     def _check(self) -> None:
-        if self._namespace not in self._view.encrypted:
-            raise Misuse(
-                f"clients encrypt the values of the namespace {self._namespace!r}, and the agent lacks its data keys: "
-                "start the agent with --data-keys"
-            )
+        """Raise Misuse if the agent lacks the keys. A worker gets no news between its calls, so ask the file too."""
+        view = self._view
+        if self._namespace not in view.encrypted and self._namespace not in view.address.description().encrypted:
+            raise self._lack()
+
+    def _lack(self) -> Misuse:
+        return Misuse(
+            f"clients encrypt the values of the namespace {self._namespace!r}, and the agent lacks its data keys: "
+            "start the agent with --data-keys"
+        )
