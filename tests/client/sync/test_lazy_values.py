@@ -99,14 +99,27 @@ class NotingThreads:
         return json.loads(data)
 
 
-def test_an_own_serializer_gets_only_possibly_lazy_values_in_the_callers_thread(cache):
-    """It may keep a compressor, which crashes if two threads use it at once."""
+def test_a_blocking_client_gives_all_values_to_an_own_serializer_in_the_callers_thread(cache):
+    """It may read that thread's time zone, tenant or database."""
     own = cache.namespace(serializer=(serializer := NotingThreads()))
     own.set("plain", {"teas": TEAS})
     own.get_or_set("plain result", lambda: TEAS, ttl=60)
-    assert len(serializer.threads - {threading.get_ident()}) == len(serializer.threads) == 1
+    own.cached(ttl=60)(lambda: TEAS)()
     own.set("nested", {"teas": Query()})
+    assert serializer.threads == {threading.get_ident()}
     assert own.get("nested") == own.get("plain") == {"teas": TEAS}
+
+
+async def test_an_async_client_gives_plain_results_to_an_own_serializer_in_its_loop():
+    """It may keep a compressor, which crashes if two threads use it at once."""
+    async with LocalCluster(f=0, tls=False) as cluster:
+        client = await cluster.client(serializer=(serializer := NotingThreads()))
+        plain = client.cached(ttl=60, key=lambda: "plain")(lambda: TEAS)
+        assert await plain() == await plain() == TEAS
+        assert serializer.threads == {threading.get_ident()}
+        lazy = client.cached(ttl=60, key=lambda: "lazy")(lambda: {"teas": Query()})
+        await lazy()
+        assert await lazy() == {"teas": TEAS}
 
 
 def test_a_blocking_transaction_refuses_a_lazy_function(cache):
