@@ -144,6 +144,19 @@ def test_a_value_that_expires_before_the_read_gives_one_event_without_a_writer(s
     assert run(program, **SPACES) == [(True, expired, None)]
 
 
+def test_a_primary_that_withholds_values_causes_no_deletion() -> None:
+    async def program(cluster: Any) -> list[Any]:
+        cache = await cluster.client(namespace="p")
+        async with cache.watch("k", values=True) as watch:
+            for number in range(24):
+                await cache.set(f"k{number}", b"v")
+            return await events_of(watch, 12)
+
+    runs = sim.check(program, range(6), faults=0, liars=1, lies=["withholds-values"], **SPACES)
+    events = [event for each in runs for event in each]
+    assert {"gap" if isinstance(event, Gap) else event.value for event in events} == {"gap", b"v"}
+
+
 @pytest.mark.parametrize("settings", [{}, {"timeline": "at 0 s kill n0; never heal"}], ids=["healthy", "dead node"])
 def test_a_value_that_is_evicted_before_the_read_is_no_write_of_none(settings: Any) -> None:
     async def program(cluster: Any) -> list[Any]:
