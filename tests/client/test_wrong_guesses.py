@@ -68,3 +68,13 @@ def test_quorumcache_sim_is_the_simulator() -> None:
 def test_a_users_own_sim_is_not_taken_for_the_simulator(tmp_path: Path) -> None:
     (tmp_path / "sim.py").write_text("import quorumcache.sim")
     assert "sim.py hides the simulator" in _python("sim.py", directory=tmp_path).stderr
+
+
+@pytest.mark.parametrize("kind", [Client, SyncClient])
+def test_the_hints_leave_the_getattr_of_a_mixin_alone(kind: type) -> None:
+    class Fallback:
+        def __getattr__(self, name: str) -> str:
+            return f"own {name}"
+
+    client = object.__new__(type("Own", (kind, Fallback), {}))
+    assert (client.hgetall, client.other) == ("own hgetall", "own other")
