@@ -73,6 +73,16 @@ async def test_a_count_finishes_its_batch_so_that_the_token_advances(
         assert printed == {"k1", "k2", "k3"}
 
 
+async def test_a_count_is_exact_without_a_token(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    async with LocalCluster() as cluster, await cluster.client() as client:
+        (path := tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
+        watching = asyncio.create_task(command._watch(path, {}, b"k", {"resume": None}, 1, True))
+        while not watching.done():
+            await client.set_many(dict.fromkeys(["k1", "k2", "k3"], b"v"))
+        await watching
+        assert json.loads(capsys.readouterr().out)["change"] == "set"
+
+
 async def test_watch_prints_expiries(tmp_path: Path) -> None:
     async with LocalCluster() as cluster, await cluster.client() as client:
         (path := tmp_path / "cluster.toml").write_text(to_toml(cluster.signed))
