@@ -232,4 +232,4 @@ async def test_a_proof_has_the_bare_value_and_belongs_to_one_cluster(cluster: Lo
 async def test_add_namespace_warns_of_old_clients(cluster: LocalCluster, tmp_path: Path) -> None:
     code, output = await command("admin", "add-namespace", "sessions", "--encrypt", "-c", tmp_path)
     assert code == 0
-    assert "upgrade them and the nodes, or restart them" in " ".join(output.split())
+    assert "upgrade them and the nodes, or stop them" in " ".join(output.split())

@@ -75,7 +75,7 @@ def add_namespace(
         say(
             f"Warning: if an earlier namespace had the name {namespace}, clients of version 0.10.0 or older keep "
             "sending it keys and values in the clear. Before they use the new one, upgrade them and the nodes, or "
-            "restart them with the new cluster.toml. That includes agents and gateways.",
+            "stop them, and start them with the new cluster.toml. That includes agents and gateways.",
             err=True,
         )
     draft_change(file, config, after, out, apply_with)
