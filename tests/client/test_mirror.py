@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
+import threading
 import time
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from quorumcache import Client, InvalidValue, Misuse, PermissionDenied, Unavailable
+from quorumcache import Client, InvalidValue, Misuse, PermissionDenied, SyncClient, Unavailable
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.net.epoch_change import move
 from quorumcache.testing import LocalCluster
@@ -239,6 +241,17 @@ def test_a_blocking_mirror_follows_changes_while_its_caller_sleeps() -> None:
             return [before, mirror["k"], mirror.is_stale]
 
     assert run(program) == [b"1", b"2", False]
+
+
+def test_a_blocking_mirror_keeps_its_client_alive() -> None:
+    changed = threading.Event()
+    with LocalCluster(tls=False, live=True) as cluster:
+        mirror = SyncClient(cluster.signed).mirror("k", on_change=lambda _: changed.set())
+        gc.collect()
+        with mirror:
+            cluster.sync_client().set("k", b"v")
+            assert changed.wait(10)
+            assert mirror["k"] == b"v"
 
 
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
