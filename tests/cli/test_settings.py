@@ -1,5 +1,6 @@
 """Namespaces, nodes and the cluster's settings change by commands, and an edited cluster file becomes a draft."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -36,6 +37,16 @@ def test_a_namespace_is_added_limited_and_removed(cluster: Path) -> None:
     assert after.protocol_min < 5
     after = _change(cluster, "remove-namespace carts")
     assert (len(after.namespaces), after.oldest_epoch, after.removal_epoch, after.protocol_min) == (1, 4, 5, 5)
+
+
+def test_the_first_namespace_stays_the_first_if_it_is_added_again_at_once(cluster: Path) -> None:
+    """Clients that name no namespace would otherwise send their secrets to another one."""
+    names = []
+    for epoch, command in enumerate(("remove", "add", "remove", "set-cluster --grace-ms 50", "add"), 1):
+        shutil.copy(cluster / "cluster.toml", cluster / f"cluster-epoch-{epoch}.toml")  # As `admin apply` does.
+        after = _change(cluster, command if " " in command else f"{command}-namespace a")
+        names.append("".join(each.name for each in after.namespaces))
+    assert names == ["b", "ab", "b", "b", "ba"]
 
 
 def test_settings_of_a_node_and_of_the_cluster_change(cluster: Path) -> None:

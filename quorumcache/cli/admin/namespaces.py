@@ -49,10 +49,13 @@ def add_namespace(
 ) -> None:
     """Draft another namespace. You cannot change its type, mode or encryption later.
 
+    If the last change has removed the cluster's first namespace, a new one with that name becomes the first again.
+
     Example: [bold]quorumcache admin add-namespace carts --type map --writers shop --ttl-s-max 86400[/bold]
     """
     from quorumcache.core.config import NamespaceInfo, amend
     from quorumcache.core.config.parties import parties_in
+    from quorumcache.files.signing import history_beside
 
     file, config = current(cluster)
     if readers is None:
@@ -70,7 +73,9 @@ def add_namespace(
         encryption="client" if encrypt else "none",
         hide_keys=hide_keys,
     )
-    after = amend.add_namespace(config, space)
+    # Otherwise, restarted clients would use another namespace than running ones, perhaps without encryption.
+    was_first = any(before.configuration.namespaces[0].name == namespace for before in history_beside(file)[:1])
+    after = amend.add_namespace(config, space, is_first=was_first)
     if encrypt:
         say(
             f"Warning: if an earlier namespace had the name {namespace}, clients of version 0.10.0 or older keep "
