@@ -16,6 +16,7 @@ from quorumcache.core.types.base import field_slot, generation_of
 from sim.base.record import Op
 from sim.protocol.world.clients import ClientProcess
 from sim.protocol.world.exact_client import EXACT
+from sim.protocol.world.field_client import Take
 
 #: The types of keys that a gateway can move.
 SHARED_TYPES: Final = frozenset(("set", "map"))
@@ -23,7 +24,6 @@ SHARED_TYPES: Final = frozenset(("set", "map"))
 _WRITE_READS_MAX: Final = 4
 #: No key has this field, so its read gives only the base.
 _NO_FIELD: Final = b"\0"
-Take = Callable[[Outcome], None]
 
 
 class SharingClient(ClientProcess):

@@ -19,12 +19,12 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from quorumcache.core.client.coordinator import Coordinator
-from quorumcache.core.client.outcome import Found, Written
+from quorumcache.core.client.outcome import Found, Outcome, Written
 from quorumcache.core.model import DELETE, KIND_AT, PUT, STAMP_AT, header_slot, header_stamp, header_writer
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.core.types.base import field_of, field_slot, generation_of, is_base_slot, name_field
 from quorumcache.core.types.counter import COUNTER_FIELD_BYTES, CounterTotals, lease_end_us
-from quorumcache.core.types.siblings import Seen, Siblings, encode_seen
+from quorumcache.core.types.siblings import Seen, Siblings, encode_seen, with_predecessors
 from sim.base.record import Op
 
 #: A client object remembers at most this many of the headers that it signed. When a write ends, its outcome has
@@ -32,14 +32,24 @@ from sim.base.record import Op
 _SIGNED_MAX: Final = 4096
 #: In `Op.known` of a sibling's write: the headers in the read that gave its context.
 CONTEXT: Final = "context"
+#: Takes the outcome of an operation that is no call of the workload.
+Take = Callable[[Outcome], None]
 
 
 class KeyedClient:
     """Starts and ends the operations of one client object on keys with fields."""
 
     def __init__(
-        self, core: Coordinator, draw: random.Random, writer: bytes, *, has_short_leases: bool = False
+        self,
+        core: Coordinator,
+        draw: random.Random,
+        writer: bytes,
+        token: Callable[[Take], Take],
+        *,
+        has_short_leases: bool = False,
     ) -> None:
+        """`token` is `ClientProcess.token`."""
+        self._token = token
         self._has_short_leases = has_short_leases
         self._core = core
         self._draw = draw
@@ -160,12 +170,25 @@ class KeyedClient:
             op.value = repr(sorted(value) if isinstance(value, set | frozenset) else value).encode()
             op.writer = header_writer(outcome.header)
             if isinstance(kind, Siblings):
-                self._contexts[op.base] = kind.seen_in(outcome.fields), [raw for raw, _ in outcome.fields]
+                self._take_context(op.base, kind, outcome)
         elif outcome.fields:
             raw, salted = outcome.fields[0]
             op.stamp = header_stamp(raw)
             op.writer = header_writer(raw)
             op.value = b"" if raw[KIND_AT] == DELETE else salted[16:]
+
+    def _take_context(self, base: bytes, kind: Siblings, found: Found) -> None:
+        """Keep the context of a read. If the nodes have differed, add its predecessors first (§6, read 8)."""
+
+        def keep(again: Outcome) -> None:
+            if isinstance(again, Found):
+                fields = dict(with_predecessors(found.fields or [], again.fields or []))
+                self._contexts[base] = kind.seen_in(fields.items()), list(fields)
+
+        if found.entry is None:
+            keep(found)
+        else:
+            self._core.read(base, self._token(keep))
 
 
 def named(slot: bytes) -> str:
