@@ -91,8 +91,6 @@ OK, MISS, FAILED, UNKNOWN, PENDING = "ok", "miss", "failed", "unknown", "pending
 OUTCOMES: Final = (OK, MISS, FAILED, UNKNOWN, PENDING)
 #: The `detail` of an operation that nobody waits for.
 CLIENT_CRASHED: Final = "its client crashed"
-#: In `Op.known` of a call on a key with a type: the kind that the workload has asked for.
-ASKED_KIND: Final = "asked kind"
 _OP_KINDS: Final = ("read", "write", "delete", "touch")
 #: The types of keys in a summary. "primary" stands for plain keys in that mode.
 CALL_TYPES: Final = ("plain", "primary", "counter", "set", "map", "siblings", "exact")
@@ -242,12 +240,9 @@ class CallLog:
         for op in ops:
             if op.phase == "faults" and op.detail != CLIENT_CRASHED:
                 took_us = -1 if op.end_us is None else op.end_us - op.start_us
-                # If a read has taken the place of a write and has failed, the write would have failed too.
-                is_failed_write = op.known.get(ASKED_KIND) == "write" and op.outcome not in (OK, MISS)
-                kind = "write" if is_failed_write else op.kind
-                codes = _OP_KINDS.index(kind), OUTCOMES.index(op.outcome), CALL_TYPES.index(type_of(op))
+                codes = _OP_KINDS.index(op.kind), OUTCOMES.index(op.outcome), CALL_TYPES.index(type_of(op))
                 self._data += self._PACKED.pack(*codes, op.start_us, took_us)
-                self.costs[group_of(kind)].update(dict(enumerate(op.known.get("costs", ()))))
+                self.costs[group_of(op.kind)].update(dict(enumerate(op.known.get("costs", ()))))
 
     def __len__(self) -> int:
         return len(self._data) // self._PACKED.size

@@ -11,7 +11,7 @@ from quorumcache.testing.calls import Call
 from quorumcache.testing.timeline import Event, LinkFault, LinkSpan, Span, Spans, node_of
 from sim.base.clock import World
 from sim.base.links import Links
-from sim.base.record import ASKED_KIND, MISS, Op
+from sim.base.record import MISS, Op
 from sim.protocol.adversary.own_lies import OwnLiar
 from sim.protocol.engine.cluster import Cluster
 from sim.protocol.engine.experiment import on_typed_key
@@ -19,6 +19,8 @@ from sim.protocol.settings import BadSetting, SimConfig, name_of, without_numpy
 from sim.protocol.world.nodes import NodeProcess
 
 _STEPS_AHEAD_MAX: Final = 10_000
+#: In `Op.known` of a call on a key with a type: the kind that the workload has asked for.
+ASKED_KIND: Final = "asked kind"
 
 
 class Stage:

@@ -127,22 +127,6 @@ def test_a_workload_says_if_it_cannot_use_a_type():
         sim.run(workload=lambda draw: [sim.Call(0, "write", "k", 0)] * 2, key_type="counter", faults=0)
 
 
-@pytest.mark.parametrize("key_type", ["counter", "siblings"])
-def test_the_writes_of_a_cut_off_client_count_as_failed_writes(key_type):
-    def calls(draw):
-        return [
-            sim.Call(1 + at / 2, kind, "k", client)
-            for at in range(8)
-            for kind in ("read", "write")
-            for client in (0, 1)
-        ]
-
-    story = "at 0 s split client 0 n0 | client 1 n1 n2 n3; never heal"
-    with pytest.warns(sim.NoEffectWarning, match="writes became reads"):
-        run = sim.run(workload=calls, clients=2, key_type=key_type, timeline=story)
-    assert (run.summary()["read_available"], run.summary()["write_available"]) == (0.5, 0.5)
-
-
 def test_a_run_that_mixes_types_has_figures_for_each(capsys):
     row = sim.run(faults=0, features=["exact"], operations=120).summary()
     assert row["plain_write_ops"] + row["exact_write_ops"] == row["write_ops"]
