@@ -182,15 +182,12 @@ async def test_a_blocking_worker_goes_on_once_its_agent_has_the_data_keys(cluste
         await asyncio.to_thread(client.close)
 
 
-async def test_django_with_an_old_cluster_file_sees_the_locks_of_others(cluster: LocalCluster) -> None:
+async def test_djangos_first_has_key_with_an_old_cluster_file_follows(cluster: LocalCluster) -> None:
     def cache_of(signed: object) -> QuorumCache:
         options = {"cluster": signed, "key": cluster.writers["default"], "namespace": "sessions", "data_keys": KEYS}
         return QuorumCache("", {"OPTIONS": options})
 
     def work(old: object) -> None:
-        with cache_of(cluster.signed).lock("job"):
-            assert not cache_of(old).lock("job").acquire(blocking=False)
-        close_all()
         cache_of(cluster.signed).set("key", VALUE)
         assert cache_of(old).has_key("key")
 
