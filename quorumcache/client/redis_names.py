@@ -41,7 +41,8 @@ ONLY_IN_GATEWAY: Final = ("lpush", "rpush", "zadd", "publish")
 
 def missing_attribute(client: object, name: str) -> Any:
     """Be the `__getattr__` of a client. Raises AttributeError, unless a later base class has a `__getattr__` too."""
-    owner = next(kind for kind in type(client).__mro__ if vars(kind).get("__getattr__") is missing_attribute)
+    owners = (kind for kind in type(client).__mro__ if vars(kind).get("__getattr__") is missing_attribute)
+    owner = next(owners, object)  # A tracer may have wrapped this function.
     if (inherited := getattr(super(owner, client), "__getattr__", None)) is not None:
         return inherited(name)
     if name in ONLY_IN_GATEWAY:

@@ -78,3 +78,9 @@ def test_the_hints_leave_the_getattr_of_a_mixin_alone(kind: type) -> None:
 
     client = object.__new__(type("Own", (kind, Fallback), {}))
     assert (client.hgetall, client.other) == ("own hgetall", "own other")
+
+
+def test_a_missing_attribute_stays_an_attribute_error_if_a_tracer_wraps_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    wrapped = SyncClient.__getattr__
+    monkeypatch.setattr(SyncClient, "__getattr__", lambda client, name: wrapped(client, name))
+    assert not hasattr(object.__new__(SyncClient), "nothing")
