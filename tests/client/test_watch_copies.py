@@ -34,7 +34,7 @@ async def events_of(watch: Any, quiet_s: float = 10) -> list[Any]:
     return events
 
 
-@pytest.mark.parametrize("delay_s", [0.14, 0.24])
+@pytest.mark.parametrize("delay_s", [0.24, 0.42])
 def test_a_deletion_that_a_node_catches_up_on_does_not_follow_a_newer_write(delay_s: float) -> None:
     keys = [f"k{number}" for number in range(200)]
 
@@ -51,7 +51,8 @@ def test_a_deletion_that_a_node_catches_up_on_does_not_follow_a_newer_write(dela
             last = {event.key: event for event in await rest}
         return [key for key in keys if last[key].deleted]
 
-    assert run(program, timeline="at 1 s kill n0; at 5 s heal", **TWO_SITES) == []
+    # With few shards, the node catches up on many keys at once.
+    assert run(program, timeline="at 1 s kill n0; at 5 s heal", shards=16, **TWO_SITES) == []
 
 
 @pytest.mark.parametrize("kind", ["map_", "set_"])

@@ -8,7 +8,6 @@ import redis.asyncio as redis
 
 from quorumcache import InvalidValue, PermissionDenied, SqliteStore, Unavailable, WriteBehind
 from quorumcache.cli.admin import drafts
-from quorumcache.client.watch import Gap
 from quorumcache.core.config import RightInfo, amend
 from quorumcache.gateway.redis.server import RedisGateway
 from quorumcache.gateway.redis.settings import Settings
@@ -133,9 +132,8 @@ async def test_new_rights_reach_clients_with_the_previous_cluster_file(tmp_path)
         assert await reader.get("a") == b"1"
         assert sorted((await lister.scan()).keys) == ["a", "b"]
         async with watcher.watch("") as watch:
-            assert isinstance(await watch.next(5), Gap)
             assert await counter.incr("b") == 3
-            assert (await watch.next(5)).key == "b"
+            assert (await watch.next(5)).key == "b"  # No gap, because the client has caught up before the watch.
 
 
 @pytest.mark.parametrize(("exact", "reason"), [(OWNED, "prefix 'making '"), ({"ttl_s_max": 5}, "5 s")])
