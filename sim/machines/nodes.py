@@ -172,9 +172,10 @@ class NodeProgram:
 
     @property
     def split(self) -> set[bytes]:
-        """The exact slots whose present entry more than f peers have refused."""
+        """The exact slots whose present entry more than f peers have refused, while clients still see it."""
         slots = self.node.slots
-        return {slot for slot, digest in slots.instances.split.items() if slots.digest_at(slot) == digest}
+        refused = (slot for slot, digest in slots.instances.split.items() if slots.digest_at(slot) == digest)
+        return {slot for slot in refused if not slots.instances.hidden_until_us(slot, self._clock_us())}
 
     @property
     def is_recovered(self) -> bool:

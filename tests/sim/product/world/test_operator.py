@@ -13,6 +13,7 @@ from sim.product.workloads import WORKLOADS
 from sim.product.world import operator
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import Stage
+from tests.core.node.upkeep.exact.test_abandoned_writes import NeverAgrees
 
 
 def run(
@@ -68,3 +69,28 @@ def test_a_blocked_key_that_status_does_not_name_is_a_violation(monkeypatch: pyt
     monkeypatch.setattr(operator, "_blocked_in_status", lambda cluster: asyncio.sleep(0, set()))
     first, *_ = run(monkeypatch).violations
     assert "does not name it" in first.text
+
+
+def test_an_old_tombstone_that_half_of_the_nodes_still_keep_is_no_blocked_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def keep_tombstone(stage: Stage) -> None:
+        cluster = Cluster(stage)
+        exact = cluster.client(namespace="exact")
+        await exact.set("key", b"old")
+        await exact.delete("key")
+        slow = [node.node.slots.instances for node in cluster.nodes[:2]]
+        agreements = [instances.agreement for instances in slow]
+        for instances in slow:
+            instances.agreement = NeverAgrees()
+        slot = slot_of(b"exact", b"key")
+        await asyncio.sleep(40)
+        assert all(instances.hidden_until_us(slot, stage.world.now_us) for instances in slow)
+        for node, instances in zip(cluster.nodes, slow, strict=False):
+            instances.note_split(slot, node.node.slots.digest_at(slot))
+        await asyncio.sleep(20)
+        assert all(slot in instances.split for instances in slow)
+        assert await exact.add("key", b"new")
+        for instances, agreement in zip(slow, agreements, strict=True):
+            instances.agreement = agreement
+
+    monkeypatch.setitem(WORKLOADS, "script", keep_tombstone)
+    assert not run_seed(1, "script").violations
