@@ -3,6 +3,7 @@
 In between, it counts in a key of its own, and ends at a wrong count.
 """
 
+import contextlib
 import select
 import sys
 
@@ -21,9 +22,10 @@ def main(cluster: str, name: str) -> None:
             key = input() if is_asked else ""
             try:
                 most += 1
-                count = client.incr(name)
-                assert least < count <= most, f"the {name} client counted {count} after {least}"
-                least = most = count
+                with contextlib.suppress(quorumcache.OutcomeUnknown):  # A revocation can leave a write undecided.
+                    count = client.incr(name)
+                    assert least < count <= most, f"the {name} client counted {count} after {least}"
+                    least = most = count
                 answer = found(key) if is_asked else ""
             except quorumcache.QuorumCacheError as error:
                 answer = repr(error)
