@@ -13,7 +13,6 @@ from unittest import mock
 
 import aiohttp
 import pytest
-import uvloop
 
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.amend import in_teams
@@ -23,9 +22,10 @@ from quorumcache.net.peers import Peers, open_http
 from quorumcache.net.statuses import ask_node
 from quorumcache.net.tls import certificate_of, server_context
 from tests.support.cluster import configuration_of
+from tests.support.event_loops import on_both_loops
 
 
-@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+@on_both_loops
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_a_connection_that_is_reset_at_once_closes_no_other_file(
     new_loop: Callable[[], asyncio.AbstractEventLoop], scheme: str
@@ -67,7 +67,7 @@ async def _ask_for_status(configuration: Configuration) -> None:
         await ask_node(http, configuration, configuration.nodes[0], 60)
 
 
-@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+@on_both_loops
 @pytest.mark.parametrize("ask", [_open_session, _ask_for_status])
 def test_an_abandoned_request_to_a_silent_node_leaves_no_connection(
     new_loop: Callable[[], asyncio.AbstractEventLoop], ask: Callable[[Configuration], Any]
