@@ -133,11 +133,15 @@ class CopyKeeper:
         for task in self._tasks:
             if task.done():
                 task.result()
-        problem = await difference(self._mirrored, self._read)
-        self._records.expect(not problem, f"the mirror of {self._space}: {problem}", "copies")
-        if (copy := self._copy) is not None:
-            problem = await difference(lambda: filled(copy.values), self._read_filled)
-            self._records.expect(not problem, f"the copy that follows a watch of {self._space}: {problem}", "copies")
+        # In the copies' client, these reads would keep the window full, and the copies' calls could time out for ever.
+        async with await self._program.connect() as client:
+            reader = client.namespace(self._space, serializer="bytes", call_timeout=_CATCHING_UP_S)
+            problem = await difference(self._mirrored, lambda: self._read(reader))
+            self._records.expect(not problem, f"the mirror of {self._space}: {problem}", "copies")
+            if (copy := self._copy) is not None:
+                problem = await difference(lambda: filled(copy.values), lambda: self._read_filled(reader))
+                message = f"the copy that follows a watch of {self._space}: {problem}"
+                self._records.expect(not problem, message, "copies")
 
     def _mirrored(self) -> dict[Any, Any] | None:
         if self._mirror is None:
@@ -145,10 +149,8 @@ class CopyKeeper:
         values = self._mirror.copy()  # This raises if the mirror has ended.
         return None if self._mirror.is_stale else values
 
-    async def _read(self) -> dict[Any, Any]:
-        names = [key.name for key in self._records.keys_of(self._space) if key.writes]
-        # The program's own timeout may be too short for all keys at once.
-        return await read_keys(self._program.within(self._space).namespace(call_timeout=_CATCHING_UP_S), names)
+    async def _read(self, reader: Client[Any]) -> dict[Any, Any]:
+        return await read_keys(reader, [key.name for key in self._records.keys_of(self._space) if key.writes])
 
-    async def _read_filled(self) -> dict[Any, Any]:
-        return filled(await self._read())
+    async def _read_filled(self, reader: Client[Any]) -> dict[Any, Any]:
+        return filled(await self._read(reader))
