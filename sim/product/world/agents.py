@@ -106,6 +106,7 @@ class SimulatedAgent(AgentAddress):
         encrypted = [each.name for each in cluster.signed.configuration.namespaces if each.encryption == "client"]
         self._description = Description(to_toml(cluster.signed), self._key.public, verify, encrypted)
         self._agent: Agent | None = None
+        self._restart: asyncio.TimerHandle | None = None
         self._start()
 
     @property
@@ -136,13 +137,19 @@ class SimulatedAgent(AgentAddress):
         """Return a client for the running process."""
         return self._cluster.adopt(Client(agent=self, **options))
 
+    def stop(self) -> None:
+        """Kill the agent, and do not start it again."""
+        self.process.kill()
+        assert self._restart is not None
+        self._restart.cancel()
+
     def _start(self) -> None:
         self._agent, self.process = None, self._new_process()
         self.process.on_death.append(self._start_later)
         self.process.create_task(self._serve())
 
     def _start_later(self) -> None:
-        self._cluster.stage.director.call_later(RESTART_S, self._start)
+        self._restart = self._cluster.stage.director.call_later(RESTART_S, self._start)
 
     async def _serve(self) -> None:
         cluster = self._cluster
