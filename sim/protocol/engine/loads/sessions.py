@@ -6,11 +6,12 @@ from typing import Final
 
 from quorumcache.core.client.exact.draft import Replacement
 from quorumcache.core.client.outcome import UNKNOWN, Failed
+from quorumcache.core.config import Configuration
 from quorumcache.core.messages import SILENCE_PROTOCOL
 from quorumcache.core.model import PUT, slot_of
 from sim.protocol.engine.loads.base import NO_OUTCOME, Load, Program, call
-from sim.protocol.world.clients import ClientProcess
 from sim.protocol.world.exact_client import EXACT
+from sim.protocol.world.nodes import NodeProcess
 
 _SESSIONS_LOOK_US: Final = 25_000
 _CLOSES: Final = 2
@@ -54,27 +55,35 @@ class SessionLoad(Load):
         while cluster.phase in ("faults", "healing"):
             yield self.sleep(2 * _SESSIONS_LOOK_US)
             client = self.draw.choice(cluster.clients)
-            if not client.core.is_idle or not client.core.speaks(0, SILENCE_PROTOCOL) or not self._stay_silent(client):
+            if not client.core.is_idle or not client.core.speaks(0, SILENCE_PROTOCOL):
+                continue
+            silent = self._staying_silent(client.configuration)
+            if not self._are_too_many(silent, client.configuration):
                 continue
             for info in client.configuration.nodes:
                 client.note_session(info.key, is_open=client.core.is_reachable(info.index))
             outcome = yield call(client, lambda core, token: core.exact(_PROBED, lambda *_: Replacement(PUT), token))
-            if isinstance(outcome, Failed) and outcome.kind == UNKNOWN and outcome is not NO_OUTCOME:
+            is_unknown = isinstance(outcome, Failed) and outcome.kind == UNKNOWN and outcome is not NO_OUTCOME
+            # The client may have moved to an epoch in which a joining node has replaced a silent one.
+            if is_unknown and self._are_too_many(silent, client.configuration):
                 cluster.fail("silence", f"a compare-and-set was proposed to silent nodes: {outcome.detail}")
 
-    def _stay_silent(self, client: ClientProcess) -> bool:
-        """Return whether more than f correct nodes have lost their votes, and stay silent for a whole operation."""
+    def _staying_silent(self, configuration: Configuration) -> list[NodeProcess]:
+        """Return the correct members that have lost their votes, and stay silent for a whole operation."""
         cluster = self.cluster
-        configuration = client.configuration
         shard = configuration.shard_of(_PROBED)
         until_us = cluster.now_us + cluster.op_time_us + cluster.max_skew_us
-        members = [cluster.node_at(index, configuration) for index in configuration.group_of(_PROBED).members]
-        silent = [
+        return [
             node
-            for node in members
+            for node in self._members(configuration)
             if not node.is_byzantine
             and (instances := node.node.slots.instances).prefixes
             and shard in instances.silent - instances.joining
             and node.node.silent_until_us > until_us
         ]
-        return len(silent) > configuration.f
+
+    def _are_too_many(self, silent: list[NodeProcess], configuration: Configuration) -> bool:
+        return sum(node in silent for node in self._members(configuration)) > configuration.f
+
+    def _members(self, configuration: Configuration) -> list[NodeProcess]:
+        return [self.cluster.node_at(index, configuration) for index in configuration.group_of(_PROBED).members]
