@@ -49,7 +49,10 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
         # The nodes that join still depend on an earlier group, so its liars count.
         groups = ([view.node_at(index, epoch) for index in epoch.group_of(slot).members] for epoch in view.chain)
         liars_count = max(sum(node.is_byzantine for node in group) for group in groups)
-    if view.exact_losses.affects(slot, 0 if has_lost else since_us) or liars_count + has_lost > view.configuration.f:
+    was_beyond_f = view.exact_losses.was_lost_beside_liars(view.configuration.shard_of(slot), since_us)
+    has_outlasted_liar = was_beyond_f and _doubts_in_place_of_liar(view, slot)
+    is_beyond_f = liars_count + has_lost > view.configuration.f or has_outlasted_liar
+    if view.exact_losses.affects(slot, 0 if has_lost else since_us) or is_beyond_f:
         return "exact keys that more than f faulty nodes have blocked"
     if view.room.affects_exact(slot, since_us) or slot in view.exact_history.crowded:
         return "blocked exact keys of nodes without room"

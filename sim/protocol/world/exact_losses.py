@@ -34,6 +34,8 @@ class ExactLosses:
         self._forfeited_us: dict[bytes, int] = {}
         #: By shard or single slot: until when a correct node has lacked its state.
         self._lacked_us: dict[int | bytes, int] = {}
+        #: By shard: until when a correct member had lost its state while f other members were Byzantine.
+        self._lost_beside_liars_us: dict[int, int] = {}
 
     def note_lacks(self, nodes: list[NodeProcess], configuration: Configuration, until_us: int) -> None:
         """Note what correct nodes lack at present. The next call has to come by `until_us`."""
@@ -41,6 +43,13 @@ class ExactLosses:
             if node.lacks_exact_state and not node.is_byzantine:
                 lack = _lack_of(node, [configuration])
                 self._lacked_us.update(dict.fromkeys(lack.shards | lack.slots, until_us))
+                lost = lack.shards if node.wiped else lack.shards & node.node.slots.instances.lost
+                beyond_f = (shard for shard in lost if _liars_count(nodes, configuration, shard) >= configuration.f)
+                self._lost_beside_liars_us.update(dict.fromkeys(beyond_f, until_us))
+
+    def was_lost_beside_liars(self, shard: int, since_us: int) -> bool:
+        """Return whether f liars and a member without its state were in the shard's group at `since_us` or later."""
+        return self._lost_beside_liars_us.get(shard, -1) >= since_us
 
     def was_lacked(self, slot: bytes, shard: int, since_us: int) -> bool:
         """Return whether a correct member lacked its state in `slot` at `since_us` or later."""
@@ -80,6 +89,11 @@ class ExactLosses:
             shard = moment.configuration.shard_of(slot)
             if sum(shard in lack.shards or slot in lack.slots for lack in moment.lacks) >= moment.count_min:
                 yield moment
+
+
+def _liars_count(nodes: list[NodeProcess], configuration: Configuration, shard: int) -> int:
+    keys = {configuration.nodes[index].key for index in configuration.shard_groups[shard].members}
+    return sum(node.is_byzantine and node.key.public in keys for node in nodes)
 
 
 def _lack_of(node: NodeProcess, chain: list[Configuration]) -> _Lack:
