@@ -10,8 +10,9 @@ from typing import Final, Literal
 from quorumcache.core.config import Configuration
 
 #: Peers may have dropped the key (§8, rule 11); its entry needs holders (§9); it is exact, and nodes differ (§17);
-#: it is absent, and clients use it (§8, rule 13); peers may have an end that the node has promised (rule 15).
-Topic = Literal["leftover", "orphan", "dispute", "used", "end"]
+#: it is absent, and clients use it (§8, rule 13); peers may have an end that the node has promised (rule 15);
+#: its lock needs holders (§9).
+Topic = Literal["leftover", "orphan", "dispute", "used", "end", "lock"]
 #: The sources of slots, beside the indices of peers. A client's slots go first, because it waits for the result.
 ITSELF, CLIENT = -1, -2
 #: For each topic, the most bytes of slots that wait. The node itself and clients each get this much. Peers get equal

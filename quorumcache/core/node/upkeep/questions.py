@@ -7,6 +7,7 @@
 | dispute | `Disputes`, then `Fetch` or `EntriesBesideLocks` | it drops an obsolete exact entry, or takes a missed one |
 | used | `Refetch` | it takes a key in use that it lacks |
 | end | `PromisedEnds` | it takes a deletion or an expiring base whose commit it has missed |
+| lock | `OrphanedLock` | it takes a lock that enough peers hold |
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from quorumcache.core.node.store.suspects import SUSPECT_BYTES, Topic
 from quorumcache.core.node.upkeep.adoption import Adoption
 from quorumcache.core.node.upkeep.budget import Budget
 from quorumcache.core.node.upkeep.exact.disputes import Disputes
+from quorumcache.core.node.upkeep.exact.orphaned_locks import OrphanedLock
 from quorumcache.core.node.upkeep.leftovers import Leftovers
 from quorumcache.core.node.upkeep.missed_keys import MissedKeys
 from quorumcache.core.node.upkeep.promised_ends import PromisedEnds
@@ -28,9 +30,9 @@ from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import work_of
 from quorumcache.core.node.upkeep.used_keys import Refetch
 
-#: The most large questions in one op_time. The slots of further ones are found again later.
+#: The most large questions of a topic in one op_time. The slots of further ones are found again later.
 LARGE_QUESTIONS_MAX: Final = 4
-_FIRST_QUESTIONS: Final = (Leftovers, Adoption, Disputes, Refetch, PromisedEnds)
+_FIRST_QUESTIONS: Final = (Leftovers, Adoption, Disputes, Refetch, PromisedEnds, OrphanedLock)
 
 
 class Questions:
@@ -49,7 +51,7 @@ class Questions:
         self._open_counts = Counter[Topic]()
         #: Questions that follow from earlier ones. They go before new ones, which bounds their number.
         self._further = {kind.topic: deque[Question]() for kind in _FIRST_QUESTIONS}
-        self._large_ends_us: list[int] = []
+        self._large_ends_us: list[tuple[Topic, int]] = []
 
     @property
     def is_urgent(self) -> bool:
@@ -66,7 +68,7 @@ class Questions:
             if end_us <= now_us or not question.silent:
                 self._conclude(request_id, now_us)
         self._budget.refill(now_us)
-        self._large_ends_us = [end_us for end_us in self._large_ends_us if now_us < end_us]
+        self._large_ends_us = [(topic, end_us) for topic, end_us in self._large_ends_us if now_us < end_us]
         for kind in _FIRST_QUESTIONS:
             while self._open_counts[kind.topic] < kind.open_max and (kind.is_urgent or self._budget.left_bytes > 0):
                 if further := self._further[kind.topic]:
@@ -98,10 +100,10 @@ class Questions:
     def _ask(self, question: Question, now_us: int) -> None:
         end_us = now_us + question.patience_us
         if question.is_large:
-            if len(self._large_ends_us) >= LARGE_QUESTIONS_MAX:
+            if sum(topic == question.topic for topic, _ in self._large_ends_us) >= LARGE_QUESTIONS_MAX:
                 self._release(question, [])
                 return
-            self._large_ends_us.append(end_us)
+            self._large_ends_us.append((question.topic, end_us))
         self._next_id += 1
         request = question.begin(self._next_id)
         self._open[request.id] = question, end_us

@@ -1,7 +1,7 @@
-"""An unfinished exact write that former nodes have signed, and that too few present nodes hold (§9, lone orphans)."""
+"""Unfinished exact writes and locks that former nodes have signed (§9, former keys)."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from typing import Any
 
@@ -9,7 +9,7 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.core.client.read.full import commit_of
-from quorumcache.core.config.amend import accept_loss
+from quorumcache.core.config.amend import accept_loss, retire_writer
 from quorumcache.core.model import Entry, digest_of, slot_of
 from quorumcache.core.node.store.records import Instance
 from quorumcache.core.proofs.lineage import successor_of
@@ -23,34 +23,50 @@ from sim.product.world.former_keys import FormerKeys, plant
 from sim.product.world.stage import Stage
 
 SLOT = slot_of(b"exact", b"k")
-#: Two nodes that stay when the other two are replaced.
+#: Two of a certificate's three signers, and the nodes that stay.
+REPLACED = (0, 1)
 HOLDER, FAULTY = 2, 3
 #: Nodes compare their keys many times meanwhile, and forget abandoned locks.
 REPAIR_S = 8
 
 
 class Scene:
-    """A cluster with the acknowledged value "old", whose nodes 0 and 1 get replaced."""
+    """A cluster whose first epoch's keys the test has. It begins with the acknowledged value "old"."""
 
     def __init__(self, stage: Stage) -> None:
         self.stage = stage
         self.cluster = cluster = Cluster(stage)
-        self.keys = FormerKeys(cluster.signed.configuration, [x.machine.key for x in cluster.nodes], FastKey("app"))
+        node_keys = [node.machine.key for node in cluster.nodes]
+        self.keys = FormerKeys(cluster.signed.configuration, node_keys, FastKey("leaked"))
 
-    async def begin(self) -> None:
-        await self.write(b"old")
-        for number in (0, 1):
+    async def replace_signers(self) -> None:
+        for number in REPLACED:
             await self.cluster.replace([number])
 
-    def orphan(self, time_us: int) -> Entry:
+    async def retire_writer(self) -> None:
+        await self.cluster.change(lambda configuration: retire_writer(configuration, "leaked"))
+
+    def orphan(self, time_us: int, value: bytes = b"unfinished") -> Entry:
         """Return a successor of the present entry, with a certificate of the first epoch."""
         present = self.cluster.nodes[0].node.slots.current[SLOT]
-        return self.keys.entry(SLOT, b"unfinished", time_us, successor_of(present.header))
+        return self.keys.entry(SLOT, value, time_us, successor_of(present.header))
 
     async def leave_lone_orphan(self) -> None:
+        await self.replace_signers()
         now_us = self.stage.world.now_us
         plant(self.cluster.nodes[HOLDER].node, self.orphan(now_us), now_us)
         await asyncio.sleep(REPAIR_S)
+
+    async def leave_lock(self, numbers: Iterable[int], value: bytes = b"unfinished") -> None:
+        """Let these nodes lock a header in the first epoch, whose writer then dies."""
+        await asyncio.sleep(0.1)
+        entry = self.orphan(self.stage.world.now_us, value)
+        lock = self.keys.lock(entry, entry.stamp)
+        for number in numbers:
+            self.cluster.nodes[number].node.slots.instances.put(SLOT, Instance(lock.ballot, b"", lock))
+
+    async def append(self, value: bytes) -> None:
+        await self.call(lambda client: client.update("k", lambda before: before + value))
 
     async def read(self) -> Any:
         return await self.call(lambda client: client.get("k", strict=True))
@@ -74,7 +90,8 @@ def play(monkeypatch: pytest.MonkeyPatch) -> Play:
     def run(script: Callable[[Scene], Awaitable[None]]) -> None:
         async def workload(stage: Stage) -> None:
             stage.plan = replace(stage.plan, node_fault="correct", stall_chance=0, latency_us=200)
-            await (scene := Scene(stage)).begin()
+            scene = Scene(stage)
+            await scene.write(b"old")
             await script(scene)
             stage.report.verdict("script")
 
@@ -123,6 +140,7 @@ def test_a_node_takes_no_orphan_for_having_locked_it(play: Play) -> None:
     """The locked header may have lost. With the node and a liar as its f+1 holders, it would replace the winner."""
 
     async def script(scene: Scene) -> None:
+        await scene.replace_signers()
         holder, liar = scene.cluster.nodes[HOLDER], scene.cluster.nodes[FAULTY]
 
         async def race(client: Client) -> Entry:
@@ -146,5 +164,54 @@ def test_a_node_takes_no_orphan_for_having_locked_it(play: Play) -> None:
         await asyncio.sleep(REPAIR_S)
         assert await scene.read() == b"winner"
         await scene.write(b"new")  # This ends the lie, before the run's last check stops another node.
+
+    play(script)
+
+
+@pytest.mark.parametrize("has_dead_node", [False, True], ids=["healthy", "dead node"])
+def test_a_retired_writers_orphaned_lock_at_two_nodes_is_finished(play: Play, has_dead_node: bool) -> None:
+    """The holders vote for nothing else, and the others denied the vote. Even an accepted loss did not help."""
+
+    async def script(scene: Scene) -> None:
+        await scene.leave_lock(REPLACED)
+        await scene.replace_signers()
+        await scene.retire_writer()
+        if has_dead_node:
+            scene.cluster.nodes[FAULTY].process.kill()
+        await scene.append(b" and new")
+        assert await scene.read() == b"unfinished and new"
+        await scene.cluster.stop([FAULTY] if has_dead_node else [], 0, lambda machine: None)
+
+    play(script)
+
+
+def test_an_orphaned_lock_at_two_nodes_replaces_an_earlier_one_at_the_third(play: Play) -> None:
+    async def script(scene: Scene) -> None:
+        await scene.leave_lock([HOLDER], b"earlier")
+        await scene.leave_lock(REPLACED, b"later")
+        await scene.replace_signers()
+        scene.cluster.nodes[FAULTY].process.kill()
+        await scene.append(b" and new")
+        assert await scene.read() == b"later and new"
+        await scene.cluster.stop([FAULTY], 0, lambda machine: None)
+
+    play(script)
+
+
+def test_a_lock_that_one_node_shows_is_not_adopted(play: Play) -> None:
+    """A liar can forge it with former keys."""
+
+    async def script(scene: Scene) -> None:
+        await scene.replace_signers()
+        await scene.retire_writer()
+        await scene.leave_lock([FAULTY], b"forged")
+        slow = scene.cluster.nodes[HOLDER].process
+
+        async def append_beside_slow_node(client: Client) -> None:
+            slow.pause(OP_TIME_US // 4)  # So the client needs the liar's vote, and tries to finish its lock.
+            await client.update("k", lambda before: before + b" and new")
+
+        await scene.call(append_beside_slow_node)
+        assert await scene.read() == b"old and new"
 
     play(script)
