@@ -46,10 +46,10 @@ class Scene:
     async def retire_writer(self) -> None:
         await self.cluster.change(lambda configuration: retire_writer(configuration, "leaked"))
 
-    def orphan(self, time_us: int, value: bytes = b"unfinished") -> Entry:
+    def orphan(self, time_us: int, value: bytes = b"unfinished", slot: bytes = SLOT) -> Entry:
         """Return a successor of the present entry, with a certificate of the first epoch."""
-        present = self.cluster.nodes[0].node.slots.current[SLOT]
-        return self.keys.entry(SLOT, value, time_us, successor_of(present.header))
+        present = self.cluster.nodes[0].node.slots.current[slot]
+        return self.keys.entry(slot, value, time_us, successor_of(present.header))
 
     async def leave_lone_orphan(self) -> None:
         await self.replace_signers()
@@ -57,13 +57,13 @@ class Scene:
         plant(self.cluster.nodes[HOLDER].node, self.orphan(now_us), now_us)
         await asyncio.sleep(REPAIR_S)
 
-    async def leave_lock(self, numbers: Iterable[int], value: bytes = b"unfinished") -> None:
+    async def leave_lock(self, numbers: Iterable[int], value: bytes = b"unfinished", slot: bytes = SLOT) -> None:
         """Let these nodes lock a header in the first epoch, whose writer then dies."""
         await asyncio.sleep(0.1)
-        entry = self.orphan(self.stage.world.now_us, value)
+        entry = self.orphan(self.stage.world.now_us, value, slot)
         lock = self.keys.lock(entry, entry.stamp)
         for number in numbers:
-            self.cluster.nodes[number].node.slots.instances.put(SLOT, Instance(lock.ballot, b"", lock))
+            self.cluster.nodes[number].node.slots.instances.put(slot, Instance(lock.ballot, b"", lock))
 
     async def append(self, value: bytes) -> None:
         await self.call(lambda client: client.update("k", lambda before: before + value))
@@ -213,5 +213,29 @@ def test_a_lock_that_one_node_shows_is_not_adopted(play: Play) -> None:
 
         await scene.call(append_beside_slow_node)
         assert await scene.read() == b"old and new"
+
+    play(script)
+
+
+def test_a_lone_later_orphaned_lock_does_not_block_the_lock_of_the_other_three(play: Play) -> None:
+    """The client proposed only the highest lock. Its votes could not replace the earlier one."""
+
+    async def script(scene: Scene) -> None:
+        nodes = scene.cluster.nodes
+        await scene.leave_lock([FAULTY], b"earlier")
+        await scene.leave_lock([HOLDER], b"later")
+        await asyncio.sleep(0.3)
+        nodes[HOLDER].process.kill()
+        await scene.replace_signers()  # The new nodes take the earlier lock.
+        await scene.cluster.stop([HOLDER], 0, lambda machine: None)
+        await asyncio.sleep(REPAIR_S)
+
+        async def append_beside_slow_node(client: Client) -> None:
+            await client.get("k")
+            nodes[FAULTY].process.pause(OP_TIME_US // 4)  # So the client hears of the later lock.
+            await client.update("k", lambda before: before + b" and new")
+
+        await scene.call(append_beside_slow_node)
+        assert await scene.read() == b"earlier and new"
 
     play(script)

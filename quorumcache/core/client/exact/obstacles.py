@@ -87,6 +87,11 @@ class Obstacles:
         if self.locked is None or self.locked.ballot < locked.ballot:
             self.locked = locked
 
+    def has_orphaned_lock_of(self, header: bytes) -> bool:
+        """Return whether the highest lock is one of `header`, with the votes of former nodes."""
+        locked = self.locked
+        return locked is not None and locked.header == header and is_orphan_lock(self._context.verifier, locked)
+
     def pass_over_lock(self, header: bytes) -> None:
         """Ignore all locks of the node that showed the lock of `header`. A liar may have kept many old ones."""
         self.misleading.add(node := self._shown_by.get(header, -1))
