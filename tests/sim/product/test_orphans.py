@@ -2,12 +2,14 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from quorumcache.client import Client
+from quorumcache.core import messages as m
 from quorumcache.core.client.read.full import commit_of
 from quorumcache.core.config.amend import accept_loss, retire_writer
 from quorumcache.core.model import Entry, digest_of, slot_of
@@ -237,5 +239,65 @@ def test_a_lone_later_orphaned_lock_does_not_block_the_lock_of_the_other_three(p
 
         await scene.call(append_beside_slow_node)
         assert await scene.read() == b"earlier and new"
+
+    play(script)
+
+
+def test_one_try_frees_all_keys_of_an_abandoned_batch(play: Play) -> None:
+    """A node asks about few keys at a time, and dropped the others from its queue."""
+    keys = [f"batch{number}" for number in range(12)]
+
+    async def script(scene: Scene) -> None:
+        await scene.call(lambda client: client.set_many(dict.fromkeys(keys, b"old")))
+        for key in keys:
+            await scene.leave_lock(REPLACED, slot=slot_of(b"exact", key.encode()))
+        await scene.replace_signers()
+        await scene.retire_writer()
+        with suppress(OutcomeUnknown):
+            await scene.call(lambda client: client.set_many(dict.fromkeys(keys, b"first try")))
+        await asyncio.sleep(REPAIR_S)
+        await scene.call(lambda client: client.set_many(dict.fromkeys(keys, b"new")))
+        assert await scene.call(lambda client: client.get_many(keys)) == dict.fromkeys(keys, b"new")
+
+    play(script)
+
+
+def test_retries_of_a_blocked_key_cause_one_question_in_four_op_times(play: Play) -> None:
+    """Each answer is a whole page of a report."""
+
+    async def script(scene: Scene) -> None:
+        await scene.replace_signers()
+        await scene.retire_writer()
+        await scene.leave_lock([HOLDER])
+        scene.cluster.nodes[FAULTY].process.kill()
+        requests: list[m.Request] = []
+        scene.cluster.nodes[HOLDER].machine.on_request = requests.append
+        for _ in range(7):
+            with pytest.raises(OutcomeUnknown):
+                await scene.write(b"refused")
+        assert sum(isinstance(each, m.ExactReport) for each in requests) == 2 * len(REPLACED)
+        await scene.cluster.stop([FAULTY], 0, lambda machine: None)
+        await asyncio.sleep(1)
+        await scene.write(b"new")
+
+    play(script)
+
+
+def test_a_lock_is_adopted_beside_large_values_on_slow_links(play: Play) -> None:
+    """The reports took longer than op_time. That is a tenth of the real one here, so 100 Mbit/s stand for 10."""
+
+    async def script(scene: Scene) -> None:
+        await scene.leave_lock(REPLACED)
+        await scene.replace_signers()
+        for number in range(160):
+            await scene.call(lambda client, key=f"large{number}": client.set(key, bytes(60_000)))
+        await scene.retire_writer()
+        for node in scene.cluster.nodes:
+            scene.stage.network.limit_bandwidth(node.process.name, 100)
+        with suppress(OutcomeUnknown):
+            await scene.write(b"first try")
+        await asyncio.sleep(REPAIR_S)
+        await scene.write(b"new")
+        assert await scene.read() == b"new"
 
     play(script)

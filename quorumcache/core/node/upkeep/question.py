@@ -33,6 +33,11 @@ class Question(ABC):
         """How long answers count."""
         return self.node.configuration.op_time_us
 
+    @property
+    def may_end(self) -> bool:
+        """Whether the question ends before its time is over."""
+        return not self.silent
+
     def begin(self, request_id: int) -> m.Request:
         """Return the request, which is sent at once."""
         return m.ReadFull(request_id, self.node.configuration.digest, self.slots)

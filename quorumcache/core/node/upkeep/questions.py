@@ -30,7 +30,7 @@ from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.node.upkeep.received_entries import work_of
 from quorumcache.core.node.upkeep.used_keys import Refetch
 
-#: The most large questions of a topic in one op_time. The slots of further ones are found again later.
+#: The most large questions in one op_time. The slots of further ones are found again later.
 LARGE_QUESTIONS_MAX: Final = 4
 _FIRST_QUESTIONS: Final = (Leftovers, Adoption, Disputes, Refetch, PromisedEnds, OrphanedLock)
 
@@ -51,7 +51,7 @@ class Questions:
         self._open_counts = Counter[Topic]()
         #: Questions that follow from earlier ones. They go before new ones, which bounds their number.
         self._further = {kind.topic: deque[Question]() for kind in _FIRST_QUESTIONS}
-        self._large_ends_us: list[tuple[Topic, int]] = []
+        self._large_ends_us: list[int] = []
 
     @property
     def is_urgent(self) -> bool:
@@ -65,10 +65,10 @@ class Questions:
     def wake(self, now_us: int) -> None:
         """End the questions that are answered or late, and send further ones."""
         for request_id, (question, end_us) in list(self._open.items()):
-            if end_us <= now_us or not question.silent:
+            if end_us <= now_us or question.may_end:
                 self._conclude(request_id, now_us)
         self._budget.refill(now_us)
-        self._large_ends_us = [(topic, end_us) for topic, end_us in self._large_ends_us if now_us < end_us]
+        self._large_ends_us = [end_us for end_us in self._large_ends_us if now_us < end_us]
         for kind in _FIRST_QUESTIONS:
             while self._open_counts[kind.topic] < kind.open_max and (kind.is_urgent or self._budget.left_bytes > 0):
                 if further := self._further[kind.topic]:
@@ -100,10 +100,10 @@ class Questions:
     def _ask(self, question: Question, now_us: int) -> None:
         end_us = now_us + question.patience_us
         if question.is_large:
-            if sum(topic == question.topic for topic, _ in self._large_ends_us) >= LARGE_QUESTIONS_MAX:
+            if len(self._large_ends_us) >= LARGE_QUESTIONS_MAX:
                 self._release(question, [])
                 return
-            self._large_ends_us.append((question.topic, end_us))
+            self._large_ends_us.append(end_us)
         self._next_id += 1
         request = question.begin(self._next_id)
         self._open[request.id] = question, end_us

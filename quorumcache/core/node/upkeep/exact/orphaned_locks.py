@@ -6,6 +6,8 @@ its votes. If neither side is a quorum, the slot would stay blocked for as long 
 
 from __future__ import annotations
 
+from typing import Final
+
 from quorumcache.core import messages as m
 from quorumcache.core.messages.verification import verify_lock
 from quorumcache.core.model import Header
@@ -17,18 +19,29 @@ from quorumcache.core.node.upkeep.exact.entries_beside_locks import slot_before
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.types.revoked import is_dropped
 
+#: In op_time. Each answer is a whole page of a report, and a slow link needs this long for those of all peers.
+_PATIENCE: Final = 4
+
 
 class OrphanedLock(Question):
-    """Asks all peers for their lock in one slot."""
+    """Asks all peers for their lock in one slot. It uses its whole time, so that clients cause few downloads."""
 
     topic = "lock"
     slots_max = 1
+    open_max = 4
     is_urgent = True
-    is_large = True
 
     def __init__(self, node: Node, slots: list[bytes]) -> None:
         super().__init__(node, slots)
         self._shown: list[tuple[Header, m.Locked]] = []
+
+    @property
+    def patience_us(self) -> int:
+        return _PATIENCE * super().patience_us
+
+    @property
+    def may_end(self) -> bool:
+        return False
 
     def begin(self, request_id: int) -> m.Request:
         configuration = self.node.configuration
