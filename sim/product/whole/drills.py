@@ -13,7 +13,8 @@ from typing import Final, TypeVar
 
 from quorumcache.client import Client
 from quorumcache.core.client.outcome import is_gone
-from quorumcache.core.model import PUT
+from quorumcache.core.config import amend
+from quorumcache.core.model import PUT, slot_of
 from quorumcache.driver.namespace.outages import begin_probe, outage_of
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.gateway.http import HttpGateway
@@ -23,13 +24,13 @@ from sim.machines.nodes import Machine, NodeProgram
 from sim.machines.process import current
 from sim.product.plan import OP_TIME_US
 from sim.product.whole.copies import EventCopy, difference
-from sim.product.whole.hazards import cut_off
+from sim.product.whole.hazards import MissesWriter, cut_off
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import HEALING_S_MAX
 
 T = TypeVar("T")
 
-#: The namespace that has the plan's `mode` and `ack`.
+#: The namespace that has the plan's `mode` and `ack`. In the drill `orphan`, it is exact.
 DRILL_SPACE: Final = "drill"
 _OP_TIME_S: Final = OP_TIME_US / 1e6
 #: A new client connects, writes and reads within this time.
@@ -45,6 +46,10 @@ _VALUES: Final = {f"drill{number}": b"%d" % number for number in range(12)}
 _REWRITTEN: Final = [f"again{number}" for number in range(160)]
 #: The distance of the far nodes, whose answers keep a read under way while the near nodes report a write.
 _FAR_US: Final = 20_000
+_ORPHAN_KEY: Final = "orphan"
+_ORPHAN_SLOT: Final = slot_of(DRILL_SPACE.encode(), _ORPHAN_KEY.encode())
+#: The writer that abandons a lock.
+_INTERN: Final = "intern"
 _BULK_COUNT: Final = 20
 _BULK_VALUE: Final = bytes(10_000)
 #: Beside its value, an entry needs at most this much on the network for each signer of its certificate.
@@ -123,6 +128,56 @@ class Drills:
             self._stage.process("late"),
             lambda: self._use_promptly(cluster.adopt(Client(old_file, key=FastKey("app"), namespace="exact"))),
         )
+
+    async def _orphan(self) -> None:
+        """A writer dies amid its lock. After it has retired and f+1 voters were replaced, the key still works."""
+        cluster = self._cluster
+        configuration = cluster.signed.configuration
+        members = configuration.group_of(_ORPHAN_SLOT).members
+        voters = self._draw.sample(members, configuration.q)
+        replaced = voters[: configuration.f + 1]
+        # New nodes take a lock that they find. So it stays below a quorum only if they replace its holders.
+        holders = self._draw.choice((replaced, self._draw.sample(members, self._draw.randrange(1, configuration.q))))
+
+        async def append(client: Client) -> None:
+            await client.update(_ORPHAN_KEY, lambda before: before + b" and new")
+            found = await client.get(_ORPHAN_KEY, strict=True)
+            self._expect(found in (b"old and new", b"unfinished and new"), f"an orphaned lock leaves {found!r}")
+
+        await self._in_client(DRILL_SPACE, lambda client: client.set(_ORPHAN_KEY, b"old"))
+        await cluster.change(lambda last: amend.add_writer(last, _INTERN, FastKey(_INTERN).public))
+        await self._abandon_lock(voters, holders)
+        for number in replaced:
+            await cluster.replace([number])
+        await cluster.change(lambda last: amend.retire_writer(last, _INTERN))
+        await self._in_client(DRILL_SPACE, append)
+
+    async def _abandon_lock(self, voters: Sequence[int], holders: Sequence[int]) -> None:
+        """Kill a writer when its lock, with the votes of `voters`, has reached `holders`. Raises TimeoutError."""
+        nodes = self._cluster.nodes
+        for number, node in enumerate(nodes):
+            lost = [step for step, reached in (("Vote", voters), ("Lock", holders)) if number not in reached]
+            node.machine.behaviour = MissesWriter(node.machine, _INTERN, *lost)
+
+        async def write() -> None:
+            client = self._cluster.client(_INTERN, DRILL_SPACE)
+            while True:
+                with suppress(Unavailable, OutcomeUnknown):
+                    await client.set(_ORPHAN_KEY, b"unfinished")
+
+        def has_lock(number: int) -> bool:
+            return nodes[number].node.slots.instances.get(_ORPHAN_SLOT).locked is not None
+
+        writer = self._stage.process(_INTERN)
+        writing = self._stage.spawn(self._stage.run_in(writer, write))
+        async with asyncio.timeout(HEALING_S_MAX):
+            while not all(map(has_lock, holders)):  # noqa: ASYNC110
+                await asyncio.sleep(0.02)
+        writing.cancel()
+        writer.kill()
+        await asyncio.sleep(_OP_TIME_S)
+        for node in nodes:
+            node.machine.behaviour = None
 
     async def _absence(self) -> None:
         """A node that was down gets each missed write only a few times, and brings no deleted key back."""

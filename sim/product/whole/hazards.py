@@ -12,9 +12,10 @@ from quorumcache.core import messages as m
 from quorumcache.core.node.node import Node
 from quorumcache.testing.behaviours import Behaviour, Stale
 from quorumcache.testing.false_replies import with_entries
-from sim.machines.nodes import NodeProgram
+from sim.machines.environment import FastKey
+from sim.machines.nodes import Machine, NodeProgram
 from sim.machines.process import Process
-from sim.machines.stops import log_uniform
+from sim.machines.stops import log_uniform, step_of
 from sim.product.plan import OP_TIME_US
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import Stage
@@ -62,6 +63,19 @@ class Frozen(Stale):
         first = replace(reply, keys=[], digests=b"", stop=None) if len(self._lists) % 2 else reply
         first = self._lists.setdefault(repr(replace(request, id=0)), first)
         return replace(first, id=reply.id, clock_us=reply.clock_us)
+
+
+class MissesWriter(Behaviour):
+    """A correct node that one writer's requests of some of the REQUEST_STEPS do not reach."""
+
+    def __init__(self, machine: Machine, writer: str, *steps: str) -> None:
+        super().__init__(machine.key.sign)
+        self._writer = FastKey(writer).public
+        self._steps = steps
+
+    def answer(self, node: Node, request: m.Request, now_us: int, client: bytes | None = None) -> m.Reply | None:
+        is_lost = step_of(type(request)) in self._steps and client == self._writer
+        return None if is_lost else node.handle(request, now_us, client)
 
 
 def cut_off(stage: Stage, process: Process, nodes: Sequence[NodeProgram], duration_us: int) -> None:

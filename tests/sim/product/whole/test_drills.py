@@ -20,6 +20,7 @@ CASES = {
     "removal": {"drill": "removal", "shape": "five"},
     "rewritten-keys": {"drill": "rewrite"},
     "old-file": {"drill": "file"},
+    "orphaned-lock": {"drill": "orphan"},
     "slow-recovery": {"drill": "refill", "link_mbit": 10},
     "full-node-on-slow-link": {"drill": "group", "shape": "single", "ballast_kib": 2048, "link_mbit": 10},
 }
