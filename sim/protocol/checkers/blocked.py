@@ -16,6 +16,7 @@ from sim.protocol.world.nodes import NodeProcess
 from sim.protocol.world.reformed import is_honest
 
 _LAST_TRIES: Final = 5
+_BEYOND_F: Final = "exact keys that more than f faulty nodes have blocked"
 LATE_BASE: Final = "keys with a lying writer's late base, beside a lying node"
 FAILED_CREATION: Final = "keys whose failed creation is below a floor, beside a lying node"
 
@@ -34,6 +35,8 @@ def last_tries(view: View, slots: Sequence[bytes]) -> Iterator[None]:
 
 def excuse_if_blocked(view: View, slot: bytes) -> str:
     """Return why nobody has to be able to write `slot`. The text is empty if it is not blocked, or has no excuse."""
+    if _is_locked_beyond_f(view, slot):
+        return _BEYOND_F
     return excuse_for_damage(view, slot) if _is_blocked(view, slot) else ""
 
 
@@ -53,7 +56,7 @@ def excuse_for_damage(view: View, slot: bytes) -> str:
     has_outlasted_liar = was_beyond_f and _doubts_in_place_of_liar(view, slot)
     is_beyond_f = liars_count + has_lost > view.configuration.f or has_outlasted_liar
     if view.exact_losses.affects(slot, 0 if has_lost else since_us) or is_beyond_f:
-        return "exact keys that more than f faulty nodes have blocked"
+        return _BEYOND_F
     if view.room.affects_exact(slot, since_us) or slot in view.exact_history.crowded:
         return "blocked exact keys of nodes without room"
     history = view.exact_history
@@ -133,6 +136,20 @@ def _doubts_in_place_of_liar(view: View, slot: bytes) -> bool:
 
 def _members(view: View, slot: bytes) -> list[NodeProcess]:
     return [view.node_at(index) for index in view.configuration.group_of(slot).members]
+
+
+def _is_locked_beyond_f(view: View, slot: bytes) -> bool:
+    """Return whether the liars, and the recovering nodes that keep a lock in the empty `slot`, are more than f.
+
+    A node counts as faulty until it has recovered (§7). It cannot catch up before, so its lock is not overdue.
+    That does not apply to a lock below its floor (§17, obsolete entries, rule 7).
+    """
+    members = _members(view, slot)
+    correct = (node.node.slots for node in members if not (node.is_byzantine or node.down))
+    recovering = (slots for slots in correct if slots.shard(slot).recovering and slot not in slots.current)
+    locks = ((slots.instances.get(slot).lock_ballot, slots.exact_floor_of(slot)) for slots in recovering)
+    locked_count = sum(bool(ballot) and stamp_time(ballot) > floor_us for ballot, floor_us in locks)
+    return locked_count > 0 and locked_count + sum(node.is_byzantine for node in members) > view.configuration.f
 
 
 def _is_blocked(view: View, slot: bytes) -> bool:
