@@ -140,6 +140,8 @@ class Drills:
         holders = self._draw.choice((replaced, self._draw.sample(members, self._draw.randrange(1, configuration.q))))
 
         async def append(client: Client) -> None:
+            with suppress(OutcomeUnknown):  # This write begins the repair, and may end before it (§9, former keys 5).
+                await client.update(_ORPHAN_KEY, lambda before: before)
             await client.update(_ORPHAN_KEY, lambda before: before + b" and new")
             found = await client.get(_ORPHAN_KEY, strict=True)
             self._expect(found in (b"old and new", b"unfinished and new"), f"an orphaned lock leaves {found!r}")
