@@ -13,9 +13,8 @@ from quorumcache.core.messages.verification import verify_lock
 from quorumcache.core.model import Header
 from quorumcache.core.node.handlers.exact import rules as exact
 from quorumcache.core.node.node import Node
-from quorumcache.core.node.store.records import Instance
 from quorumcache.core.node.upkeep.adoption import is_vouched_lock
-from quorumcache.core.node.upkeep.exact.entries_beside_locks import slot_before
+from quorumcache.core.node.upkeep.exact.entries_beside_locks import report_from
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.types.revoked import is_dropped
 
@@ -44,9 +43,7 @@ class OrphanedLock(Question):
         return False
 
     def begin(self, request_id: int) -> m.Request:
-        configuration = self.node.configuration
-        (slot,) = self.slots
-        return m.ExactReport(request_id, configuration.digest, configuration.shard_of(slot), slot_before(slot))
+        return report_from(request_id, self.node.configuration, self.slots[0])
 
     def take(self, peer: int, reply: m.Reply, now_us: int) -> None:
         if not isinstance(reply, m.ExactReportReply) or not reply.items or (locked := reply.items[0].locked) is None:
@@ -72,5 +69,4 @@ def _adopt(node: Node, header: Header, lock: m.Locked, now_us: int) -> None:
         return
     is_later = lock.ballot > max(own.lock_ballot, node.slots.current[slot].ballot)
     if is_later and instances.make_room(slot, now_us, lock):
-        voted = own.voted if own.promised >= lock.ballot else b""
-        instances.put(slot, Instance(max(own.promised, lock.ballot), voted, lock, ending_us=own.ending_us))
+        instances.put(slot, own.with_lock(lock))
