@@ -66,7 +66,7 @@ class Frozen(Stale):
 
 
 class MissesWriter(Behaviour):
-    """A correct node that one writer's requests of some of the REQUEST_STEPS do not reach."""
+    """A correct node that misses the requests of `writer` in these `steps`, which are among REQUEST_STEPS."""
 
     def __init__(self, machine: Machine, writer: str, *steps: str) -> None:
         super().__init__(machine.key.sign)
