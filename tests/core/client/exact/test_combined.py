@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.combined import DIGITS_MAX, ROW_MAX, Addition, Joining, Row
-from quorumcache.core.client.exact.draft import Changer, Replacement
+from quorumcache.core.client.exact.draft import Changer, Replacement, Urgent
 from quorumcache.core.client.exact.pacing import PAUSE_US_MAX
 from quorumcache.core.client.exact.queue import WAITING_MAX
 from quorumcache.core.client.outcome import NO_PERMISSION, UNKNOWN, Decided, Failed, Outcome, Unchanged
@@ -165,7 +165,7 @@ def test_a_client_that_finds_a_rival_reads_before_raising_its_ballot() -> None:
     client = cluster.client()
     rival = Hand(cluster.configuration, cluster.now_us, value=b"5", name="w2")
     busy_with(cluster, rival)
-    token = ask(client, counting(1))
+    token = ask(client, Urgent(Addition(1)))  # Another change would wait for a turn.
     assert votes_of(client) == 2  # First in a `VoteAll`, then in a `Vote`, in the same ballot.
     ballot = rival.ballot(cluster.now_us + 500_000, "w2")
     for node in range(4):
@@ -183,7 +183,7 @@ def test_a_dead_rival_costs_at_most_one_pause_and_one_read() -> None:
     cluster = Cluster(configuration=exact_configuration())
     client = cluster.client()
     busy_with(cluster, Hand(cluster.configuration, cluster.now_us, value=b"5", name="w2"))
-    token = ask(client, counting(1))
+    token = ask(client, Urgent(Addition(1)))
     # Each round trip takes a second here, so a pause of two round trips would be too long.
     for kind, took_us in ((m.Read, 0), (m.VoteAll, 1_000_000), (m.Vote, 1_000_000)):
         sent = client.take()
@@ -222,7 +222,7 @@ def test_a_first_ballot_is_low_and_lower_the_later_it_is_made() -> None:
     assert decided_us < ballots_us[1] < ballots_us[0] < cluster.now_us - early_us // 4
     assert kinds(sooner) == [m.LockAll, m.CommitAll]
     assert told(sooner.outcomes[tokens[0]]) == 2
-    assert kinds(later)[0] is m.Vote  # It finds the result of the other client, and continues from there.
+    assert kinds(later)[0] is m.AskTurn  # It has lost, and continues from the result of the other client.
     assert told(later.outcomes[tokens[1]]) == 3
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.exact.draft import Urgent
 from quorumcache.core.client.exact.obstacles import Obstacles
 from quorumcache.core.client.exact.result import BEYOND_LINE, FORGOTTEN, verdict_of
 from quorumcache.core.client.outcome import UNKNOWN, Decided, Failed, Found, Missed, Unchanged
@@ -497,7 +498,7 @@ def test_a_write_that_only_2f_nodes_store_is_not_confirmed_by_evicted() -> None:
     client = cluster.client()
     # A rival in the slot makes the header go alone, so that node 2 gets a `Commit` that it can answer with EVICTED.
     client.core._exact._apart_us[lock_slot()] = START_US + LIFE_US
-    token = ask(client, put(b"v"))
+    token = ask(client, Urgent(put(b"v")))
     answers = set()
     while sent := client.take():
         for node, request in sent:
