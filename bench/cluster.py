@@ -28,7 +28,7 @@ from quorumcache.core.config import (
 from quorumcache.core.config.amend import in_teams
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.files.founding import NAMESPACES
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 from quorumcache.storage import storage_of

@@ -32,7 +32,7 @@ from quorumcache.client import Client
 from quorumcache.core.config import to_toml
 from quorumcache.errors import QuorumCacheError, Unavailable
 from quorumcache.gateway.http import HttpGateway
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.testing.temporary_record import TemporaryRecord
 
 ROUND_TRIP_S: Final = 0.03

@@ -86,7 +86,7 @@ def _wait_longer(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         if not request.node.nodeid.startswith(("tests/sim/", "tests/soak/")):
             patch.setattr("quorumcache.driver.runtime.node_connection.STRAGGLERS_WAIT_S", 1.5)
-            patch.setattr("quorumcache.driver.runtime.single_flight.KEEP_S_MAX", 1.0)
+            patch.setattr("quorumcache.driver.loaders.single_flight.KEEP_S_MAX", 1.0)
         yield
 
 

@@ -16,8 +16,8 @@ from quorumcache.core.client.outcome import UNAVAILABLE, Failed
 from quorumcache.driver.runtime.node_connection import own_engine
 from quorumcache.driver.worker.messages import BEATS, STOPPING, Description
 from quorumcache.errors import Unavailable
-from quorumcache.net.open_files import OpenFiles
-from quorumcache.net.stopping import drained
+from quorumcache.net.serving.open_files import OpenFiles
+from quorumcache.net.serving.stopping import drained
 from quorumcache.telemetry.prometheus import Metrics
 
 BEAT_S_MAX: Final = 1.0

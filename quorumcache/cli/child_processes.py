@@ -16,7 +16,7 @@ from typing import Final
 
 from quorumcache.cli.output import say
 from quorumcache.errors import Misuse
-from quorumcache.net.stopping import STOP_S_MAX
+from quorumcache.net.serving.stopping import STOP_S_MAX
 
 #: A child that ends within this time has failed. After START_FAILURES_MAX failures in a row, it is not started again.
 FAILED_S: Final = 5.0

@@ -87,7 +87,7 @@ def _raise_open_files_limit() -> None:
     """Raise the limit on open files to the highest value that this process may have.
 
     The usual limit is 1,024. That is too low for a node: even clients that have proven no key may open that many
-    connections (net/admission.py, net/http_server.py).
+    connections (net/serving/admission.py, net/serving/http_server.py).
     """
     if sys.platform != "win32":
         import resource

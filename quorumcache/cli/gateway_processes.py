@@ -31,7 +31,7 @@ from quorumcache.cli.service_manager import report_started
 from quorumcache.errors import Misuse, QuorumCacheError
 from quorumcache.gateway.redis.protocol.listening import port_of
 from quorumcache.gateway.redis.settings import Worker
-from quorumcache.net.stopping import STOP_S_MAX
+from quorumcache.net.serving.stopping import STOP_S_MAX
 
 _LOG = logging.getLogger(__name__)
 #: The only byte that a worker sends to its parent.

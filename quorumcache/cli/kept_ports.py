@@ -12,7 +12,7 @@ import msgspec
 from quorumcache.cli.output import say
 from quorumcache.errors import Misuse
 from quorumcache.files.disk import lock, replace_file
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 
 
 def claim_directory(directory: Path) -> BinaryIO:

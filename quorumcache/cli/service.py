@@ -15,8 +15,8 @@ from typing import Any, Self
 from quorumcache.cli.event_loops import end_of_service
 from quorumcache.cli.exit_codes import EXIT_OTHER
 from quorumcache.errors import OutcomeUnknown
-from quorumcache.net import stopping
-from quorumcache.net.open_files import OpenFiles
+from quorumcache.net.serving import stopping
+from quorumcache.net.serving.open_files import OpenFiles
 
 _log = logging.getLogger("quorumcache.server")
 

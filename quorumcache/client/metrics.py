@@ -15,7 +15,7 @@ from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.statistics import CallCounts
 from quorumcache.driver.worker.engine import WorkerEngine
 from quorumcache.errors import Misuse, QuorumCacheError
-from quorumcache.net.reachability import quorum_margin
+from quorumcache.net.dialing.reachability import quorum_margin
 from quorumcache.telemetry.prometheus import Metrics
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from quorumcache.dashboard.events import Events
 from quorumcache.dashboard.figures import SampleHistory
 from quorumcache.dashboard.page import draft_in, render
 from quorumcache.gateway.http import refusal_of_web_page
-from quorumcache.net.http_server import Listener
-from quorumcache.net.open_files import OpenFiles
+from quorumcache.net.serving.http_server import Listener
+from quorumcache.net.serving.open_files import OpenFiles
 from quorumcache.ops.examination import Examination
 from quorumcache.telemetry.prometheus import CONTENT_TYPE, Metrics
 

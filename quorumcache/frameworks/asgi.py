@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any
 
 from quorumcache.client import Client, SyncClient
-from quorumcache.driver.namespace.scope import Scope
-from quorumcache.driver.namespace.scope_block import AsyncBlock
+from quorumcache.driver.scopes.scope import Scope
+from quorumcache.driver.scopes.scope_block import AsyncBlock
 from quorumcache.errors import Misuse, QuorumCacheError
 
 Message = MutableMapping[str, Any]

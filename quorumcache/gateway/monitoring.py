@@ -8,8 +8,8 @@ from aiohttp import web
 
 from quorumcache.client import Client
 from quorumcache.client.metrics import quorum_margin_of
-from quorumcache.net.http_server import Listener, error
-from quorumcache.net.open_files import OpenFiles
+from quorumcache.net.serving.http_server import Listener, error
+from quorumcache.net.serving.open_files import OpenFiles
 from quorumcache.telemetry.prometheus import CONTENT_TYPE, Metrics
 
 

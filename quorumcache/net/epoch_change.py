@@ -20,7 +20,7 @@ from quorumcache.core.epoch_search import EpochSearch
 from quorumcache.core.messages.epochs import signed_of
 from quorumcache.core.proofs.seals import Seal, Seals, Step, check_movable
 from quorumcache.errors import ConfigurationError, printable
-from quorumcache.net.peers import Detours, Peers
+from quorumcache.net.dialing.peers import Detours, Peers
 from quorumcache.wire.keys import verify
 
 _CONNECT_S_MAX = 5.0

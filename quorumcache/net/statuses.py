@@ -17,8 +17,8 @@ from typing import Any, Final, TypeVar, cast
 import aiohttp
 
 from quorumcache.core.config import Configuration, NodeInfo
-from quorumcache.net.link import words_of
-from quorumcache.net.peers import Http, open_http
+from quorumcache.net.dialing.link import words_of
+from quorumcache.net.dialing.peers import Http, open_http
 from quorumcache.net.tls import WrongNodeKey, pinned
 from quorumcache.telemetry.node_status import NodeStatus, StatusField, StatusRecord
 

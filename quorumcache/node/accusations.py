@@ -13,7 +13,7 @@ from typing import Final
 from quorumcache.core import testimony as t
 from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.core.config.rules import NODES_MAX
-from quorumcache.net.peers import open_http
+from quorumcache.net.dialing.peers import open_http
 from quorumcache.net.testimonies import post_testimony
 from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.wire.keys import SigningKey, verify

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 
 from quorumcache.core.model import stamp_time
-from quorumcache.net.reachability import quorum_margin
+from quorumcache.net.dialing.reachability import quorum_margin
 from quorumcache.net.statuses import survey
 from quorumcache.node.running import RunningNode
 

@@ -21,7 +21,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed, parse_header
 from quorumcache.core.node.store.feed import KEPT_MAX
 from quorumcache.errors import Unavailable
-from quorumcache.net.peers import Peers
+from quorumcache.net.dialing.peers import Peers
 from quorumcache.wire.keys import SigningKey
 
 #: Feeds are bounded, so the follower catches up at least this often.

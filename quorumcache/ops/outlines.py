@@ -21,7 +21,7 @@ from quorumcache.core.model import Entry, Malformed, digest_of, header_slot
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.round_trips import fitted
 from quorumcache.core.types.revoked import is_dropped
-from quorumcache.net.peers import Peers
+from quorumcache.net.dialing.peers import Peers
 from quorumcache.ops.backup_file import is_field_of
 from quorumcache.wire.keys import SigningKey
 

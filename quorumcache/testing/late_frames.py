@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from quorumcache.net.server import NodeServer
+from quorumcache.net.serving.server import NodeServer
 
 #: A session that holds back more bytes waits until they are sent.
 LATE_BYTES_MAX: Final = 16 << 20

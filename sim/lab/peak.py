@@ -15,7 +15,7 @@ from typing import Any, Final
 import pandas as pd
 
 from quorumcache.client import Client
-from quorumcache.driver.runtime.window import Window
+from quorumcache.driver.flow.window import Window
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from sim.base.costs import Costs
 from sim.base.patches import Patches

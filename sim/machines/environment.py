@@ -22,7 +22,8 @@ from typing import Any, Final
 
 from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.errors import Unavailable
-from quorumcache.net import background, peers, pings, statuses, testimonies
+from quorumcache.net import pings, statuses, testimonies
+from quorumcache.net.dialing import background, peers
 from quorumcache.wire import keys
 from sim.base.clock import START_US, World
 from sim.base.crypto import Ledger

@@ -1,8 +1,8 @@
 """Runs a cache node inside a simulation, which has no real disk or socket for it.
 
 The node's logic (`Lifecycle`) and its background tasks are the real ones. This module does the work of node/running.py
-and net/server.py around them: it accepts connections, passes requests on, and stores changes. `Machine` is the state
-that survives a crash, and `NodeProgram` is one process on it. A lying node uses the behaviours of
+and net/serving/server.py around them: it accepts connections, passes requests on, and stores changes. `Machine` is
+the state that survives a crash, and `NodeProgram` is one process on it. A lying node uses the behaviours of
 `quorumcache.testing`.
 """
 
@@ -26,8 +26,8 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
-from quorumcache.net.answers import REPLIES_BYTES_GOAL
 from quorumcache.net.pings import Pings
+from quorumcache.net.serving.answers import REPLIES_BYTES_GOAL
 from quorumcache.node.job_tasks import JobTasks
 from quorumcache.node.status import writer_uses
 from quorumcache.storage.directory import RUNNING, Directory
@@ -334,7 +334,7 @@ class NodeProgram:
 
 
 def _payloads(replies: list[bytes]) -> Iterator[bytes]:
-    """Join encoded replies into payloads, which end at the same size as those of net/answers.py."""
+    """Join encoded replies into payloads, which end at the same size as those of net/serving/answers.py."""
     start = size = 0
     for end, reply in enumerate(replies, 1):
         size += len(reply)

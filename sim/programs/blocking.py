@@ -20,8 +20,9 @@ from typing import Any, TypeVar
 
 from quorumcache.client.outbox.couriers import Couriers
 from quorumcache.client.sync import caller_thread, client
-from quorumcache.client.sync import keeper as keepers
-from quorumcache.client.sync.loop_thread import LoopThread, closed_meanwhile
+from quorumcache.client.sync.loop_thread import LoopThread
+from quorumcache.driver.blocking import keeper as keepers
+from quorumcache.driver.blocking.runner import closed_meanwhile
 from quorumcache.driver.runtime import process
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.errors import Misuse

@@ -12,7 +12,7 @@ from quorumcache.core import messages as m
 from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.runtime.engine import Engine
 from quorumcache.driver.runtime.tokens import Token
-from quorumcache.net.liveness import RETRY_S_MAX
+from quorumcache.net.dialing.liveness import RETRY_S_MAX
 from sim.base.clock import START_US
 from sim.machines.stops import step_of
 from sim.programs.faults import CALL_BEGINS, CALL_ENDS, ClientCall, PlannedFault

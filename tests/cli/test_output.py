@@ -20,7 +20,7 @@ from quorumcache.cli.app import app
 from quorumcache.cli.logs import service_log
 from quorumcache.cli.output import console_of, escape, shown, write_value, write_whole
 from quorumcache.files.founding import found_cluster
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.node import RunningNode
 
 ODD = ":100: [red]x[/b] \\[A \x1b[2J \x9b \u202e"

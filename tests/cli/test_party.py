@@ -22,7 +22,7 @@ from quorumcache.errors import ConfigurationError
 from quorumcache.files.founding import NAMESPACES
 from quorumcache.files.party import create_party, read_party
 from quorumcache.files.signing import read_draft, write_draft
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.wire.keys import SigningKey
 from tests.support.command_line import run
 

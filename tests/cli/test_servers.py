@@ -23,8 +23,8 @@ from quorumcache import QuorumCacheError, SyncClient
 from quorumcache.cli.kept_ports import is_free
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.files.founding import found_cluster
-from quorumcache.net.accepting import KEEPALIVE_IDLE_S
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.accepting import KEEPALIVE_IDLE_S
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.ops.health import judge
 from quorumcache.ops.readiness import blockers
 from quorumcache.ops.survey import survey

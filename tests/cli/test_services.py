@@ -18,7 +18,7 @@ from quorumcache.client import Client
 from quorumcache.errors import Unavailable
 from quorumcache.files.founding import Founded, found_cluster
 from quorumcache.files.sealrecord import SealRecord
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.node.data_place import DataPlace
 from quorumcache.storage import SqliteStorage

@@ -9,7 +9,7 @@ import pytest
 
 from quorumcache import Client, OutcomeUnknown, QuorumCacheError
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.driver.runtime.window import COUNT_MAX
+from quorumcache.driver.flow.window import COUNT_MAX
 from quorumcache.testing import LocalCluster
 from tests.support.monitoring import until
 

@@ -14,7 +14,7 @@ from quorumcache.core.node.node import Node
 from quorumcache.core.types.digests import digest_of_key, pack
 from quorumcache.files.founding import found_cluster
 from quorumcache.net.epoch_change import move
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.testing import LocalCluster, behaviours
 from sim.machines.environment import signed_by_admin

@@ -22,7 +22,7 @@ from quorumcache.dashboard.page import ConfigurationDraft, draft_in, render
 from quorumcache.dashboard.server import Dashboard
 from quorumcache.driver.runtime.reporter import HOT_NAMESPACES_MAX, REPORTED_COMMANDS_MAX, figure_name
 from quorumcache.files.signing import write_draft
-from quorumcache.net.peers import open_http
+from quorumcache.net.dialing.peers import open_http
 from quorumcache.ops.examination import Examination
 from quorumcache.ops.health import Problem, judge
 from quorumcache.ops.survey import NodeReport

@@ -18,7 +18,7 @@ from quorumcache.cli.certificates import ServedCertificate
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.gateway.redis.metrics import redis_metrics
-from quorumcache.net.stopping import STOP_S_MAX
+from quorumcache.net.serving.stopping import STOP_S_MAX
 from quorumcache.telemetry.prometheus import Metrics
 from quorumcache.testing import LocalCluster
 from tests.cli.test_certificates import deliver

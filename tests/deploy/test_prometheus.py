@@ -18,7 +18,7 @@ import pytest
 import redis
 import yaml
 
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from tests.support.monitoring import DEPLOY, alert_rules, get, grafana_queries, program, until
 
 NODES = ("n0", "n1", "n2", "n3")

@@ -13,7 +13,7 @@ from typing import Final
 
 from bench.delays import Bandwidth, Route, serving
 from quorumcache.client.sync.loop_thread import LoopThread
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 
 ROUND_TRIP_S: Final = 0.04
 EDGE_MBIT: Final = 10

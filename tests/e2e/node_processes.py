@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from quorumcache.files.founding import found_cluster
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from tests.support.processes import WAIT_S_MAX
 
 

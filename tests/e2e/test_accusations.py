@@ -13,7 +13,7 @@ from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.dashboard.figures import client_figures
 from quorumcache.driver.runtime import engine, reporter
 from quorumcache.errors import Misuse
-from quorumcache.net.peers import open_http
+from quorumcache.net.dialing.peers import open_http
 from quorumcache.net.testimonies import TESTIMONIES_PATH, post_testimony
 from quorumcache.node import peer_checks, peer_watch
 from quorumcache.ops.examination import Examination, examine

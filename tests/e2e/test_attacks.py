@@ -28,10 +28,10 @@ from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.core.model import slot_of
 from quorumcache.core.proofs.evidence import Equivocation, SignedHeader
 from quorumcache.errors import PermissionDenied
-from quorumcache.net import http_server
-from quorumcache.net import server as serving
-from quorumcache.net.peers import Peers
-from quorumcache.net.server import PLAIN
+from quorumcache.net.dialing.peers import Peers
+from quorumcache.net.serving import http_server
+from quorumcache.net.serving import server as serving
+from quorumcache.net.serving.server import PLAIN
 from quorumcache.ops.audit import Auditor
 from quorumcache.testing import LocalCluster
 from quorumcache.wire import codec

@@ -18,7 +18,7 @@ from quorumcache.frameworks.django import QuorumCache
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.gateway.redis.server import RedisGateway
 from quorumcache.gateway.redis.settings import Settings
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.redis_store.database import DatabaseNames
 from quorumcache.testing import LocalCluster
 from tests.support.agents import LocalAgent

@@ -21,7 +21,7 @@ from quorumcache.cli import exit_codes
 from quorumcache.cli.app import app
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.files.founding import found_cluster, read_cluster_file
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from tests.support.processes import WAIT_S_MAX, children_of, wait_for_end
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="signals are POSIX")

@@ -21,7 +21,7 @@ from quorumcache.core.messages.epochs import Signed, signed_of
 from quorumcache.core.model import slot_of
 from quorumcache.errors import QuorumCacheError
 from quorumcache.files.founding import found_cluster
-from quorumcache.net.peers import Peers
+from quorumcache.net.dialing.peers import Peers
 from quorumcache.testing.byzantine import LyingNode
 from quorumcache.wire.keys import SigningKey
 from tests.support.changing_cluster import Live, live

@@ -14,7 +14,7 @@ from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration, amend, to_toml
 from quorumcache.core.model import slot_of
 from quorumcache.files.evidence import name_of
-from quorumcache.net.peers import Peers
+from quorumcache.net.dialing.peers import Peers
 from quorumcache.ops.audit import Auditor, Findings, Memory
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import SigningKey

@@ -14,7 +14,7 @@ from quorumcache.client import Client
 from quorumcache.core.config import Configuration, NamespaceInfo, amend
 from quorumcache.files.founding import Founded, found_cluster, node_key_path
 from quorumcache.files.sealrecord import SealRecord, record_beside
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.storage import storage_of
 from quorumcache.testing import LocalCluster

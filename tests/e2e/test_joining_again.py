@@ -20,7 +20,7 @@ from quorumcache.errors import ConfigurationError
 from quorumcache.files import sealrecord
 from quorumcache.files.founding import Founded, found_cluster
 from quorumcache.files.sealrecord import SealRecord
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.node.joining import wait_to_join
 from quorumcache.storage import storage_of

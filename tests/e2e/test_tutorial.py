@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from tests.support.processes import children_of, wait_for_end
 
 ROOT = Path(__file__).resolve().parents[2]

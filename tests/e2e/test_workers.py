@@ -23,7 +23,7 @@ from typing import Any
 import pytest
 
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.testing import LocalCluster
 from tests.support.user_program import ENVIRONMENT, PRELUDE, run_program, write_cluster_files
 
@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.thorough, pytest.mark.skipif(not hasattr(os, "fork"), 
 UWSGI = Path(sys.executable).with_name("uwsgi")
 JOBS_COUNT = 12
 MODULE = """
-from quorumcache.client.sync import keeper as keepers
+from quorumcache.driver.blocking import keeper as keepers
 keepers.LONE_CALLS_MIN = 1
 
 cache, async_cache = connect(serializer="json"), connect(Client, serializer="json")

@@ -14,9 +14,9 @@ from flask import Flask
 from prometheus_client import CollectorRegistry
 
 from quorumcache import PrometheusCollector, Unavailable
+from quorumcache.client.outages import NodesSilent, OutageProbe, outage_of
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Missed
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.driver.namespace.outages import NodesSilent, OutageProbe, outage_of
 from quorumcache.driver.namespace.runners import DirectRunner
 from quorumcache.frameworks import django, flask
 from quorumcache.frameworks.clients import close_all

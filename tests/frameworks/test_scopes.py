@@ -17,9 +17,9 @@ from django.contrib.sessions.backends import cache as cached_sessions
 from django.contrib.sessions.backends.base import UpdateError
 
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed
-from quorumcache.driver.namespace import scope_memory
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.namespace.scope import SCOPE, context_without_scope
+from quorumcache.driver.scopes import scope_memory
+from quorumcache.driver.scopes.scope import SCOPE, context_without_scope
 from quorumcache.errors import Misuse, Unavailable
 from quorumcache.frameworks import asgi
 from quorumcache.frameworks.clients import close_all

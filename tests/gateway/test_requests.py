@@ -21,8 +21,8 @@ import pytest_asyncio
 from quorumcache.client import Client
 from quorumcache.gateway import http, requests
 from quorumcache.gateway.http import HttpGateway
-from quorumcache.net import http_server, slow_clients
-from quorumcache.net.http_server import HttpConnection
+from quorumcache.net.serving import http_server, slow_clients
+from quorumcache.net.serving.http_server import HttpConnection
 from quorumcache.testing import LocalCluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

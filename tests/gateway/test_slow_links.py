@@ -13,7 +13,7 @@ import pytest
 from quorumcache.client import Client
 from quorumcache.gateway import requests
 from quorumcache.gateway.http import HttpGateway
-from quorumcache.net import http_server
+from quorumcache.net.serving import http_server
 from quorumcache.testing import LocalCluster
 
 

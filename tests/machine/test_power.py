@@ -14,7 +14,7 @@ import pytest
 
 from quorumcache.cli.exit_codes import EXIT_UNAVAILABLE
 from quorumcache.files.founding import found_cluster
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.wire.keys import SigningKey
 from tests.machine.disks import manual, shell, systemd_disk
 from tests.machine.guest import COMMAND, WAIT_S_MAX, Guest, running, until

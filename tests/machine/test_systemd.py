@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from tests.machine.disks import manual, shell, systemd_disk
 from tests.machine.guest import COMMAND, Guest, running, until
 

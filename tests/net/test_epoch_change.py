@@ -10,9 +10,9 @@ from quorumcache.cli.exit_codes import EXIT_UNAVAILABLE
 from quorumcache.files.founding import found_cluster
 from quorumcache.files.sealrecord import SealRecord
 from quorumcache.files.signing import read_draft
+from quorumcache.net.dialing.peers import Peers
 from quorumcache.net.epoch_change import move
-from quorumcache.net.http_server import free_ports
-from quorumcache.net.peers import Peers
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.node import RunningNode
 from tests.support.command_line import run
 

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
-from quorumcache.net import liveness, pings
-from quorumcache.net.peers import open_http
-from quorumcache.net.server import NodeServer
+from quorumcache.net import pings
+from quorumcache.net.dialing import liveness
+from quorumcache.net.dialing.peers import open_http
+from quorumcache.net.serving.server import NodeServer
 from quorumcache.testing import LocalCluster
 from tests.support.raw_session import open_session
 

@@ -25,7 +25,7 @@ from quorumcache.core.config import SignedConfiguration, warnings_of
 from quorumcache.errors import PermissionDenied
 from quorumcache.files.founding import Founded, found_cluster
 from quorumcache.net import tls
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.net.tls import NodePin, certificate_of, server_context
 from quorumcache.node import RunningNode
 from quorumcache.ops.survey import survey
@@ -372,7 +372,7 @@ async def test_naming_a_writers_key_without_having_it_ends_the_session(encrypted
 
 @pytest.mark.attack
 async def test_a_client_that_never_proves_its_key_loses_its_session(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorumcache.net.server.HELLO_S_MAX", 2.0)
+    monkeypatch.setattr("quorumcache.net.serving.server.HELLO_S_MAX", 2.0)
     async with LocalCluster() as cluster, aiohttp.ClientSession() as http:
         writer = next(iter(cluster.writers.values()))
         websocket, binding = await websocket_to(http, cluster.configuration)

@@ -20,8 +20,8 @@ from quorumcache.errors import Misuse, OutcomeUnknown, Unavailable
 from quorumcache.files.founding import found_cluster, node_key_path
 from quorumcache.files.sealrecord import SealRecord, record_beside
 from quorumcache.files.signing import read_draft
-from quorumcache.net import open_files
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving import open_files
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.node import RunningNode
 from quorumcache.node.key_lock import key_locked
 from quorumcache.ops.examination import Examination

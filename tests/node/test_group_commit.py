@@ -18,9 +18,9 @@ from aiohttp import WSMsgType
 
 from quorumcache.core import messages as m
 from quorumcache.core.node.split_requests import PIECE_COUNT
-from quorumcache.net import answers, group_commit
-from quorumcache.net.fair_scheduler import FairScheduler
-from quorumcache.net.group_commit import GroupCommit
+from quorumcache.net.serving import answers, group_commit
+from quorumcache.net.serving.fair_scheduler import FairScheduler
+from quorumcache.net.serving.group_commit import GroupCommit
 from quorumcache.node import RunningNode
 from quorumcache.storage import NotStored, SqliteStorage
 from quorumcache.version import PROTOCOL

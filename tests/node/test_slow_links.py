@@ -8,7 +8,7 @@ import logging
 import pytest
 
 from quorumcache.core.messages import Read
-from quorumcache.net import http_server
+from quorumcache.net.serving import http_server
 from quorumcache.node import peer_checks
 from quorumcache.testing import LocalCluster
 from quorumcache.wire import codec

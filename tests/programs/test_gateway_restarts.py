@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 from redis.asyncio import Redis
 
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.testing import LocalCluster
 from tests.programs.programs import NEEDS_LIBRARIES, PROGRAMS, running
 from tests.support.redis_gateway import GatewayProcess

@@ -16,7 +16,7 @@ from quorumcache.core.config import Configuration, rules
 from quorumcache.core.types.base import NAME_BYTES_MAX
 from quorumcache.driver.namespace.operations import MANY_MAX
 from quorumcache.gateway import http
-from quorumcache.net import answers, server
+from quorumcache.net.serving import answers, server
 from quorumcache.wire import frame
 from tests.support.cluster import configuration_of
 

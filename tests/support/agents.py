@@ -28,11 +28,13 @@ THROUGH_AGENT = (
 #: These look into the client's core, links or counts, which are the agent's.
 OWN_SESSIONS_ONLY = (
     "tests/client/backing/",
+    "tests/driver/blocking/",
+    "tests/driver/flow/",
+    "tests/driver/loaders/",
     "tests/driver/runtime/",
     "tests/client/sync/",
     "tests/client/test_bugs_in_core.py",
     "tests/client/test_explain.py",
-    "test_batches_are_as_large_as_the_protocol_of_the_nodes_allows",
     "test_a_new_set_needs_no_read_of_its_own",
     "test_outcomes_and_durations_count_each_key",
     "test_each_further_engine_of_a_client_verifies_too",

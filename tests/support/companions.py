@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.gateway.redis.lua import process as lua_process
-from quorumcache.net.background import Background
-from quorumcache.net.fair_scheduler import FairScheduler
+from quorumcache.net.dialing.background import Background
+from quorumcache.net.serving.fair_scheduler import FairScheduler
 from quorumcache.storage.syncing import Syncer
 from tests.support.virtual_time import CLOCK, REAL
 

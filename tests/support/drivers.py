@@ -15,12 +15,12 @@ from weakref import WeakKeyDictionary
 import pytest
 
 from quorumcache.client import Client, SyncClient
-from quorumcache.client.sync import keeper as keepers
 from quorumcache.client.sync.dispatcher import Dispatcher
-from quorumcache.client.sync.driver import BlockingDriver
-from quorumcache.client.sync.keeper import NodeKeeper
-from quorumcache.client.sync.runner import BlockingRunner
 from quorumcache.client.sync.wrappers import SHORT_KEYS_MAX
+from quorumcache.driver.blocking import keeper as keepers
+from quorumcache.driver.blocking.driver import BlockingDriver
+from quorumcache.driver.blocking.keeper import NodeKeeper
+from quorumcache.driver.blocking.runner import BlockingRunner
 
 SHORT = ("get", "get_many", "exists", "ttl", "read", "set", "delete", "delete_many", "write")
 SHORT += ("add", "cas", "incr", "append")
@@ -52,7 +52,6 @@ BOTH = (
 LOOP_ONLY = (
     "test_the_values_of_one_frame_are_fetched_with_one_query",
     "test_junk_below_tls_harms_nobody",
-    "test_batches_are_as_large_as_the_protocol_of_the_nodes_allows",
     "test_requests_that_nobody_waits_for_are_not_sent_after_an_outage",
 )
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from quorumcache.client import Client
-from quorumcache.driver.runtime.window import COUNT_MAX
+from quorumcache.driver.flow.window import COUNT_MAX
 
 
 def jam(client: Client, *, delay_s: float = 0.3) -> Callable[[], None]:

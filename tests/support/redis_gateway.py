@@ -15,7 +15,7 @@ from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.files.key_files import write_key_file
 from quorumcache.gateway.redis import RedisGateway, Settings
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.redis_store.database import DatabaseNames
 from quorumcache.testing import LocalCluster
 from tests.support.agents import with_sessions

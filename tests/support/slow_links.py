@@ -15,7 +15,7 @@ from unittest import mock
 from bench.delays import Bandwidth, Route, serving
 from quorumcache.client import Client
 from quorumcache.errors import QuorumCacheError
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.testing import LocalCluster
 
 _DETOURS: ContextVar[dict[int, int]] = ContextVar("detours")

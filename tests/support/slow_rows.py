@@ -3,8 +3,8 @@
 import asyncio
 
 import sim
-from quorumcache.driver.runtime import single_flight
-from quorumcache.driver.runtime.single_flight import KEEP_S_MAX
+from quorumcache.driver.loaders import single_flight
+from quorumcache.driver.loaders.single_flight import KEEP_S_MAX
 from sim.base.patches import patched
 
 

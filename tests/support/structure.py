@@ -11,7 +11,7 @@ SOURCE = ROOT / "quorumcache"
 #: The engine, its two parts, and the driver that takes its place in a blocking caller's thread.
 OWNERS_OF_CORE = {
     *(f"driver/runtime/{name}.py" for name in ("engine", "handlers", "knowledge")),
-    "client/sync/driver.py",
+    "driver/blocking/driver.py",
 }
 
 

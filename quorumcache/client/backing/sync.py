@@ -18,10 +18,10 @@ from quorumcache.client.backing.behind import BEHIND_BYTES_MAX, BEHIND_ENTRIES_M
 from quorumcache.client.backing.queue import Durability
 from quorumcache.client.backing.store import Store
 from quorumcache.client.backing.through import REPAIRS_MAX, ReadThrough, WriteThrough, check_loader
+from quorumcache.client.bulk_writes import bulk_write
 from quorumcache.client.sync.client import SyncClient
 from quorumcache.client.sync.uwsgi import is_uwsgi_master
 from quorumcache.client.sync.wrappers import blocking, documented_as
-from quorumcache.driver.namespace.bulk_writes import bulk_write
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.serialized import Serialized
 from quorumcache.driver.values.serializers import Serializer

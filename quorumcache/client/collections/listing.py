@@ -11,7 +11,7 @@ from quorumcache.client.collections.location import moved_among, root_namespace
 from quorumcache.driver import listing
 from quorumcache.driver.cursor import prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.namespace.scope import as_barrier
+from quorumcache.driver.scopes.scope import as_barrier
 from quorumcache.driver.values.arguments import Key
 
 #: The start of a cursor in the exact namespace. No other cursor has this character.

@@ -17,9 +17,9 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, NamedTuple, ParamSpec, TypeVar
 
+from quorumcache.driver.loaders.single_flight import KEEP_S_MAX, Abandoned, SharedCall
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outlast import outlast
-from quorumcache.driver.runtime.single_flight import KEEP_S_MAX, Abandoned, SharedCall
 from quorumcache.errors import DeadlineExceeded, Misuse
 
 P = ParamSpec("P")

@@ -14,8 +14,8 @@ from quorumcache.client.mirror.content import Content, Held, Unreadable
 from quorumcache.client.mirror.follower import Follower
 from quorumcache.driver.cursor import as_given
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.namespace.scope import as_barrier
 from quorumcache.driver.runtime.process import this_process
+from quorumcache.driver.scopes.scope import as_barrier
 from quorumcache.driver.values.arguments import Duration, Key, integer_of, seconds_of
 from quorumcache.driver.values.value_type import V
 from quorumcache.errors import Misuse

@@ -14,8 +14,8 @@ from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any
 
+from quorumcache.driver.loaders.single_flight import Abandoned
 from quorumcache.driver.runtime.process import for_threads, let_greenlets_run, may_let_greenlets_run
-from quorumcache.driver.runtime.single_flight import Abandoned
 from quorumcache.driver.values.interrupts import is_time_limit
 
 Ask = Callable[[Callable[..., Awaitable[Any]]], Coroutine[Any, Any, Any]]

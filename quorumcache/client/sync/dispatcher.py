@@ -13,17 +13,42 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from quorumcache.client.client import Client
-from quorumcache.client.sync.agent_driver import AgentKeeper
 from quorumcache.client.sync.loop_thread import LoopThread
-from quorumcache.client.sync.runner import Driver, DriverKeeper, Interrupted, NeedsNodes, client_in_memory, client_on
-from quorumcache.client.sync.wrappers import CoroutineRunner
+from quorumcache.driver.blocking.agent_driver import AgentKeeper
+from quorumcache.driver.blocking.runner import (
+    BlockingRunner,
+    CoroutineRunner,
+    Driver,
+    DriverConnection,
+    DriverKeeper,
+    Interrupted,
+    MemoryRunner,
+    NeedsNodes,
+)
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.namespace.scope import SCOPE, scope_of
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.process import this_process
+from quorumcache.driver.scopes.scope import SCOPE, scope_of
 from quorumcache.driver.worker.engine import WorkerEngine
 
 T = TypeVar("T")
+
+
+def client_on(driver: Driver, client: Client, thread: LoopThread) -> Client:
+    """Return a copy of `client` whose operations block on `driver`."""
+    connection = DriverConnection(client._operations.connection, driver.engine)
+    other = copy.copy(client)
+    other._operations = client._operations.through(connection, BlockingRunner(connection, driver, thread))
+    return other
+
+
+def client_in_memory(client: Client, thread: LoopThread) -> Client:
+    """Return a copy of `client` that raises NeedsNodes in place of each wait."""
+    other = copy.copy(client)
+    connection = client._operations.connection
+    other._operations = client._operations.through(connection, runner := MemoryRunner(connection, thread))
+    other._operations.runner = runner
+    return other
 
 
 class Dispatcher:
@@ -64,7 +89,7 @@ class Dispatcher:
     def _new_keeper(self) -> DriverKeeper:
         if isinstance(self._connection.engine, WorkerEngine):
             return AgentKeeper(self._connection)
-        from quorumcache.client.sync.keeper import NodeKeeper  # A worker must not load the network code.
+        from quorumcache.driver.blocking.keeper import NodeKeeper  # A worker must not load the network code.
 
         return NodeKeeper()
 

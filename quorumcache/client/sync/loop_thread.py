@@ -16,6 +16,7 @@ from typing import Any, Final, Generic, ParamSpec, TypeVar
 from quorumcache.client.sandbox import current_sandbox
 from quorumcache.client.sync.greenlets import new_green_loop, own_running_loop
 from quorumcache.client.sync.uwsgi import SleepingSelector, is_uwsgi_master
+from quorumcache.driver.blocking.runner import closed_meanwhile
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.process import (
     are_threads_green,
@@ -226,11 +227,6 @@ def thread_for(connection: Connection) -> LoopThread:
         thread.start_afresh()
         connection.on_restart(thread.start_afresh)
     return thread
-
-
-def closed_meanwhile() -> Misuse:
-    """Return the error for a call that `close` has cut short."""
-    return Misuse("this client was closed while the call ran: a write may have taken effect or not")
 
 
 def _crashed(error: BaseException) -> Misuse:

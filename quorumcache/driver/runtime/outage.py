@@ -1,4 +1,4 @@
-"""A connection's verdict on whether the nodes of a namespace are silent. namespace/outages.py reaches it."""
+"""A connection's verdict on whether the nodes of a namespace are silent. client/outages.py reaches it."""
 
 from __future__ import annotations
 

@@ -26,8 +26,8 @@ from quorumcache.core.testimony import (
     sign_testimony,
 )
 from quorumcache.driver.runtime.statistics import Statistics
-from quorumcache.net.link import Link
-from quorumcache.net.peers import Http
+from quorumcache.net.dialing.link import Link
+from quorumcache.net.dialing.peers import Http
 from quorumcache.net.testimonies import POST_S_MAX, post_testimony
 from quorumcache.telemetry.timings import BOUNDS_S, Histogram
 from quorumcache.wire.keys import SigningKey

@@ -8,9 +8,9 @@ from typing import Any
 from quorumcache.core.client.expiry import expiry_at
 from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.exact.transaction import WAIT_S, Retries
+from quorumcache.driver.flow.window import Window
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime import engine
-from quorumcache.driver.runtime.window import Window
 from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
 

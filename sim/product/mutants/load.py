@@ -11,10 +11,10 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
-from quorumcache.driver.runtime import call_queue, window
+from quorumcache.driver.flow import call_queue, window
+from quorumcache.driver.flow.delay import Delay
+from quorumcache.driver.flow.pacing import Pace
 from quorumcache.driver.runtime.bulk import QueuedBulk
-from quorumcache.driver.runtime.delay import Delay
-from quorumcache.driver.runtime.pacing import Pace
 from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
 

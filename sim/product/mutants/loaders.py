@@ -12,9 +12,9 @@ from functools import partial
 
 from quorumcache.client.loaders import get_or_set
 from quorumcache.client.loaders.run import LoaderRun
+from quorumcache.driver.loaders.loader_limit import LoaderLimit
+from quorumcache.driver.loaders.single_flight import SingleFlight
 from quorumcache.driver.namespace.lease import Lease
-from quorumcache.driver.runtime.loader_limit import LoaderLimit
-from quorumcache.driver.runtime.single_flight import SingleFlight
 from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
 

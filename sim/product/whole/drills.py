@@ -12,10 +12,10 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeVar
 
 from quorumcache.client import Client
+from quorumcache.client.outages import begin_probe, outage_of
 from quorumcache.core.client.outcome import is_gone
 from quorumcache.core.config import amend
 from quorumcache.core.model import PUT, slot_of
-from quorumcache.driver.namespace.outages import begin_probe, outage_of
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.redis_store.executor.store import raise_if_failed

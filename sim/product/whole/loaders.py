@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from quorumcache.driver.runtime.single_flight import Abandoned
+from quorumcache.driver.loaders.single_flight import Abandoned
 from sim.machines.stops import log_uniform
 from sim.product.whole import listings
 from sim.product.whole.action_run import MISSING, ActionRun, Actions

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from quorumcache.driver.namespace.scope import SCOPE
+from quorumcache.driver.scopes.scope import SCOPE
 from quorumcache.errors import LockLost, QuorumCacheError
 from quorumcache.frameworks.asgi import ScopeMiddleware
 from sim.product.whole import exact, values

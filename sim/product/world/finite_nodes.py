@@ -17,8 +17,8 @@ from aiohttp import WSMessage
 from quorumcache.core import messages as m
 from quorumcache.core.node.split_requests import PIECE_COUNT, SplitRequest
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy
-from quorumcache.net import answers, fair_scheduler, server
-from quorumcache.net.held_answers import HeldAnswers
+from quorumcache.net.serving import answers, fair_scheduler, server
+from quorumcache.net.serving.held_answers import HeldAnswers
 from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.testing.late_frames import LateServer
 from quorumcache.version import PROTOCOL

@@ -13,13 +13,13 @@ from typing import Any, cast
 from quorumcache.client import Client
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, Unchanged, Written
 from quorumcache.core.model import PUT, encode_header, slot_of, stamp_of
+from quorumcache.driver.loaders.loader_limit import OUTAGE_LOADERS_MAX, LoaderLimit
+from quorumcache.driver.loaders.single_flight import SingleFlight
 from quorumcache.driver.namespace.lease import header_of
 from quorumcache.driver.namespace.operations import Fill
-from quorumcache.driver.runtime.loader_limit import OUTAGE_LOADERS_MAX, LoaderLimit
 from quorumcache.driver.runtime.outage import Outage
 from quorumcache.driver.runtime.outcomes import error_of
 from quorumcache.driver.runtime.requests import ReadEntry
-from quorumcache.driver.runtime.single_flight import SingleFlight
 from quorumcache.driver.values.arguments import Key, key_bytes
 from quorumcache.driver.values.envelope import DELETED, STALE_VALUE, present
 from quorumcache.driver.values.serializers import BytesSerializer

@@ -48,7 +48,7 @@ def test_close_gives_up_on_silent_nodes():
 SCRIPT = """
 import asyncio, sys
 from quorumcache import Client, SyncClient
-from quorumcache.driver.runtime import last_steps, single_flight
+from quorumcache.driver.loaders import last_steps, single_flight
 
 last_steps.FINISH_S_MAX = 60
 

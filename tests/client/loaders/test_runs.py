@@ -18,8 +18,8 @@ from quorumcache.client.loaders.get_or_set import LATE_RUNS_MAX
 from quorumcache.client.loaders.run import loader_in_this_loop
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.exact.locks import Lock, LockBusy
-from quorumcache.driver.runtime.loader_limit import BACKGROUND_RUNS_MAX, LOGGED_ERRORS_MAX
-from quorumcache.driver.runtime.unstored import KEY_STREAK_MAX
+from quorumcache.driver.loaders.loader_limit import BACKGROUND_RUNS_MAX, LOGGED_ERRORS_MAX
+from quorumcache.driver.loaders.unstored import KEY_STREAK_MAX
 from quorumcache.testing import LocalCluster
 from tests.support.monitoring import until
 

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from quorumcache import LockLost, Misuse, OutcomeUnknown, SyncClient, Unavailable
-from quorumcache.client.sync import driver
 from quorumcache.core import messages as m
 from quorumcache.core.config import NamespaceInfo, amend
+from quorumcache.driver.blocking import driver
 from quorumcache.frameworks import django, flask
 from quorumcache.frameworks.clients import close_all
 from quorumcache.testing import LocalCluster

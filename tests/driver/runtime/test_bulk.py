@@ -7,7 +7,7 @@ import pytest
 
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo
-from quorumcache.driver.runtime import window
+from quorumcache.driver.flow import window
 from quorumcache.errors import InvalidKey, Misuse, OutcomeUnknown, Unavailable
 from quorumcache.testing import LocalCluster
 

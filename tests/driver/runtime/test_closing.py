@@ -12,8 +12,8 @@ import pytest
 
 from quorumcache.client import Client, SyncClient
 from quorumcache.core.client.failures import CLOSED
+from quorumcache.driver.flow import window
 from quorumcache.driver.pipeline import enqueue_pipeline
-from quorumcache.driver.runtime import window
 from quorumcache.driver.runtime.requests import ReadSlot
 from quorumcache.errors import Misuse, QuorumCacheError, Unavailable
 from quorumcache.testing import LocalCluster

@@ -18,7 +18,7 @@ import pytest
 from quorumcache.client import Client, SyncClient
 from quorumcache.driver.runtime import node_connection
 from quorumcache.errors import Misuse, Unavailable
-from quorumcache.net.link import Link
+from quorumcache.net.dialing.link import Link
 from quorumcache.testing import LocalCluster
 from tests.support.wrong_clock import client_with_wrong_clock
 

@@ -14,7 +14,7 @@ import pytest
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.errors import Unavailable
-from quorumcache.net.link import Link
+from quorumcache.net.dialing.link import Link
 from quorumcache.testing import LocalCluster
 
 LIMIT_S = 15

@@ -10,9 +10,9 @@ import pytest
 from quorumcache.client import Client
 from quorumcache.client.metrics import client_metrics
 from quorumcache.core.testimony import open_testimony
+from quorumcache.driver.flow.call_queue import CALM_S
+from quorumcache.driver.flow.window import REST_S_MAX, Window
 from quorumcache.driver.runtime import reporter
-from quorumcache.driver.runtime.call_queue import CALM_S
-from quorumcache.driver.runtime.window import REST_S_MAX, Window
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.wire.keys import verify
 from tests.support.overload import jam

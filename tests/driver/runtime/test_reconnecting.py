@@ -57,8 +57,8 @@ async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
         await cluster.kill(0)
         port = int(cluster.configuration.nodes[0].address.partition(":")[2])
         # A port that hangs up must cause the short pause `ABSENT_S`. With `RETRY_S_MIN`, the test would time out.
-        monkeypatch.setattr("quorumcache.net.liveness.RETRY_S_MIN", 3600)
-        monkeypatch.setattr("quorumcache.net.liveness.ABSENT_S", 0.01)
+        monkeypatch.setattr("quorumcache.net.dialing.liveness.RETRY_S_MIN", 3600)
+        monkeypatch.setattr("quorumcache.net.dialing.liveness.ABSENT_S", 0.01)
         async with listening(hang_up, port=port), await cluster.client() as client:
             async with asyncio.timeout(60):
                 for _ in range(20):
@@ -67,8 +67,8 @@ async def test_a_forwarded_port_that_hangs_up_does_not_delay_reconnecting(
 
 
 async def test_a_node_that_was_away_for_long_is_tried_as_soon_as_it_is_needed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorumcache.net.liveness.ABSENT_S", 3600)
-    monkeypatch.setattr("quorumcache.net.liveness.ABSENT_S_MAX", 3600)
+    monkeypatch.setattr("quorumcache.net.dialing.liveness.ABSENT_S", 3600)
+    monkeypatch.setattr("quorumcache.net.dialing.liveness.ABSENT_S_MAX", 3600)
     monkeypatch.setattr("quorumcache.driver.runtime.engine.QUORUM_GRACE_S", 3600)
     async with LocalCluster() as cluster:
         await cluster.kill(0)

@@ -36,7 +36,7 @@ def _handler() -> Iterator[None]:
 def test_an_interrupt_during_unpickling_reaches_the_caller(
     sync_client: SyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorumcache.client.sync.keeper.LONE_CALLS_MIN", 1)
+    monkeypatch.setattr("quorumcache.driver.blocking.keeper.LONE_CALLS_MIN", 1)
     cache = sync_client.namespace(serializer="pickle")
     cache.set("k", SignalsWhenLoaded())
     for call in (lambda: cache.get("k"), lambda: cache.get_or_set("k", lambda: pytest.fail("the loader ran"))):

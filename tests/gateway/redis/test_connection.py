@@ -22,7 +22,7 @@ from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.gateway.redis.execution import dispatch, steps
 from quorumcache.gateway.redis.execution.dispatch import QUEUE_MAX
 from quorumcache.gateway.redis.state.session import CALLS_MAX, PATTERNS_MAX, SUBSCRIPTIONS_MAX
-from quorumcache.net import slow_clients as slow
+from quorumcache.net.serving import slow_clients as slow
 from quorumcache.redis_store.database import DatabaseNames
 from quorumcache.testing import LocalCluster
 from tests.support.redis_gateway import NAMESPACES, Raw, refused, serving, words

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from quorumcache.client import Client
-from quorumcache.net import stopping
+from quorumcache.net.serving import stopping
 from quorumcache.testing import LocalCluster
 from tests.support.redis_gateway import WITH_EXACT, Raw, serving, words
 

@@ -17,7 +17,7 @@ import pytest
 import pytest_asyncio
 
 from quorumcache.errors import InvalidProof, QuorumCacheError
-from quorumcache.net.http_server import free_ports
+from quorumcache.net.serving.http_server import free_ports
 from quorumcache.ops.transfer.follower import ServerFollower
 from tests.support.real_redis import real_redis
 from tests.support.redis_gateway import WITH_EXACT

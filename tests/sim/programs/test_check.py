@@ -21,7 +21,7 @@ import sim
 from quorumcache import SyncClient
 from quorumcache.core import messages as m
 from quorumcache.core.model import slot_of
-from quorumcache.net.peers import Peers
+from quorumcache.net.dialing.peers import Peers
 from quorumcache.testing import LocalCluster
 from quorumcache.wire import codec
 from sim.machines.nodes import NodeProgram

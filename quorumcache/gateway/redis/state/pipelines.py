@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from quorumcache.driver.runtime.window import COUNT_MAX, GATEWAY_WAIT_S_MAX, Window
+from quorumcache.driver.flow.window import COUNT_MAX, GATEWAY_WAIT_S_MAX, Window
 from quorumcache.errors import QuorumCacheError
 
 #: A pipeline with more commands is long.

@@ -72,7 +72,7 @@ async def test_a_reply_above_the_memory_limit_arrives_whole_if_the_client_reads(
 
     The test sets 4 s, so that a pause of a busy machine does not look like a client that has stopped reading.
     """
-    monkeypatch.setattr("quorumcache.net.slow_clients.GRACE_S", 4.0)
+    monkeypatch.setattr("quorumcache.net.serving.slow_clients.GRACE_S", 4.0)
     async with serving(client, replies_bytes_max=1 << 20) as gateway:
         connection = await Raw.open(gateway.port, receive_bytes=1 << 18)
         await connection.ask(

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from quorumcache.driver.runtime.call_queue import unrefused
+from quorumcache.driver.flow.call_queue import unrefused
 from quorumcache.errors import QuorumCacheError
 
 _RETRY_S: Final = 1.0

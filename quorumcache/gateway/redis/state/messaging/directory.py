@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import msgspec
 
 from quorumcache.client import Client
-from quorumcache.driver.runtime.call_queue import unrefused
+from quorumcache.driver.flow.call_queue import unrefused
 from quorumcache.errors import QuorumCacheError
 from quorumcache.redis_store.globs import PATTERN_BYTES_MAX, Glob
 

@@ -16,7 +16,7 @@ from typing import ClassVar, Final
 import msgspec
 
 from quorumcache.client import Client
-from quorumcache.driver.runtime.call_queue import unrefused
+from quorumcache.driver.flow.call_queue import unrefused
 from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
 from quorumcache.gateway.redis.state.messaging.background import BackgroundTasks, log, wait_for
 from quorumcache.gateway.redis.state.messaging.directory import LEASE_S, NO_INTEREST, GatewayDirectory, Interest

@@ -16,7 +16,7 @@ from quorumcache.core.node.upkeep.compaction import Compaction
 from quorumcache.core.types.base import checkpoint_slot
 from quorumcache.core.types.digests import digest_of_key
 from quorumcache.core.types.map import NamedFields
-from quorumcache.net.server import SMALL_BYTES_MAX
+from quorumcache.net.serving.server import SMALL_BYTES_MAX
 from tests.support.batches import Alone
 from tests.support.cluster import START_US
 from tests.support.fields import base_slot, cluster_of, configuration, put, remove, slot_at, value_of

@@ -1,0 +1,1 @@
+"""Runs a lone call in its caller's thread, without an event loop."""

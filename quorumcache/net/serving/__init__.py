@@ -1,0 +1,1 @@
+"""The side that accepts sessions: nodes, gateways and the dashboard."""
