@@ -23,7 +23,6 @@ from quorumcache.net.serving.fair_scheduler import FairScheduler
 from quorumcache.net.serving.group_commit import GroupCommit
 from quorumcache.node import RunningNode
 from quorumcache.storage import NotStored, SqliteStorage
-from quorumcache.version import PROTOCOL
 from quorumcache.wire import codec
 from tests.support.batches import Draft
 from tests.support.cluster import configuration_of, key_of, slot
@@ -54,7 +53,7 @@ class Site:
 
         async def serve() -> bytes:
             async with asyncio.timeout(60):
-                await self.node.server._serve(websocket, channel, Mock(received_bytes=0), PROTOCOL)
+                await self.node.server._serve(websocket, channel, Mock(received_bytes=0))
             return b"".join(sent)
 
         return asyncio.create_task(serve())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 
 import aiohttp
 
@@ -10,6 +11,7 @@ from quorumcache.core.config import Configuration, NodeInfo
 from quorumcache.net.tls import NodePin, binding_to
 from quorumcache.wire.handshake import Channel, Opening, proof
 from quorumcache.wire.keys import SigningKey
+from quorumcache.wire.versions import OWN_PROTOCOLS, PROTOCOLS_HEADER
 
 
 async def websocket_to(
@@ -20,10 +22,10 @@ async def websocket_to(
     Return it and its channel binding. No message was sent on it.
     """
     node = node or configuration.nodes[0]
+    connect = partial(http.ws_connect, max_msg_size=16 << 20, headers={PROTOCOLS_HEADER: OWN_PROTOCOLS})
     if not configuration.tls:
-        return await http.ws_connect(f"http://{node.address}/v1/session", max_msg_size=16 << 20), b""
-    pin = NodePin(node)
-    websocket = await http.ws_connect(f"https://{node.address}/v1/session", max_msg_size=16 << 20, ssl=pin)
+        return await connect(f"http://{node.address}/v1/session"), b""
+    websocket = await connect(f"https://{node.address}/v1/session", ssl=NodePin(node))
     return websocket, binding_to(node, websocket.get_extra_info("ssl_object"))
 
 

@@ -21,7 +21,6 @@ from quorumcache.net.serving import answers, fair_scheduler, server
 from quorumcache.net.serving.held_answers import HeldAnswers
 from quorumcache.telemetry.node_status import NodeStatus
 from quorumcache.testing.late_frames import LateServer
-from quorumcache.version import PROTOCOL
 from quorumcache.wire.codec import Unreadable
 from sim.base.patches import Patches
 from sim.machines import processor
@@ -120,7 +119,7 @@ class FiniteNode(NodeProgram):
         if (channel := await self._open(socket)) is not None:
             session = cast(Any, _Session(socket, self.process))
             try:
-                await self._server._serve(session, channel, session, PROTOCOL)
+                await self._server._serve(session, channel, session)
             except Unreadable:
                 if not socket.is_closed:  # The server itself cuts a session with too many pings.
                     raise

@@ -119,7 +119,7 @@ class Session:
         )
         websocket: Any = Mock([], receive=self._receive, send_bytes=self._send)
         connection = Mock(received_bytes=0)
-        await self._server._serve(websocket, channel, connection, 5)
+        await self._server._serve(websocket, channel, connection)
 
     async def _receive(self) -> Any:
         await asyncio.sleep(0)

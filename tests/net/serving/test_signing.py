@@ -112,7 +112,7 @@ def ask(handler: Handler, *frames: list[m.Request]) -> list[list[m.BallotReply]]
             opener=SimpleNamespace(open=lambda data: data), sealer=SimpleNamespace(seal=lambda data: data), client=b""
         )
         connection = Mock(received_bytes=0)
-        await server._serve(websocket, channel, connection, 5)
+        await server._serve(websocket, channel, connection)
 
     asyncio.run(serve())
     replies = [codec.decode_replies(data) for data in sent]
