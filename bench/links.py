@@ -102,7 +102,6 @@ class Site:
             "data_directory": str(self._directory / f"n{node}"),
             "durability": "process",
             "record": str(record.directory),
-            "is_unused": is_unused,  # Nodes of 0.8.0 read this in place of the record.
             "port": self._hidden[node],
             "detours": [(self._listed[peer], self._hidden[peer]) for peer in near],
         }

@@ -6,7 +6,7 @@ import sys
 from pycrdt import Doc, Text, merge_updates
 
 from quorumcache import Client
-from quorumcache.client import Change, Values, Watch
+from quorumcache.client import Values, Watch, WatchEvent
 from quorumcache.testing import LocalCluster
 
 NAMES = ("ada", "bob", "eve")
@@ -41,7 +41,7 @@ class Editor:
     async def follow(self, watch: Watch) -> None:
         async for change in watch:
             # After a gap, or a read that too few nodes answered, the change has no values.
-            has_values = isinstance(change, Change) and change.value is not None
+            has_values = isinstance(change, WatchEvent) and change.value is not None
             self.show(change.value if has_values else await self.page.values())
             if len(self.words()) == len(ALL_WORDS):
                 return

@@ -12,6 +12,7 @@ import msgspec
 from quorumcache.cli.output import say
 from quorumcache.errors import Misuse
 from quorumcache.files.disk import lock, replace_file
+from quorumcache.files.text_file import decode_text
 from quorumcache.net.serving.http_server import free_ports
 
 
@@ -48,7 +49,7 @@ def ports_for(servers: list[str], file: Path, first: int | None) -> dict[str, in
 
 def _read(file: Path) -> dict[str, int]:
     try:
-        text = file.read_text(encoding="utf-8-sig")
+        text = decode_text(file.read_bytes())
         ports = msgspec.json.decode(text, type=dict[str, Annotated[int, msgspec.Meta(ge=1, le=65535)]])
     except FileNotFoundError:
         return {}

@@ -106,7 +106,7 @@ def test_the_user_can_name_columns_that_are_not_recognised(tmp_path: Path) -> No
         (b"key,Size (KB)\na,2\n", "'Size .KB.' may be the size"),
         (b"key,size,bytes\na,2,3\n", "'size' and 'bytes' can be the size"),
         (b"id,url\n1,a\n", "'id' and 'url' can be the key"),
-        (b"a\0b\n", "zero bytes"),
+        (b"a\0b\n", "save the file as UTF-8"),
         (b"\x28\xb5\x2f\xfd" + b"x" * 9, "zstd -dc"),
     ],
 )

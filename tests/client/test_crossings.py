@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from quorumcache.client import ABSENT, Change, Client
+from quorumcache.client import ABSENT, Client, WatchEvent
 from quorumcache.client.loaders import get_or_set
 from quorumcache.core.client.outcome import Listed, Missed
 from quorumcache.core.config import NamespaceInfo
@@ -103,7 +103,7 @@ async def test_a_change_that_arrives_while_a_watch_reads_values_comes_next(
         async with client.watch(values=True, resume=watch.token) as resumed:
             assert await resumed.next(30) is not None
         changes.append(await watch.next(30))
-    assert [each.value for each in changes if isinstance(each, Change)] == [b"1", b"2"]
+    assert [each.value for each in changes if isinstance(each, WatchEvent)] == [b"1", b"2"]
 
 
 @pytest.mark.parametrize(("count", "size"), [(1, 2 << 20), (20_000, 1)])

@@ -6,8 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 import sim
-from quorumcache import InvalidKey, PermissionDenied, Unavailable, WatchEvent
-from quorumcache.client import Change
+from quorumcache import InvalidKey, PermissionDenied, Unavailable
 from quorumcache.core.config import Limits
 from quorumcache.testing import LocalCluster
 
@@ -35,7 +34,6 @@ def test_a_handle_watches_only_its_key_and_begins_at_once(kind, write, value):
     ((event, further),) = sim.check(program, [0], faults=0)
     assert (event.key, event.value, further) == ("votes", value, None)
     assert repr(event).startswith("WatchEvent(")
-    assert Change is WatchEvent
 
 
 @pytest.mark.parametrize("use", ["__enter__", "next"])

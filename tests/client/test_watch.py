@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from quorumcache.client import Change, Gap, SyncClient
+from quorumcache.client import Gap, SyncClient, WatchEvent
 from quorumcache.core.client.outcome import Missed, Outcome
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.node.held_watches import HeldWatches
@@ -29,12 +29,12 @@ async def test_changes_come_as_they_happen(cluster: LocalCluster) -> None:
         await client.set("user:1", b"one")
         await client.set("other", b"not watched")
         change = await watch.next(PATIENCE_S)
-        assert isinstance(change, Change)
+        assert isinstance(change, WatchEvent)
         assert (change.key, change.field, change.deleted, change.value) == ("user:1", None, False, None)
         assert change.writer == client.writer
         await client.delete("user:1")
         change = await watch.next(PATIENCE_S)
-        assert isinstance(change, Change)
+        assert isinstance(change, WatchEvent)
         assert (change.key, change.deleted) == ("user:1", True)
         assert await watch.next(0.05) is None
 
@@ -47,7 +47,7 @@ async def test_changes_have_values_on_request(cluster: LocalCluster) -> None:
         await client.set("k", {"a": 1})
         await client.set("k2", {"a": 2})
         async for change in watch:
-            assert isinstance(change, Change)
+            assert isinstance(change, WatchEvent)
             assert change.value == {"a": 1}
             break
 
@@ -70,7 +70,7 @@ async def test_a_value_that_no_read_shows_yet_is_waited_for(
         await client.set("k", b"new")
         monkeypatch.setattr(client._operations, "read_many", lying)
         change = await watch.next(PATIENCE_S)
-        assert isinstance(change, Change)
+        assert isinstance(change, WatchEvent)
         assert (change.value, lies) == (b"new", [])
 
 
@@ -82,7 +82,7 @@ async def test_an_undecodable_value_raises_once_and_the_watch_continues(cluster:
             await watch.next(PATIENCE_S)
         await client.set("l", b"1")
         change = await watch.next(PATIENCE_S)
-        assert isinstance(change, Change)
+        assert isinstance(change, WatchEvent)
         assert (change.key, change.value) == ("l", 1)
 
 
@@ -91,14 +91,14 @@ async def test_a_watch_resumes_from_its_token(cluster: LocalCluster) -> None:
         async with client.watch(b"", interval=0.01) as watch:
             await client.set("a", b"1")
             first = await watch.next(PATIENCE_S)
-            assert isinstance(first, Change)
+            assert isinstance(first, WatchEvent)
             assert first.key == b"a"
             token = watch.token
         await client.set("b", b"2")
         async with await cluster.client() as another, another.watch(b"", resume=token, interval=0.01) as later:
             keys = []
             while (change := await later.next(0.05 if b"b" in keys else PATIENCE_S)) is not None:
-                assert isinstance(change, Change)
+                assert isinstance(change, WatchEvent)
                 keys.append(change.key)
             assert sorted(keys) in ([b"b"], [b"a", b"b"])  # The liar's feed may make the watch repeat a change.
         for wrong in ("", "no token", token[:-4], token + "x" * 100_000):
@@ -120,7 +120,7 @@ async def test_restarted_nodes_cause_a_gap() -> None:
         assert isinstance(await watch.next(PATIENCE_S), Gap)
         await client.set("k", b"v")
         while (change := await watch.next(PATIENCE_S)) is not None:
-            if isinstance(change, Change) and change.key == "k" and not change.deleted:
+            if isinstance(change, WatchEvent) and change.key == "k" and not change.deleted:
                 break
         assert change is not None
 
@@ -130,18 +130,18 @@ async def test_fields_have_their_names(cluster: LocalCluster) -> None:
         async with client.within("sets").watch(key="tags", interval=0.01) as watch:
             await client.set_("tags").add("red")
             seen = [await watch.next(PATIENCE_S), await watch.next(PATIENCE_S)]
-            assert {(c.key, c.field, c.deleted) for c in seen if isinstance(c, Change)} == {
+            assert {(c.key, c.field, c.deleted) for c in seen if isinstance(c, WatchEvent)} == {
                 ("tags", None, False),
                 ("tags", "red", False),
             }
             await client.set_("tags").remove("red")
             change = await watch.next(PATIENCE_S)
-            assert isinstance(change, Change)
+            assert isinstance(change, WatchEvent)
             assert (change.field, change.deleted) == ("red", True)
         async with client.within("counters").watch(interval=0.01) as watch:
             await client.counter("hits").add()
             change = await watch.next(PATIENCE_S)
-            assert isinstance(change, Change)
+            assert isinstance(change, WatchEvent)
             assert (change.key, change.field) == ("hits", None)
 
 
@@ -185,7 +185,7 @@ async def test_a_watch_that_sees_no_change_asks_nothing(cluster: LocalCluster) -
             assert await watch.next(0.05) is None
         assert questions(cluster) == before
         await client.set("user:1", b"v")
-        assert isinstance(await watch.next(PATIENCE_S), Change)
+        assert isinstance(await watch.next(PATIENCE_S), WatchEvent)
 
 
 async def test_a_watch_polls_nodes_that_cannot_keep_its_request_open(
@@ -200,7 +200,7 @@ async def test_a_watch_polls_nodes_that_cannot_keep_its_request_open(
         assert await watch.next(0.05) is None
         await client.set("user:1", b"v")
         change = await watch.next(PATIENCE_S)
-        assert isinstance(change, Change)
+        assert isinstance(change, WatchEvent)
         assert change.key == "user:1"
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from quorumcache.client import Change
+from quorumcache.client import WatchEvent
 from quorumcache.errors import LockLost, Unavailable
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import Life, Span
@@ -57,7 +57,7 @@ async def _report_without_gap(run: ActionRun) -> None:
 
     async def next_is(*right: object) -> None:
         change = await watch.next(1)
-        found = isinstance(change, Change) and (change.deleted, change.value, change.writer, change.expired)
+        found = isinstance(change, WatchEvent) and (change.deleted, change.value, change.writer, change.expired)
         _demand(found == right, f"the watch reports {change}")
 
     async with run.client.watch(key=name, values=True, interval=0.01, expired=True) as watch:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumcache.client import Client, Transaction
-from quorumcache.client.watch import Change
+from quorumcache.client.watch import WatchEvent
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.config.amend import revoke_writer
 from quorumcache.core.model import slot_of
@@ -112,7 +112,7 @@ class _Reader:
         async with space.watch(key=_KEYS[0]) as watch:
             await space.set_(_KEYS[0]).add(_GENUINE)
             change = await anext(watch)
-        return None if isinstance(change, Change) and change.deleted else change
+        return None if isinstance(change, WatchEvent) and change.deleted else change
 
     async def _watch_values(self) -> object:
         space = self._client.namespace("t-register")

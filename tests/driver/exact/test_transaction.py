@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from quorumcache.client import Change, Client
+from quorumcache.client import Client, WatchEvent
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.exact.transaction import Transaction
 from quorumcache.errors import InvalidValue, Misuse, TransactionConflict
@@ -37,7 +37,7 @@ async def test_writes_appear_at_the_end_and_a_watch_reports_each_once(cluster: L
             assert await client.get_many(["old", "new"]) == {"old": 1}
         await client.set("newer", 2)
         changes = [await anext(watch), await anext(watch)]
-    assert {change.key for change in changes if isinstance(change, Change)} == {"new", "newer"}
+    assert {change.key for change in changes if isinstance(change, WatchEvent)} == {"new", "newer"}
     assert await client.get_many(["old", "new"]) == {"new": 1}
     assert 0 < (await client.ttl("new") or 0) < 601
     with pytest.raises(Misuse, match="not open"):

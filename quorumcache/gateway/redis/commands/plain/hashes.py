@@ -58,8 +58,6 @@ def count_all(database: Database, kind: str, key: bytes) -> Steps:
     """Return the number of fields or members, without reading them. Raises ErrorReply WRONGTYPE."""
     check_collections(database, kind)
     outcome = yield from _read(database, kind, key, COUNT.slot(database.base_slot(kind, key)))
-    if database.is_there(outcome) and outcome.fields is None:
-        (outcome,) = yield [ReadSlot(database.base_slot(kind, key))]  # Nodes of protocol version 1 cannot count.
     return outcome.count if database.is_there(outcome) else 0
 
 

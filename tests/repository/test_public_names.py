@@ -1,4 +1,4 @@
-"""The guides use only public names. docs/reference/api.md has the rule."""
+"""The guides, examples and notebooks use only public names. docs/reference/api.md has the rule."""
 
 import re
 from importlib import import_module
@@ -13,7 +13,7 @@ PUBLIC_MODULES = (*PACKAGES, "quorumcache.client", "quorumcache.testing")
 FURTHER_NAMES = tuple(
     f"{module}.{name}"
     for module, names in re.findall(
-        r"(?m)^\| `(quorumcache[\w.]+)` \|(.*)", (ROOT / "docs/reference/api.md").read_text()
+        r"(?m)^\| `((?:quorumcache|sim)[\w.]+)` \|(.*)", (ROOT / "docs/reference/api.md").read_text()
     )
     for name in re.findall(r"`(\w+)`", names)
 )
@@ -29,17 +29,20 @@ GUIDES = [
 #: Dotted words in guides that name no Python object: loggers, a file, a host, a command and a style of matplotlib.
 NOT_OBJECTS = {
     *(f"quorumcache.{name}" for name in ("database", "outbox", "peers", "slow", "json", "svc")),
-    *("sim.product", "sim.study.paper"),
+    "sim.study.paper",
 }
+IMPORT = re.compile(r"from ((?:quorumcache|sim)[\w.]*) import (\([^)]*\)|[\w, ]+)")
+
+
+def imported_in(text: str) -> set[str]:
+    """Return the dotted names that a text imports from the modules of this project."""
+    lists = ((module, listed.strip("()").split(",")) for module, listed in IMPORT.findall(text))
+    return {f"{module}.{each.split()[0]}" for module, listed in lists for each in listed if each.strip()}
 
 
 def names_in(text: str) -> set[str]:
     """Return the dotted names of this project that a page imports or mentions."""
-    names = set()
-    statement = re.compile(r"from ((?:quorumcache|sim)[\w.]*) import (\([^)]*\)|[\w, ]+)")
-    for module, listed in statement.findall(text):
-        names.update(f"{module}.{each.split()[0]}" for each in listed.strip("()").split(",") if each.strip())
-    return names | set(re.findall(r"(?<![\w./-])(?:quorumcache|sim)(?:\.\w+)+", statement.sub("", text)))
+    return imported_in(text) | set(re.findall(r"(?<![\w./-])(?:quorumcache|sim)(?:\.\w+)+", IMPORT.sub("", text)))
 
 
 def is_public(path: str) -> bool:
@@ -58,6 +61,15 @@ def test_each_name_that_a_guide_imports_or_configures_is_public() -> None:
         if not is_public(name) and not (page.name == "variants.md" and name.startswith("quorumcache.core"))
     ]
     assert internal == [], "use a public name, or add this one to the table in docs/reference/api.md"
+
+
+def test_examples_and_notebooks_import_only_public_names() -> None:
+    programs = [*sorted(ROOT.glob("examples/**/*.py")), *sorted(ROOT.glob("notebooks/*.ipynb"))]
+    imported = {(program.name, name) for program in programs for name in imported_in(program.read_text("utf-8"))}
+    assert ("workers.py", "quorumcache.testing.LocalCluster") in imported
+    # A variant patches the protocol's own code.
+    internal = {name for _, name in imported if not is_public(name)} - {"quorumcache.core.client.read.ReadBatch"}
+    assert internal == set(), "use a public name, or add this one to the table in docs/reference/api.md"
 
 
 def test_each_fixture_of_the_plugin_is_public() -> None:
