@@ -160,7 +160,8 @@ async def test_a_repeated_read_of_a_session_notices_a_logout(
     engine = SimpleNamespace(SessionStore=SimpleNamespace(cache_key_prefix=prefix))
     monkeypatch.setitem(sys.modules, "engine", engine if prefix == "mine" else None)
     monkeypatch.setattr(
-        "quorumcache.frameworks.django.settings", SimpleNamespace(configured=True, SESSION_ENGINE="engine")
+        "quorumcache.frameworks.django.settings",
+        SimpleNamespace(configured=True, SECRET_KEY="s", SECRET_KEY_FALLBACKS=[], SESSION_ENGINE="engine"),
     )
     reads = [cache.get, cache.has_key, lambda key: cache.get_many([key]), lambda key: asyncio.run(cache.aget(key))]
 

@@ -1,0 +1,144 @@
+"""Another writer cannot run code in a site (docs/reference/frameworks.md, "Values of other writers")."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pickle
+import random
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from decimal import Decimal
+from functools import reduce
+from pathlib import Path
+from typing import Any
+
+import flask
+import flask_caching
+import pytest
+
+from quorumcache.frameworks.clients import close_all
+from quorumcache.frameworks.django import QuorumCache
+from quorumcache.frameworks.plain_pickles import STEPS_MAX, NotPlain, load_plain
+from quorumcache.testing import LocalCluster
+
+SESSION = {"_auth_user_id": "7", "cart": [1, 2.5, None, True, b"x", {"tea"}, ("tea", -(2**63)), frozenset([1])]}
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[LocalCluster]:
+    async with LocalCluster(f=0, tls=False, op_time=30.0, writers=["web", "jobs", "partner"]) as cluster:
+        yield cluster
+        await asyncio.to_thread(close_all)
+
+
+def django_of(cluster: LocalCluster, writer: str, **options: Any) -> QuorumCache:
+    return QuorumCache("", {"OPTIONS": {"cluster": cluster.signed, "key": cluster.writers[writer], **options}})
+
+
+def flask_of(cluster: LocalCluster, writer: str, **settings: Any) -> Any:
+    app = flask.Flask(__name__)
+    options = {"cluster": cluster.signed, "key": cluster.writers[writer]}
+    config = {"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CACHE_OPTIONS": options}
+    cache = flask_caching.Cache(app, config=config)
+    app.config.update(settings)
+    return app.extensions["cache"][cache]
+
+
+def pickle_that_makes(directory: Path) -> bytes:
+    class Maker:
+        def __reduce__(self) -> Any:
+            return os.mkdir, (str(directory),)
+
+    return pickle.dumps(Maker())
+
+
+async def test_no_call_loads_the_objects_of_another_writer(
+    cluster: LocalCluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    cache, partner = django_of(cluster, "web"), await cluster.client("partner")
+    await partner.set("django::1:menu", pickle_that_makes(tmp_path / "ran") + bytes(32))
+    assert await cache.atouch("menu", 600)  # Now the site is the last signer.
+    assert (await cache.aget("menu", "miss"), await cache.aget_many(["menu"])) == ("miss", {})
+    with pytest.raises(ValueError, match="not found"):
+        await cache.aincr("menu")
+    assert cache.counts["values_foreign"] == 3
+    assert await cache.aget_or_set("menu", lambda: Decimal(3)) == await cache.aget("menu") == Decimal(3)
+    assert caplog.text.count("lacks this site's tag") == 1
+    assert not (tmp_path / "ran").exists()
+
+
+async def test_an_object_that_is_copied_to_another_key_is_a_miss(cluster: LocalCluster) -> None:
+    cache, partner = django_of(cluster, "web"), await cluster.client("partner")
+    await cache.aset("cheap", Decimal(3))
+    await partner.set("django::1:dear", await partner.get("django::1:cheap"))
+    assert await cache.aget_many(["cheap", "dear"]) == {"cheap": Decimal(3)}
+
+
+async def test_a_function_gives_its_own_result_if_a_foreign_object_overtakes_it(cluster: LocalCluster) -> None:
+    cache, other = django_of(cluster, "web"), django_of(cluster, "partner", serializer="pickle")
+
+    def compute(key: str) -> Decimal:
+        other.set(key, Decimal(1))
+        return Decimal(5)
+
+    assert await asyncio.to_thread(cache.get_or_set, "a", lambda: compute("a")) == Decimal(5)
+    assert await cache.aget_or_set("b", lambda: asyncio.to_thread(compute, "b")) == Decimal(5)
+
+
+async def test_services_share_objects_by_a_secret_a_fallback_or_a_writers_key(cluster: LocalCluster) -> None:
+    await asyncio.to_thread(flask_of(cluster, "web", SECRET_KEY="old").set, "price", Decimal(3))
+    readers = [
+        flask_of(cluster, "jobs", SECRET_KEY="old"),
+        flask_of(cluster, "jobs", SECRET_KEY="new", SECRET_KEY_FALLBACKS=["old"]),
+        flask_of(cluster, "web"),
+        flask_of(cluster, "jobs", SECRET_KEY="new"),
+        flask_of(cluster, "jobs"),
+    ]
+    assert [await asyncio.to_thread(each.get, "price") for each in readers] == [Decimal(3)] * 3 + [None] * 2
+
+
+async def test_stored_sessions_and_counters_need_no_tag(cluster: LocalCluster) -> None:
+    cache, trusting = django_of(cluster, "web"), django_of(cluster, "web", serializer="pickle")
+    await trusting.aset_many({"session": SESSION, "visits": 41, "price": Decimal(3)})
+    assert (await cache.aget("session"), await cache.aincr("visits"), await cache.aget("price")) == (SESSION, 42, None)
+    assert await trusting.aget_many(["visits", "price"]) == {"visits": 42, "price": Decimal(3)}
+
+
+async def test_stored_objects_of_a_clusters_only_writer_need_no_tag() -> None:
+    async with LocalCluster(f=0, tls=False, op_time=30.0) as cluster:
+        await django_of(cluster, "default", serializer="pickle").aset("price", Decimal(3))
+        assert await django_of(cluster, "default").aget("price") == Decimal(3)
+        await asyncio.to_thread(close_all)
+
+
+@pytest.mark.parametrize("protocol", [4, 5])
+def test_plain_data_loads_also_from_several_frames(protocol: int) -> None:
+    value = [SESSION, *({"name": str(number) * 20_000} for number in range(20))]
+    assert load_plain(pickle.dumps(value, protocol)) == value
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        pickle.dumps(reduce(lambda inner, _: [inner, inner], range(60), [])),
+        pickle.dumps(["x" * 100_000] * 100),
+        pickle.dumps({number * (2**61 - 1) for number in range(1000)}),
+        b"\x80\x05})" + b"\x85" * (10 * STEPS_MAX) + b"Ns.",
+        b"\x80\x05Nr\xff\xff\xff\x7f.",
+    ],
+    ids=["doubling lists", "repeated text", "equal hashes", "deep tuple as a key", "huge memo"],
+)
+def test_plain_data_that_would_take_much_time_or_memory_is_refused(data: bytes) -> None:
+    with pytest.raises(NotPlain):
+        load_plain(data)
+
+
+def test_no_damaged_pickle_runs_code(tmp_path: Path) -> None:
+    draw = random.Random(0)
+    for _ in range(2000):
+        data = bytearray(pickle_that_makes(tmp_path / "ran"))
+        data[draw.randrange(12)] = draw.randrange(256)
+        with suppress(Exception):  # Any error is a miss.
+            load_plain(bytes(data))
+    assert not (tmp_path / "ran").exists()
