@@ -42,15 +42,38 @@ class Spool:
         self._file = file
         self._index = index
         self._end = 0
+        #: The file may grow to this size before the room of replaced copies is used again.
+        self._end_max = 0
 
     def put(self, slot: bytes, entries: list[Entry], *, is_unchecked: bool = False, is_held: bool = False) -> None:
         """Replace the copy of a key, which has no entries if it is missing. With `is_held`, wait for `release`."""
         data = msgspec.msgpack.encode(entries) if entries else b""
+        if self._end + len(data) > self._end_max:
+            self.compact()
         self._file.seek(self._end)
         self._file.write(data)
         row = (slot, self._end, len(data), is_unchecked)
         self._index.execute(f"REPLACE INTO {'held' if is_held else 'copies'} VALUES (?, ?, ?, ?)", row)
         self._end += len(data)
+
+    def compact(self) -> None:
+        """Give up the room of the copies that were replaced or forgotten."""
+        copies_bytes, held_bytes = self._index.execute(_SIZES).fetchone()
+        self._end_max = 2 * copies_bytes
+        if copies_bytes + held_bytes == self._end:
+            return
+        self._end = 0
+        self._index.execute(_PLACES)
+        for table, slot, at, size in self._index.execute("SELECT * FROM places ORDER BY rowid"):
+            if at != self._end:
+                self._file.seek(at)
+                data = self._file.read(size)
+                self._file.seek(self._end)
+                self._file.write(data)
+                self._index.execute(f"UPDATE {table} SET at = ? WHERE slot = ?", (self._end, slot))
+            self._end += size
+        self._index.execute("DELETE FROM places")
+        self._file.truncate(self._end)
 
     def release(self) -> None:
         """Let the held copies replace the older ones."""
@@ -107,6 +130,12 @@ _SPOOL_SCHEMA: Final = """
     CREATE INDEX unchecked ON copies (slot) WHERE is_unchecked;
     CREATE TABLE held (slot BLOB PRIMARY KEY, at INTEGER, size INTEGER, is_unchecked INTEGER) WITHOUT ROWID;
     CREATE TABLE changed (slot BLOB PRIMARY KEY) WITHOUT ROWID;
+    CREATE TABLE places (source TEXT, slot BLOB, at INTEGER, size INTEGER);
+"""
+_SIZES: Final = "SELECT (SELECT coalesce(sum(size), 0) FROM copies), (SELECT coalesce(sum(size), 0) FROM held)"
+_PLACES: Final = """
+    INSERT INTO places SELECT 'copies', slot, at, size FROM copies WHERE size
+    UNION ALL SELECT 'held', slot, at, size FROM held WHERE size ORDER BY at
 """
 _EXISTING: Final = "SELECT slot FROM copies WHERE slot > ? AND slot < ? AND size ORDER BY slot LIMIT ?"
 _UNCHECKED: Final = (

@@ -12,7 +12,7 @@ import pytest
 from redis import ResponseError
 
 from quorumcache.errors import QuorumCacheError
-from quorumcache.ops.transfer import changes
+from quorumcache.ops.transfer import changes, writer
 from quorumcache.ops.transfer.comparison import SHORTFALLS
 from quorumcache.ops.transfer.copier import KEPT
 from quorumcache.ops.transfer.follower import ServerFollower
@@ -179,6 +179,25 @@ async def test_too_many_waiting_keys_lead_to_a_check_of_all(
         await source.run([("DEL", "old"), ("MSET", "a", 1, "b", 2, "c", 3)])
         await follower.catch_up(is_thorough=False)
     assert await target.contents() == await source.contents()
+
+
+async def test_a_stream_that_grows_while_it_is_copied_is_still_followed(
+    source: Peer, target: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replace = writer.Writer.replace
+
+    async def grow_first(*arguments: Any) -> None:
+        await source("XADD", "events", "*", "n", 1)
+        await replace(*arguments)
+
+    async with following(source, target) as (follower, counts):
+        with monkeypatch.context() as patch:
+            patch.setattr(writer.Writer, "replace", grow_first)
+            await source("XADD", "events", "*", "n", 0)
+            await follower.catch_up(is_thorough=True)
+        await source("XADD", "events", "*", "n", 2)
+        await follower.catch_up(is_thorough=True)
+        assert (counts[KEPT], await target("XLEN", "events")) == (0, await source("XLEN", "events"))
 
 
 async def test_a_forgotten_follower_destroys_nothing_after_the_switch(source: Peer, target: Peer) -> None:
