@@ -138,7 +138,7 @@ def _client_of_agent(path: Path, stack: contextlib.ExitStack) -> Calls:
 
 
 @contextlib.asynccontextmanager
-async def _running_agent(signed: SignedConfiguration, writer: SigningKey, place: str) -> AsyncIterator[Path]:
+async def running_agent(signed: SignedConfiguration, writer: SigningKey, place: str) -> AsyncIterator[Path]:
     """Run `quorumcache agent`, and yield its socket."""
     cluster, key, path = (Path(place, name) for name in ("cluster.toml", "writer.key", "agent.sock"))
     cluster.write_text(to_toml(signed), encoding="utf-8")
@@ -323,7 +323,7 @@ async def all_sides(tls: bool) -> AsyncIterator[dict[str, Side]]:
         async def ours(storage: str) -> Side:
             signed, writer, _ = stack.enter_context(running_cluster(tls=tls, storage=storage))
             client = await stack.enter_async_context(Client(signed, key=writer))
-            agent = await stack.enter_async_context(_running_agent(signed, writer, tempfile.mkdtemp(dir=place)))
+            agent = await stack.enter_async_context(running_agent(signed, writer, tempfile.mkdtemp(dir=place)))
             own = partial(_own_client, signed, writer.seed)
             return Side(_quorumcache_calls(client), own, partial(_client_of_agent, agent))
 

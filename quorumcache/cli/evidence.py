@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from quorumcache.cli.output import console_of, escape, say
-from quorumcache.cli.trust import ProofTrust, trust_of
+from quorumcache.cli.trust import AdminsOption, TrustedClusterOption, trust_of, unchecked
 from quorumcache.errors import InvalidProof, Misuse
 
 if TYPE_CHECKING:
     from quorumcache.files.evidence import Conviction
+    from quorumcache.files.trust import Trust
 
 
 class Action(StrEnum):
@@ -26,41 +27,37 @@ class Action(StrEnum):
 def evidence(
     action: Annotated[Action, typer.Argument(help="verify: check it. show: check it, and explain it.")],
     file: Annotated[Path, typer.Argument(help="An evidence file, as made by audit --out.")],
-    cluster: Annotated[
-        Path | None,
-        typer.Option(
-            "--cluster",
-            "-c",
-            help="A cluster file whose administrators you trust. The evidence has to come from their cluster.",
-        ),
-    ] = None,
+    cluster: TrustedClusterOption = None,
+    admins: AdminsOption = None,
 ) -> None:
     """Check a proof that a writer or a node misbehaved. This asks no node.
 
     You can give the file to anybody. It has the signed configuration, and two signatures that contradict each other.
-    Exit status 0 if it convicts a writer or node, 7 if it does not.
+    Exit status 0 if it convicts a writer or node, 7 if it does not, and 2 without --cluster or --admin.
 
-    Example: [bold]quorumcache evidence show evidence/node-n2-doublegrant-1f2e3d4c.evidence[/bold]
+    Example: [bold]quorumcache evidence show evidence/node-n2-doublegrant-1f2e3d4c.evidence -c my-cluster[/bold]
     """
 
-    trust = trust_of(cluster)
+    trust = trust_of(cluster, admins)
     conviction = _read(file, trust)
     if action is Action.verify:
         say(f"{conviction.role} {conviction.name} ({conviction.key.hex()}) {conviction.offence}")
     else:
         _explain(conviction)
+    if trust is None:
+        raise unchecked(file)
 
 
 def convictions_in(directory: Path) -> list[Conviction]:
     """Verify all evidence files in a directory, and return their contents. Raises Misuse and InvalidProof."""
     if not directory.is_dir():
         raise Misuse(f"{directory}: no such directory. quorumcache audit --out creates it")
-    return [_read(file, {}) for file in sorted(directory.glob("*.evidence"))]
+    return [_read(file, None) for file in sorted(directory.glob("*.evidence"))]
 
 
-def _read(file: Path, trust: ProofTrust) -> Conviction:
+def _read(file: Path, trust: Trust | None) -> Conviction:
     from quorumcache.files.evidence import EVIDENCE_BYTES_MAX, check_evidence
-    from quorumcache.files.proof import FORMAT_BYTES_MAX, PROOF_FORMAT
+    from quorumcache.files.proof import FORMAT_BYTES_MAX, PROOF_PREFIX
 
     try:
         with file.open("rb") as opened:
@@ -68,9 +65,9 @@ def _read(file: Path, trust: ProofTrust) -> Conviction:
     except OSError as problem:
         raise Misuse(f"{file}: cannot be read: {problem.strerror}") from None
     try:
-        return check_evidence(data, **trust)
+        return check_evidence(data, trust)
     except InvalidProof as error:
-        if PROOF_FORMAT.encode() in data[:FORMAT_BYTES_MAX]:
+        if PROOF_PREFIX.encode() in data[:FORMAT_BYTES_MAX]:
             raise InvalidProof(f"{file}: proves a value, and convicts nobody: quorumcache verify checks it") from None
         raise InvalidProof(f"{file}: {error}") from None
 
@@ -107,13 +104,6 @@ def _explain(conviction: Conviction) -> None:
         "owner of this key lies, or somebody else has the key too"
         + ("." if conviction.role == "writer" else ", or the node's clock was set back during a restart.")
     )
-    if conviction.admins_trusted:
-        console.print("The configuration is signed by the administrators of the cluster file that you named.")
-    else:
-        console.print(
-            "[yellow]Check that the administrators above are the right ones:[/yellow] compare their keys, or name a "
-            "cluster file that you trust with --cluster."
-        )
 
 
 def _header_text(raw: bytes) -> str:

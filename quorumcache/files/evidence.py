@@ -6,7 +6,7 @@ encoding, so changing any bit makes the file invalid.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Annotated, Final
@@ -19,7 +19,7 @@ from quorumcache.core.model import HEADER_BYTES_MAX, Malformed, slot_parts
 from quorumcache.core.proofs.certificate import Verifier
 from quorumcache.core.proofs.evidence import Proof, Retraction, Verdict, Witnessed, proves
 from quorumcache.errors import InvalidProof
-from quorumcache.files.proof import configuration_in, require_trusted, text_of
+from quorumcache.files.trust import Trust, configuration_in, text_of
 from quorumcache.wire.codec import Unreadable, decode_whole, encode_whole
 from quorumcache.wire.keys import verify
 
@@ -55,8 +55,6 @@ class Conviction:
     proof: Proof
     #: Public keys of the administrators who signed the configuration.
     admins: tuple[bytes, ...]
-    #: True if the caller of `check_evidence` said which administrators it trusts.
-    admins_trusted: bool
 
     @property
     def file_name(self) -> str:
@@ -73,24 +71,10 @@ def make_evidence(proof: Proof, signed: SignedConfiguration) -> bytes:
     return data
 
 
-def check_evidence(
-    data: bytes,
-    *,
-    trusted_admins: Collection[bytes] | None = None,
-    trusted: Collection[bytes] = (),
-    admins_needed: int = 1,
-    cluster_id: str | None = None,
-) -> Conviction:
-    """Return who the evidence file `data` convicts, and of what.
+def check_evidence(data: bytes, trust: Trust | None = None) -> Conviction:
+    """Return who the evidence file `data` convicts, and of what. Raises InvalidProof, with the reason.
 
-    Raises InvalidProof, with the reason, if it convicts nobody, or is of another cluster than `cluster_id`.
-
-    `trusted_admins` are 32-byte public keys. Enough of them must have signed the configuration, unless its digest is in
-    `trusted`. Without `trusted_admins`, the result only shows that the file is consistent. The caller then has to judge
-    whether the administrators in it are the right ones.
-
-    Pass your own configuration's `admins_needed`. Otherwise one administrator could forge a configuration that asks for
-    only one signature.
+    Without `trust`, the result holds for the convicted key, but the names may be those of anybody's cluster.
     """
     if len(data) > EVIDENCE_BYTES_MAX:
         raise InvalidProof(f"no evidence file has more than {EVIDENCE_BYTES_MAX} bytes")
@@ -101,7 +85,8 @@ def check_evidence(
     if file.format != EVIDENCE_FORMAT:
         raise InvalidProof(f"the file is not in the format {EVIDENCE_FORMAT!r}, but in {file.format!r}")
     signed = configuration_in(file.configuration)
-    require_trusted(signed, trusted_admins, trusted, admins_needed, cluster_id)
+    if trust is not None:
+        trust.require(signed)
     configuration = signed.configuration
     try:
         verdict = proves(file.proof, Verifier(verify, [configuration]))
@@ -120,7 +105,6 @@ def check_evidence(
         verdict.stamp,
         file.proof,
         tuple(admin for admin, _ in signed.signatures),
-        trusted_admins is not None,
     )
 
 

@@ -80,10 +80,10 @@ def encode_whole(value: Any) -> bytes:
     return _encoder.encode(value)
 
 
-def decode_whole(data: bytes, kind: type[T]) -> T:
+def decode_whole(data: bytes, kind: type[T], bytes_max: int = PAYLOAD_BYTES_MAX) -> T:
     """Return the value of type `kind` that `encode_whole` encoded. Raises Unreadable for any other encoding."""
-    if len(data) > PAYLOAD_BYTES_MAX:
-        raise Unreadable(f"{len(data)} bytes; at most {PAYLOAD_BYTES_MAX} are allowed")
+    if len(data) > bytes_max:
+        raise Unreadable(f"{len(data)} bytes; at most {bytes_max} are allowed")
     try:
         value = msgspec.msgpack.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -148,7 +148,7 @@ async def test_backup_and_verify_name_the_keys_that_a_restore_would_leave_out(tm
             for number in range(count):
                 await clients[number % 2].siblings(key).write(b"%d" % number)
         made = await run_beside("backup", file, *options_for(cluster, tmp_path / "cluster"))
-    for output in (made, await run_beside("verify", file)):
+    for output in (made, await run_beside("verify", file, code=exit_codes.EXIT_MISUSE)):
         assert "siblings: 'crowded' in siblings. Merge" in output
 
 

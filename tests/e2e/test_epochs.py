@@ -181,7 +181,7 @@ async def test_a_value_of_an_earlier_epoch_is_proven_by_the_file_of_that_epoch(t
             write_draft(tmp_path / "cluster-epoch-1.toml", founded.signed)
             found = await client.get("k", with_proof=True)
         assert found is not None
-        assert check_proof(found[1]).configuration.epoch == 1
+        assert check_proof(found[1], trusted_admins=client.configuration.admins).configuration.epoch == 1
 
 
 async def test_a_client_that_does_nothing_outlives_all_the_nodes_that_it_knew(tmp_path: Path) -> None:

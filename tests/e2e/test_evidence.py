@@ -100,7 +100,7 @@ async def test_an_audit_names_the_equivocating_writer_and_node_and_nobody_else(
     files = sorted(out.iterdir())
     assert len(files) == 2
     for found in files:
-        assert run(["evidence", "verify", str(found)]) == 0
+        assert run(["evidence", "verify", str(found)]) == 2
         assert run(["evidence", "show", str(found), "--cluster", str(file)]) == 0
     assert "under one stamp" in capsys.readouterr().out
 

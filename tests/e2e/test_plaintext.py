@@ -221,7 +221,7 @@ async def test_a_proof_has_the_bare_value_and_belongs_to_one_cluster(cluster: Lo
     await client.set("escaped", b"\xc1qc\x01" + bytes(20))
     for key in ("loaded", "escaped"):
         value, proof = await client.get(key, with_proof=True)
-        assert check_proof(proof).value == value
+        assert check_proof(proof, cluster=cluster.signed).value == value
     (tmp_path / "proof").write_bytes(proof)
     production = cluster._sign(replace(cluster.configuration, cluster_id="production"))
     (tmp_path / "production.toml").write_text(to_toml(production))

@@ -31,4 +31,4 @@ def entry_of(cluster: Cluster, key: str = "k", value: bytes = b"value") -> Entry
 CLUSTER = Cluster()
 SIGNED = signed_of(CLUSTER)
 ENTRY = entry_of(CLUSTER)
-PROOF = make_proof(ENTRY, SIGNED)
+PROOF = make_proof([ENTRY], [SIGNED])

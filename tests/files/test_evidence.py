@@ -18,6 +18,7 @@ from quorumcache.core.proofs.evidence import DoubleGrant, Equivocation, GrantedH
 from quorumcache.errors import InvalidProof
 from quorumcache.files.evidence import EVIDENCE_BYTES_MAX, AnswerCodec, check_evidence, make_evidence
 from quorumcache.files.sealrecord import SealRecord
+from quorumcache.files.trust import trust_in_admins
 from quorumcache.node.convictions import Convictions
 from quorumcache.wire.keys import verify
 from tests.files.proof import PROOF
@@ -76,11 +77,10 @@ def test_a_file_says_whom_it_convicts_and_of_what(make: Callable[[], Proof], rol
     found = check_evidence(data)
     assert (found.role, found.name, found.namespace, found.slot_key) == (role, name, "test", b"k")
     assert "under one stamp" in found.offence
-    assert not found.admins_trusted
-    assert check_evidence(data, trusted_admins=[ADMIN.public]).admins_trusted
+    assert check_evidence(data, trust_in_admins([ADMIN.public])) == found
     assert len(data) < EVIDENCE_BYTES_MAX
     with pytest.raises(InvalidProof, match="administrators you trust"):
-        check_evidence(data, trusted_admins=[key_of("w1").public])
+        check_evidence(data, trust_in_admins([key_of("w1").public]))
 
 
 def test_an_invalid_proof_makes_no_file() -> None:
@@ -129,7 +129,8 @@ def test_the_program_tells_what_is_wrong_with_a_file(tmp_path: Path, capsys: pyt
     good, bad = tmp_path / "good", tmp_path / "bad"
     good.write_bytes(DATA)
     bad.write_bytes(DATA[:-1])
-    assert run(["evidence", "verify", str(good)]) == 0
+    assert run(["evidence", "verify", str(good)]) == 2
+    assert run(["evidence", "verify", str(good), "--admin", ADMIN.public.hex()]) == 0
     assert "node n2" in capsys.readouterr().out
     assert run(["evidence", "show", str(bad)]) == 7
     assert "Not valid" in capsys.readouterr().err

@@ -20,8 +20,6 @@ def test_a_proof_says_who_wrote_what() -> None:
     assert proven.writer == "w1"
     assert proven.batch_count == 4
     assert len(proven.granted_by) >= 3
-    assert proven.admins_trusted
-    assert not check_proof(PROOF).admins_trusted
 
 
 @given(st.integers(0, 8 * len(PROOF) - 1))
@@ -29,21 +27,21 @@ def test_any_flipped_bit_makes_a_proof_invalid(bit: int) -> None:
     damaged = bytearray(PROOF)
     damaged[bit >> 3] ^= 1 << (bit & 7)
     with pytest.raises(InvalidProof):
-        check_proof(bytes(damaged))
+        check_proof(bytes(damaged), cluster=SIGNED)
 
 
 @given(st.binary(max_size=200))
 def test_junk_is_no_proof(data: bytes) -> None:
     with pytest.raises(InvalidProof):
-        check_proof(data)
+        check_proof(data, cluster=SIGNED)
 
 
 @pytest.mark.parametrize("cut", [0, 1, 100, len(PROOF) - 1])
 def test_a_proof_cut_short_or_with_a_tail_is_invalid(cut: int) -> None:
     with pytest.raises(InvalidProof):
-        check_proof(PROOF[:cut])
+        check_proof(PROOF[:cut], cluster=SIGNED)
     with pytest.raises(InvalidProof):
-        check_proof(PROOF + PROOF[:1])
+        check_proof(PROOF + PROOF[:1], cluster=SIGNED)
 
 
 def test_a_proof_of_another_cluster_is_not_trusted() -> None:
@@ -59,7 +57,7 @@ def test_one_administrator_cannot_lower_the_number_of_signatures_that_a_proof_ne
 def test_an_entry_of_another_configuration_proves_nothing() -> None:
     other = Cluster(configuration=configuration_of(cluster_id="other"))
     with pytest.raises(InvalidProof, match="another configuration"):
-        make_proof(ENTRY, signed_of(other))
+        make_proof([ENTRY], [signed_of(other)])
 
 
 def test_signatures_that_count_for_nothing_do_not_get_into_a_proof() -> None:
@@ -67,12 +65,12 @@ def test_signatures_that_count_for_nothing_do_not_get_into_a_proof() -> None:
     padded = SignedConfiguration(
         SIGNED.configuration, (*SIGNED.signatures, (stranger.public, stranger.sign(SIGNED.signed_message)))
     )
-    assert make_proof(ENTRY, padded) == PROOF
+    assert make_proof([ENTRY], [padded]) == PROOF
 
 
 def test_an_unsigned_configuration_proves_nothing() -> None:
     with pytest.raises(InvalidProof, match="administrators signed it"):
-        make_proof(ENTRY, SignedConfiguration(SIGNED.configuration))
+        make_proof([ENTRY], [SignedConfiguration(SIGNED.configuration)])
 
 
 def test_a_founded_cluster_is_read_back(tmp_path: Path) -> None:

@@ -28,7 +28,7 @@ from quorumcache.core.proofs.evidence import Equivocation, SignedHeader
 from quorumcache.core.proofs.seals import Seal
 from quorumcache.errors import InvalidProof
 from quorumcache.files.key_files import write_key_file
-from quorumcache.files.proof import PROOF_FORMAT, check_proof
+from quorumcache.files.proof import PROOF_FORMAT, read_proof
 from quorumcache.wire import codec, handshake
 from quorumcache.wire.frame import Sealer
 from sim.product.world.former_keys import FormerKeys
@@ -279,10 +279,10 @@ def test_the_steps_of_the_specification_lead_from_a_cluster_file_to_its_signed_b
 
 def test_only_the_valid_proof_of_the_vectors_passes() -> None:
     vectors = files()
-    assert check_proof(bytes.fromhex(vectors["proof"])).value == b"hello"
+    assert read_proof(bytes.fromhex(vectors["proof"]), None).value == b"hello"
     for proof in vectors["invalid_proofs"].values():
         with pytest.raises(InvalidProof):
-            check_proof(bytes.fromhex(proof))
+            read_proof(bytes.fromhex(proof), None)
 
 
 @pytest.mark.parametrize("vectors", [model, certificate, ballots, messages, frame, files])

@@ -12,7 +12,7 @@ from typing import Any, Final
 from quorumcache.client import Client
 from quorumcache.errors import Unavailable
 from sim.machines.stops import log_uniform
-from sim.product.whole.action_run import ActionRun, Actions
+from sim.product.whole.action_run import SMALL_BYTES_MAX, ActionRun, Actions
 
 ACTIONS: Final = Actions()
 _SPACES: Final = ("default", "secret")
@@ -31,11 +31,13 @@ async def _checked_result(run: ActionRun, work_s: float, **options: Any) -> int:
     client = _client(run)
     name = run.key.name
 
+    padding = b" " * (SMALL_BYTES_MAX if run.draw.random() < 0.25 else 0)  # The result then has pages.
+
     async def loader(name: str = name) -> bytes:
         number = next(run.records.numbers)
         run.tell(f"loader {number} of {name} begins")
         await run.work(work_s)
-        return b"%d" % number
+        return b"%d" % number + padding
 
     invalidated = max(run.family.invalidated[each] for each in (name, *_tags(run)))
     options["on_unavailable"] = "raise"  # Then the promise holds in outages too.

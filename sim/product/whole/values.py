@@ -6,8 +6,8 @@ from typing import Final
 
 from quorumcache.core.client.outcome import Found
 from quorumcache.driver.runtime.outcomes import check_written
-from quorumcache.errors import ConfigurationError, InvalidValue
-from quorumcache.files.proof import check_proof
+from quorumcache.errors import ConfigurationError
+from quorumcache.files.proof import read_proof
 from sim.product.whole.action_run import MISSING, SMALL_BYTES_MAX, ActionRun, Actions
 from sim.product.whole.model import FOR_EVER, Life, Step, Value
 from sim.product.whole.records import VALUES, Key
@@ -76,12 +76,11 @@ async def _prove(run: ActionRun) -> None:
         found = await run.client.get(run.key.name, with_proof=True)
     except ConfigurationError:
         run.expect(run.client.configuration.epoch > 1, "it lacks the only configuration")
-    except InvalidValue:
-        run.saw(run.key, "no proof", lambda value: value is not None and may_have_pages(value.content))
     else:
         run.saw(run.key, found[0] if found else MISSING)
         if found:
-            check_proof(found[1])
+            proven = read_proof(found[1], None)
+            run.expect(proven.namespace == run.client.namespace_name, "the proof is of another namespace")
 
 
 @ACTIONS.on(*VALUES, weight=0.5)

@@ -198,6 +198,7 @@ async def test_a_proof_of_a_computed_value_shows_the_value(client: Client, tmp_p
         done = await asyncio.create_subprocess_exec(
             sys.executable,
             *("-m", "quorumcache.cli", "verify", str(tmp_path / "k.proof"), *options),
+            *("--admin", client.configuration.admins[0].hex()),
             stdout=asyncio.subprocess.PIPE,
         )
         said, _ = await done.communicate()

@@ -137,11 +137,11 @@ def test_a_stored_sample_opens_until_its_token_is_written_again():
     calmly(program)
 
 
-def test_a_result_that_needs_pages_is_returned_and_counted():
+def test_a_result_that_needs_pages_is_stored():
     async def program(cluster):
         cache = await cluster.client()
         assert len(await cache.get_or_set("page", lambda: bytes(1 << 21), tags=["a"])) == 1 << 21
-        assert cache.counts["results_too_large"] == 1
+        assert len(await cache.get_or_set("page", lambda: b"", tags=["a"])) == 1 << 21
 
     calmly(program)
 
