@@ -11,10 +11,13 @@ from typing import Any, Final, NamedTuple
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.operation import Operation
-from quorumcache.core.client.outcome import NO_PERMISSION, Failed, Outcome
+from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed, Outcome
 
 #: If too few nodes answer within this time, the client's own configuration decides.
 DENIAL_WAIT_US_MAX: Final = 1_000_000
+_UNCONFIRMED: Final = Failed(
+    UNAVAILABLE, "the namespace was removed, and too few nodes answered to tell whether it has been added again"
+)
 
 
 class Denial(NamedTuple):
@@ -24,7 +27,7 @@ class Denial(NamedTuple):
     detail: str
     retry: Callable[[Any], None]
     namespace: bytes = b""
-    #: The outcome, if it is not the denial.
+    #: The outcome, if it is not the denial. It needs a quorum, because it tells the caller about the cluster's data.
     instead: Outcome | None = None
 
 
@@ -35,7 +38,9 @@ class EpochCheck(Operation):
 
     def __init__(self, context: ClientContext, denials: list[Denial], now_us: int) -> None:
         configuration = context.configuration
-        super().__init__(now_us, now_us + min(DENIAL_WAIT_US_MAX, configuration.op_time_us))
+        needs_quorum = any(denial.instead is not None for denial in denials)
+        wait_us = configuration.op_time_us if needs_quorum else min(DENIAL_WAIT_US_MAX, configuration.op_time_us)
+        super().__init__(now_us, now_us + wait_us)
         self.denials = denials
         self._context = context
         self._members = configuration.shard_groups[0].members
@@ -64,5 +69,9 @@ class EpochCheck(Operation):
     def _deny(self) -> None:
         self.finished = True
         self._context.forget(self._request.id)
+        is_confirmed = len(self._confirmed) >= self._context.configuration.q
         for denial in self.denials:
-            self._context.finish([denial.token], denial.instead or Failed(NO_PERMISSION, denial.detail))
+            if denial.instead is None:
+                self._context.finish([denial.token], Failed(NO_PERMISSION, denial.detail))
+            else:
+                self._context.finish([denial.token], denial.instead if is_confirmed else _UNCONFIRMED)
