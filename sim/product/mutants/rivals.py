@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
+from quorumcache.core.client.exact.draft import ExactItem
+from quorumcache.core.client.exact.queue import ExactQueue
+from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.client.pending_write import PendingWrite
 from quorumcache.core.turns import Turns
 from quorumcache.driver.exact import locks
+from quorumcache.driver.runtime import handlers
 from quorumcache.gateway.conditions import Condition
 from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
@@ -18,6 +25,19 @@ def _marks_pass_the_queue(patches: Patches) -> None:
 @add("17, turns, client 8: a renewal waits behind those who want the lock", workload="whole", rivals="lock")
 def _renewal_waits(patches: Patches) -> None:
     patches.set(locks, "Urgent", lambda change: change)
+
+
+@add("17, turns, client 10: a change loses its turn to a mark", workload="whole", rivals="mixed")
+def _mark_takes_the_turn(patches: Patches) -> None:
+    def leave_first(ended: Callable[..., None]) -> Callable[..., None]:
+        def mutant(self: ExactQueue, item: ExactItem, outcome: Outcome, *rest: Any) -> None:
+            self._end_turn(item.slot, outcome)
+            ended(self, item, outcome, *rest)
+
+        return mutant
+
+    patches.set(handlers, "_has_own_mark", lambda engine, slot: False)
+    patches.wrap(ExactQueue, "_ended", leave_first)
 
 
 @add("HTTP conditions: any tag matches", workload="whole", action="http.if_unchanged")

@@ -29,6 +29,8 @@ _STEADY_COUNT: Final = 3
 _STEADY_CALLS: Final = 30
 #: The least served of them has to get this share of the calls of the most served one.
 _FAIRNESS_MIN: Final = 0.4
+#: The time that a slow transaction works between its read and its commit.
+_WORK_S: Final = 0.3
 
 
 async def _update(cache: Client) -> None:
@@ -40,25 +42,37 @@ async def _add_under_lock(cache: Client) -> None:
         await cache.set("sum", b"%d" % (int(await cache.get("sum", 0)) + 1))
 
 
-async def _transact(cache: Client) -> None:
+async def _incr(cache: Client) -> None:
+    await asyncio.sleep(_WORK_S)  # It makes no more calls than a slow transaction could.
+    await cache.incr("sum")
+
+
+async def _transact(cache: Client, work_s: float = 0) -> None:
     async def move(transaction: Transaction) -> None:
         await transaction.get_many(["sum", "other"])
         await transaction.incr("sum")
+        if work_s:
+            await asyncio.sleep(work_s)
         await transaction.incr("other", -1)
 
     await cache.transact(move)
 
 
-#: Each adds 1 to the key "sum".
-_CALLS: Final[dict[str, _Call]] = {"update": _update, "lock": _add_under_lock, "transact": _transact}
+#: The calls that the writers take, one after the other. Each adds 1 to the key "sum".
+_CALLS: Final[dict[str, Sequence[_Call]]] = {
+    "update": [_update],
+    "lock": [_add_under_lock],
+    "transact": [_transact],
+    "mixed": [partial(_transact, work_s=_WORK_S), partial(_transact, work_s=_WORK_S), _incr, _update, _transact],
+}
 
 
 async def play_rivals(stage: Stage) -> None:
     """Give the verdict `rivals`: for steady writers on a healthy cluster, and for a burst beside a near liar."""
     cluster = Cluster(stage, "rivals", has_real_times=True)
     await cluster.recovered()
-    call = _CALLS[stage.plan.rivals]
-    await _steady(cluster, call)
+    calls = _CALLS[stage.plan.rivals]
+    await _steady(cluster, calls)
     draw = stage.world.random("rivals")
     lie = draw.choice((LyingFloor, draw.choice(DRAWN_BEHAVIOURS)))
     liar = cluster.nodes[0].machine
@@ -66,18 +80,18 @@ async def play_rivals(stage: Stage) -> None:
     stage.report.event(f"{_BURST_COUNT} clients call {stage.plan.rivals} beside the lie {lie.name}", "bursts of rivals")
     for node, distance_us in zip(cluster.nodes, _NODE_DISTANCES_US, strict=True):
         node.process.distance_us = distance_us
-    await _burst(cluster, call, spread_s=draw.choice((0, 0.3, 2)))
+    await _burst(cluster, calls, spread_s=draw.choice((0, 0.3, 2)))
     liar.behaviour = None
     for node in cluster.nodes:
         node.process.distance_us = 0
 
 
-async def _steady(cluster: Cluster, call: _Call) -> None:
+async def _steady(cluster: Cluster, calls: Sequence[_Call]) -> None:
     counts = [0] * _STEADY_COUNT
 
     async def repeat(number: int, cache: Client) -> None:
         while True:
-            await call(cache)
+            await calls[number % len(calls)](cache)
             if sum(counts) >= _STEADY_CALLS:
                 return
             counts[number] += 1
@@ -87,12 +101,12 @@ async def _steady(cluster: Cluster, call: _Call) -> None:
     cluster.stage.report.verdict("rivals", "" if is_fair else f"a writer starves: they have made {counts} calls")
 
 
-async def _burst(cluster: Cluster, call: _Call, spread_s: float) -> None:
+async def _burst(cluster: Cluster, calls: Sequence[_Call], spread_s: float) -> None:
     draw = cluster.stage.world.random("starts of rivals")
 
     async def once(number: int, cache: Client) -> None:
         await asyncio.sleep(draw.uniform(0, spread_s))
-        await call(cache)
+        await calls[number % len(calls)](cache)
 
     distances_us = [_CLIENT_DISTANCES_US[number % len(_CLIENT_DISTANCES_US)] for number in range(_BURST_COUNT)]
     await _race(cluster, distances_us, once, _BURST_COUNT)

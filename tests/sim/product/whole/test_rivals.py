@@ -8,7 +8,7 @@ from tests.sim.product.whole.test_drills import CALM, PLAIN
 QUIET = CALM | PLAIN | {"drill": "none", "far_ms": 0, "rivals": "", "has_late_writes": False, "latency_us": 1000}
 
 
-@pytest.mark.parametrize("call", ["update", "lock", "transact"])
+@pytest.mark.parametrize("call", ["update", "lock", "transact", "mixed"])
 def test_no_rival_starves_and_no_call_of_a_burst_fails(call: str) -> None:
     result = run_seed(0, "whole", **QUIET | {"rivals": call})
     assert not result.violations, result.replay
