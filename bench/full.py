@@ -66,7 +66,10 @@ async def running_cache(mib: float, storage: str) -> AsyncIterator[Cache]:
     async with LocalCluster(
         processes=True, namespaces=NAMESPACES[1:], max_skew=1, shards=1024, bytes_max=bytes_max, storage=storage
     ) as cluster:
-        with running_gateway(cluster.signed, cluster.writers["default"]) as (port, gateway):
+        with running_gateway(cluster.signed, cluster.writers["default"], maxmemory_policy="allkeys-lru") as (
+            port,
+            gateway,
+        ):
             yield Cache(cluster, port, gateway, [cluster.pid(number) for number in range(4)])
 
 

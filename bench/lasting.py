@@ -88,7 +88,9 @@ async def measure(story: str, keys: Sequence[str], options: argparse.Namespace) 
     )
     async with cluster, AsyncExitStack() as stack:
         if options.gateway:
-            port, _ = stack.enter_context(running_gateway(cluster.signed, cluster.writers["default"]))
+            port, _ = stack.enter_context(
+                running_gateway(cluster.signed, cluster.writers["default"], maxmemory_policy="allkeys-lru")
+            )
             cache = await stack.enter_async_context(Redis(port=port, socket_timeout=None))
         else:
             cache = await cluster.client()

@@ -255,7 +255,7 @@ def _gateway(
         password=password,
         databases=databases_in(database),
         prefixes=prefixes_in(prefix),
-        maxmemory_policy="noeviction",
+        orders_pipelines=False,
     )
 
     @contextlib.asynccontextmanager

@@ -18,7 +18,7 @@ from quorumcache import Client, TransactionConflict, Unavailable
 from quorumcache.core.turns import Turns
 from quorumcache.gateway.redis import server
 from quorumcache.gateway.redis.settings import Settings
-from sim.product.world.gateways import Gateway, words
+from sim.product.world.gateways import Error, Gateway, words
 
 NEAR, FAR, LIAR = LAYOUTS["2 ms"], regions(120, 230, 350), FAULTS["a liar"]
 
@@ -113,6 +113,29 @@ def test_a_lone_writer_asks_for_no_turn(monkeypatch: pytest.MonkeyPatch, call: C
 MULTI = ("MULTI", "INCR a", "DECR b", "EXEC")
 
 
+@pytest.mark.parametrize("call", [lambda cache: cache.set("a", 5), lambda cache: cache.incr("a")], ids=["set", "incr"])
+def test_a_change_gets_its_turn_between_transactions_of_two_keys(call: Call) -> None:
+    async def program(cluster: Any) -> int:
+        own, *others = await connect(cluster, 3)
+        count, count_max = 0, 20
+
+        async def work(cache: Client) -> None:
+            nonlocal count
+            while count < count_max:
+                await transact_slowly(cache)
+                count += 1
+
+        working = asyncio.gather(*map(work, others))
+        await asyncio.sleep(9)
+        before = count
+        await call(own)
+        passed, count_max = count - before, 0
+        await working
+        return passed
+
+    assert simulate(program, **NEAR) <= 4
+
+
 @pytest.fixture
 def without_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "listening", lambda *_: contextlib.nullcontext([]))
@@ -140,6 +163,39 @@ def test_a_near_gateway_does_not_hold_other_keys_behind_slow_transactions() -> N
         return took_s
 
     assert simulate(program, **NEAR) < 0.5  # Virtual seconds.
+
+
+@pytest.mark.usefixtures("without_sockets")
+@pytest.mark.parametrize(
+    ("first", "round_trip_ms"), [([], 60), (["INCR a"], 30), (["INCR a"], 150), (["SET a 0", "SET c 1"], 60)]
+)
+def test_commands_that_wait_for_a_turn_hold_no_key(first: list[str], round_trip_ms: int) -> None:
+    async def add_slowly(value: int) -> int:
+        await asyncio.sleep(1)
+        return value + 1
+
+    async def program(cluster: Any) -> tuple[list[Any], float]:
+        caches = await connect(cluster, 16)
+        gateway = server.RedisGateway(await cluster.client(), Settings(scripts=False))
+        await gateway.start()
+        await asyncio.sleep(2)
+        await caches[0].set_many({"a": 0, "b": 0})
+        working = asyncio.gather(*(cache.update("a", add_slowly) for cache in caches))
+        await asyncio.sleep(4)
+        waiting = []
+        for commands in filter(None, (first, MULTI)):
+            waiting.append(asyncio.create_task(last_reply(gateway, *commands)))
+            await asyncio.sleep(1)
+        began_s = time.monotonic()
+        replies = [await last_reply(gateway, command) for command in ("SET b 5", "GET a")]
+        took_s = time.monotonic() - began_s
+        replies += await asyncio.gather(*waiting)
+        await working
+        return replies, took_s
+
+    replies, took_s = simulate(program, round_trip_ms=round_trip_ms)
+    assert not [reply for reply in replies if isinstance(reply, Error)]
+    assert took_s < 5  # Virtual seconds.
 
 
 @pytest.mark.usefixtures("without_sockets")

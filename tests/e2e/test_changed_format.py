@@ -10,9 +10,11 @@ from typing import Any
 import aiohttp
 import pytest
 from redis.asyncio import Redis
+from redis.exceptions import RedisError
 
 from quorumcache import Client, Gap, Misuse, PermissionDenied, SqliteStore, SyncClient, WriteBehind
 from quorumcache.core.config import NamespaceInfo, amend
+from quorumcache.errors import Unavailable
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.django import QuorumCache
 from quorumcache.gateway.http import HttpGateway
@@ -33,6 +35,7 @@ from tests.support.recreated import (
     received_by_nodes,
     recreate,
 )
+from tests.support.redis_gateway import serving
 
 #: The first has the length of a hidden key.
 NAMES = ("SECRET key".ljust(32, "."), "SECRET key")
@@ -241,6 +244,17 @@ async def test_writes_in_flight_are_not_moved_to_the_next_format(cluster: LocalC
     assert set((await (await client_of(cluster)).get_many(NAMES)).values()) == {VALUE}
 
 
+async def test_a_client_that_is_cut_off_does_not_vouch_that_a_namespace_is_still_removed() -> None:
+    async with LocalCluster(namespaces=(*OTHERS, PLAIN), op_time=1) as cluster:
+        client = await client_of(cluster)
+        await change(cluster, amend.remove_namespace(cluster.configuration, "sessions"))
+        assert await client.get("key", strict=True) is None
+        for node in (0, 1):
+            await cluster.kill(node)
+        with pytest.raises(Unavailable, match="whether it has been added again"):
+            await client.get("key", strict=True)
+
+
 async def test_a_removed_namespace_gets_no_request_and_may_come_back_as_it_was(
     cluster: LocalCluster, received: bytearray
 ) -> None:
@@ -327,6 +341,19 @@ async def test_write_behind_follows(cluster: LocalCluster, received: bytearray, 
         await users.flush()
         assert await users.get(NAMES[0]) == await client.get(NAMES[0]) == VALUE
     await store.close()
+    assert b"SECRET" not in received
+
+
+async def test_a_gateway_does_not_look_for_keys_among_maps_once_they_are_hidden(
+    cluster: LocalCluster, received: bytearray
+) -> None:
+    client = await client_of(cluster)
+    databases = {0: DatabaseNames("sessions", "maps", "sets")}
+    async with serving(client, databases=databases) as gateway, Redis(port=gateway.port, protocol=2) as redis:
+        await recreate(cluster, HIDDEN, client)
+        for command in ("GET", "EXISTS", "HGETALL", "DEL"):
+            with pytest.raises(RedisError, match="hides its keys"):
+                await redis.execute_command(command, NAMES[0])
     assert b"SECRET" not in received
 
 

@@ -15,7 +15,7 @@ import pytest
 from redis.asyncio import Redis
 from typer.testing import CliRunner
 
-from quorumcache import CannotOpen, Client, DataKeys, OpenTelemetry
+from quorumcache import CannotOpen, Client, DataKeys, Misuse, OpenTelemetry
 from quorumcache.cli.app import app
 from quorumcache.core.config import to_toml
 from quorumcache.files.data_keys import write_data_keys
@@ -188,20 +188,17 @@ async def test_redis_deletes_a_value_whose_data_key_is_gone(cluster: LocalCluste
 
 
 @pytest.mark.parametrize(
-    ("settings", "warnings_count"),
+    "settings",
     [
-        ({"databases": {0: DatabaseNames("private", "maps", "sets")}}, 1),
-        ({"databases": {0: DatabaseNames("exact")}, "prefixes": {b"s:": DatabaseNames("private", "maps")}}, 1),
-        ({"databases": {0: DatabaseNames("private")}}, 0),
+        {"databases": {0: DatabaseNames("private", "maps", "sets")}},
+        {"databases": {0: DatabaseNames("exact")}, "prefixes": {b"s:": DatabaseNames("private", "maps")}},
     ],
 )
-async def test_a_gateway_warns_if_it_shows_hidden_keys(
-    cluster: LocalCluster, caplog: pytest.LogCaptureFixture, settings: dict[str, Any], warnings_count: int
+async def test_a_gateway_refuses_a_database_that_would_show_hidden_keys(
+    cluster: LocalCluster, settings: dict[str, Any]
 ) -> None:
-    async with redis_over(await cluster.client(data_keys=KEYS), **settings) as redis:
-        await redis.set("s:key", b"value")
-        assert await redis.get("s:key") == b"value"
-    assert caplog.text.count("--database N=private") == warnings_count
+    with pytest.raises(Misuse, match="Name only 'private'"):
+        RedisGateway(await cluster.client(data_keys=KEYS), Settings(**settings))
 
 
 async def test_a_restore_names_the_data_key_that_it_encrypts_with(cluster: LocalCluster, tmp_path: Path) -> None:

@@ -52,6 +52,8 @@ class Settings:
     output_s_max: float = 60.0
     #: One of `POLICIES`.
     maxmemory_policy: str = POLICIES[0]
+    #: If False, pipelines of bulk work keep only the order of commands with the same key, which takes less work.
+    orders_pipelines: bool = True
     #: The path of a Unix socket, which only this user can connect to.
     unix_socket: Path | None = None
     #: The processor time of one run of a Lua script, and again that of its commands. All clients wait meanwhile.

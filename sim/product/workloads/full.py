@@ -73,7 +73,7 @@ async def run(stage: Stage) -> None:
     """Check that a key is whole or missing, that writes find room in the end, and that Python's exact values stay."""
     draw = stage.world.random("workload")
     cluster = Cluster(stage, quota_bytes=draw.choice(_QUOTAS_BYTES))
-    gateways = Gateways(cluster)
+    gateways = Gateways(cluster, maxmemory_policy="allkeys-lru")
     programs: Programs[Client] = Programs(cluster, lambda client: client.namespace("exact"))
     await programs.insist(lambda client: client.set("kept", _KEPT))
     groups = [Group(stage, f"g{i}", draw.choice(COLLECTION_KINDS), 2, add=12, expire=0.5) for i in range(4)]

@@ -123,7 +123,7 @@ class _RedisSite(_Site):
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
-        self._gateways = Gateways(cluster, ["app"])
+        self._gateways = Gateways(cluster, ["app"], maxmemory_policy="allkeys-lru")
         draw = cluster.stage.world.random("pages")
         self._pages = (f"page{draw.randrange(_REDIS_PAGES)}" for _ in itertools.count())
 

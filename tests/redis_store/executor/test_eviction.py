@@ -31,7 +31,7 @@ async def test_an_unconfirmed_write_takes_effect_once_during_eviction(
 
     async with (
         LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], tls=False) as cluster,
-        serving(await cluster.client()) as gateway,
+        serving(await cluster.client(), maxmemory_policy="allkeys-lru") as gateway,
         Redis(port=gateway.port, socket_timeout=None) as r,
     ):
         await r.set("a", 0)
@@ -53,7 +53,7 @@ async def test_an_unconfirmed_write_does_not_bring_back_keys_that_were_taken(
 
     async with (
         LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], tls=False) as cluster,
-        serving(client := await cluster.client()) as gateway,
+        serving(client := await cluster.client(), maxmemory_policy="allkeys-lru") as gateway,
         Redis(port=gateway.port, socket_timeout=None) as r,
     ):
         gateway.executor.eviction._namespaces["exact"].evicted_s = time.monotonic()
@@ -63,10 +63,27 @@ async def test_an_unconfirmed_write_does_not_bring_back_keys_that_were_taken(
         assert await r.exists("a", "b") == 0
 
 
+async def test_a_full_gateway_keeps_its_jobs_and_refuses_only_the_commands_that_need_room() -> None:
+    async with (
+        LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], bytes_max=4 << 20, tls=False) as cluster,
+        serving(await cluster.client()) as gateway,
+        Redis(port=gateway.port, socket_timeout=None) as r,
+    ):
+        await r.rpush("queue", "first", "second")
+        filling = r.pipeline(transaction=False)
+        for number in range(12):
+            filling.set(f"page {number}", VALUE)
+        *stored, job, deleted = await filling.lpop("queue").delete("page 0").execute(raise_on_error=False)
+        assert (stored[0], job, deleted) == (True, b"first", 1)
+        assert isinstance(stored[-1], OutOfMemoryError)
+        assert "--maxmemory-policy allkeys-lru" in str(stored[-1])
+        assert await r.lrange("queue", 0, -1) == [b"second"]
+
+
 async def test_only_cold_keys_are_evicted_and_only_if_the_policy_allows_it() -> None:
     async with (
         LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], bytes_max=4 << 20, tls=False) as cluster,
-        serving(client := await cluster.client()) as gateway,
+        serving(client := await cluster.client(), maxmemory_policy="allkeys-lru") as gateway,
         Redis(port=gateway.port, socket_timeout=None) as r,
     ):
         eviction = gateway.executor.eviction
@@ -99,7 +116,7 @@ async def test_a_full_cache_evicts_ahead_of_need_so_that_nodes_refuse_no_write(s
     spaces, numbers = [NamespaceInfo("exact", "exact")], iter(range(400))
     async with (
         LocalCluster(namespaces=spaces, bytes_max=512 << 10, shards=8, tls=False, storage=storage) as cluster,
-        serving(await cluster.client()) as gateway,
+        serving(await cluster.client(), maxmemory_policy="allkeys-lru") as gateway,
         Redis(port=gateway.port, socket_timeout=None) as r,
     ):
 
@@ -119,7 +136,7 @@ async def test_plain_keys_that_fill_the_nodes_cause_no_eviction_of_exact_keys() 
     spaces = [NamespaceInfo("exact", "exact")]
     async with (
         LocalCluster(namespaces=spaces, bytes_max=1 << 20, max_skew=0.02, tls=False) as cluster,
-        serving(client := await cluster.client()) as gateway,
+        serving(client := await cluster.client(), maxmemory_policy="allkeys-lru") as gateway,
         Redis(port=gateway.port, socket_timeout=None) as r,
     ):
         await client.set_many({f"plain {number}": VALUE[:49_000] for number in range(20)})
@@ -132,7 +149,7 @@ async def test_plain_keys_that_fill_the_nodes_cause_no_eviction_of_exact_keys() 
 async def test_a_value_that_can_never_fit_evicts_nothing() -> None:
     async with (
         LocalCluster(namespaces=[NamespaceInfo("exact", "exact", quota_bytes=200_000)], tls=False) as cluster,
-        serving(await cluster.client()) as gateway,
+        serving(await cluster.client(), maxmemory_policy="allkeys-lru") as gateway,
         Redis(port=gateway.port, socket_timeout=None) as r,
     ):
         await r.set("small", VALUE[:1000])

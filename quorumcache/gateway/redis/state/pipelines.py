@@ -36,8 +36,10 @@ class LongPipelines:
         self._loop = asyncio.get_running_loop()
         #: The function that begins a pipeline -> its number of commands, and the time of its arrival.
         self._waiting: dict[Callable[[], None], tuple[int, float]] = {}
-        #: The running pipelines, short and long, each as the function that its connection passes to `leave`.
-        self._running: set[Callable[[], None]] = set()
+        #: The running pipelines, each as the function that its connection passes to `leave`. A short one has its number
+        #: of commands, and a long one 0.
+        self._running: dict[Callable[[], None], int] = {}
+        self._short_count = 0
         #: When nodes were last seen busy, and when the last short request began.
         self._busy_s = self._short_s = -math.inf
         self._left_count = _ROUND_COMMANDS
@@ -47,8 +49,8 @@ class LongPipelines:
         """Return whether overload refuses `count` commands that came together."""
         window = self._window()
         if count <= SHORT_PIPELINE_MAX:
-            # Long pipelines alone never make the queue so long.
-            return window.waiting_count > COUNT_MAX and window.turns_away(1)
+            # Long pipelines alone never make the queue so long. The commands of a pipeline may share one place in it.
+            return max(window.waiting_count, self._short_count) > COUNT_MAX and window.is_late(1)
         if self._waiting and window.is_busy:
             _, since_s = next(iter(self._waiting.values()))
             if self._loop.time() - since_s > GATEWAY_WAIT_S_MAX / 2:
@@ -63,18 +65,22 @@ class LongPipelines:
             return False
         else:
             self._left_count -= count
-        self._running.add(begin)
+        self._note_running(begin, count if count <= SHORT_PIPELINE_MAX else 0)
         return True
+
+    def _note_running(self, begin: Callable[[], None], short_count: int) -> None:
+        self._short_count += short_count - self._running.get(begin, 0)
+        self._running[begin] = short_count
 
     def join(self, count: int, begin: Callable[[], None]) -> None:
         """Call `begin` when its `count` commands may run. It must not raise."""
-        self._running.discard(begin)
+        self._short_count -= self._running.pop(begin, 0)
         self._waiting[begin] = count, self._loop.time()
         self._task = self._task or self._loop.create_task(self._run_rounds())
 
     def leave(self, begin: Callable[[], None]) -> None:
         """Forget commands that have ended, or whose client has left."""
-        self._running.discard(begin)
+        self._short_count -= self._running.pop(begin, 0)
         self._waiting.pop(begin, None)
 
     async def stop(self) -> None:
@@ -94,7 +100,7 @@ class LongPipelines:
             while self._waiting and self._left_count > 0:
                 begin = next(iter(self._waiting))
                 self._left_count -= self._waiting.pop(begin)[0]
-                self._running.add(begin)
+                self._note_running(begin, 0)
                 begin()
             await asyncio.sleep(0)  # The executor puts the commands into the queue.
         self._task = None
@@ -107,5 +113,5 @@ class LongPipelines:
         if now_s < min(self._busy_s, self._short_s) + _RECENT_S:
             earlier = list(self._running)
             end_s = now_s + _GIVE_WAY_S_MAX
-            while not self._running.isdisjoint(earlier) and self._loop.time() < end_s:  # noqa: ASYNC110
+            while not self._running.keys().isdisjoint(earlier) and self._loop.time() < end_s:  # noqa: ASYNC110
                 await asyncio.sleep(_LOOK_S)

@@ -215,7 +215,7 @@ async def test_a_lowered_limit_of_values_holds_for_whole_strings() -> None:
 async def test_full_nodes_evict_cold_long_strings_with_their_pages() -> None:
     async with (
         LocalCluster(namespaces=[NamespaceInfo("exact", "exact")], bytes_max=6 << 20, tls=False) as cluster,
-        serving(await cluster.client()) as gateway,
+        serving(await cluster.client(), maxmemory_policy="allkeys-lru") as gateway,
         Redis(port=gateway.port, socket_timeout=None) as r,
     ):
         for number in range(9):
