@@ -105,6 +105,10 @@ async def _renew(
 
 
 def _note_recalled(memory: ScopeMemory, operations: Operations, known: dict[bytes, Outcome]) -> None:
+    if (listeners := operations.connection.read_listeners).present:
+        for slot, outcome in known.items():
+            if type(outcome) is not Found or header_stamp(outcome.header) != _NO_STAMP:  # Else a deferred write.
+                listeners.tell(slot, outcome, now_us())
     engine = operations.main.engine
     if (series := memory.series.get(engine)) is not None:
         for slot in filter(series.ahead.__contains__, known):
