@@ -24,6 +24,7 @@ from quorumcache.cli.options import (
     read_data,
     read_key,
 )
+from quorumcache.cli.reading_keys import read_only_key
 from quorumcache.errors import Misuse
 from quorumcache.telemetry.timings import SLOW_MS_DEFAULT
 
@@ -37,7 +38,7 @@ def agent(
         typer.Option(help="A group whose members may connect too. Default: only this user.", show_default=False),
     ] = None,
     read_only: Annotated[
-        bool, typer.Option("--read-only", help="Use no writer's key, so that workers can only read.")
+        bool, typer.Option("--read-only", help="Use a read-only key, so that workers cannot write.")
     ] = False,
     data_keys: DataKeysOption = None,
     verify: VerifyOption = False,
@@ -66,7 +67,7 @@ def agent(
     with service_log(log_format, slow_ms):
         metrics, path = listen_address("--metrics-listen", metrics_listen), cluster_path(cluster)
         group_id = None if group is None else _group_id(group)
-        writer = None if read_only else read_key(key_path(path, key_file))
+        writer = read_only_key(path, key_file) if read_only else read_key(key_path(path, key_file))
         options = {
             "key": writer,
             "data_keys": read_data(data_keys),

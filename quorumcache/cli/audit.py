@@ -11,6 +11,7 @@ from quorumcache.cli import exit_codes
 from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption, KeyOption, bytes_of, cluster_path, follow_epochs
 from quorumcache.cli.output import console_of, escape, say
+from quorumcache.cli.reading_keys import key_for_reading
 from quorumcache.errors import InvalidProof, Misuse, Unavailable
 
 if TYPE_CHECKING:
@@ -63,7 +64,7 @@ def audit(
     from quorumcache.files.signing import history_beside
     from quorumcache.ops.audit import Auditor
 
-    key = read_key_file(key_file) if key_file is not None else None
+    key = read_key_file(key_file) if key_file is not None else key_for_reading(cluster, None)
     history = [*follow_epochs(cluster, timeout), *history_beside(cluster_file_of(cluster_path(cluster)))]
     configuration = history[0].configuration
     slots = [_slot_in(configuration, text) for text in keys or ()]

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from quorumcache.cli.logs import service_log
-from quorumcache.cli.options import ClusterOption, cluster_path, read_key
+from quorumcache.cli.options import ClusterOption, cluster_path
 from quorumcache.cli.output import say
+from quorumcache.cli.reading_keys import key_for_reading
 from quorumcache.cli.status import EvidenceOption, NodeTimeoutOption, ReaderKeyOption, TrustWriterOption
 
 if TYPE_CHECKING:
@@ -42,8 +43,13 @@ def dashboard(
     path = cluster_path(cluster)
     trusted = read_cluster_file(path).configuration
     convictions = [] if evidence is None else convictions_in(evidence)
+    secret = key_for_reading(cluster, key)
     look = partial(
-        examine, timeout_s=timeout, key=read_key(key), convictions=convictions, trusted_writers=trust_writer or ()
+        examine,
+        timeout_s=timeout,
+        key=secret,
+        convictions=convictions,
+        trusted_writers=trust_writer or (),
     )
     draft_file = cluster_file_of(path).absolute().with_name("next.toml")
     with service_log("text"):

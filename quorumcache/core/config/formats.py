@@ -1,6 +1,6 @@
 """The settings of a namespace for which a client encodes its requests (§9).
 
-A namespace keeps its format for life. But administrators can remove it, and add another one with the same name.
+A namespace loses its entries if it gets another format: by encryption, or because it is removed and added again.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ from typing import Final
 EVERY_WRITER: Final = ("*",)
 #: In a namespace's list of readers: clients without a key too.
 ANYONE: Final = ("anyone",)
+#: The status of a key that only reads. Among readers, "*" includes it. Among writers, nothing does.
+READ_ONLY: Final = "read-only"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +53,10 @@ _NO_LIMITS: Final = Limits()
 
 @dataclass(frozen=True, slots=True)
 class WriterInfo:
-    """A writer. `status` is "active", "retired" (its entries stay valid) or "revoked" (its entries are dropped)."""
+    """A client's key.
+
+    `status` is "active", "read-only", "retired" (its entries stay valid) or "revoked" (its entries are dropped).
+    """
 
     name: str
     key: bytes

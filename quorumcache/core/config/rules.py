@@ -10,12 +10,13 @@ from quorumcache.core.config.parts import (
     ANYONE,
     EVERY_WRITER,
     LIMIT_NAMES,
+    READ_ONLY,
     NamespaceInfo,
     NodeInfo,
     RightInfo,
     WriterInfo,
 )
-from quorumcache.core.config.rights import RIGHT_ROLES
+from quorumcache.core.config.rights import READ, RIGHT_ROLES
 from quorumcache.errors import ConfigurationError
 
 US = 1_000_000
@@ -44,7 +45,7 @@ SIGNATURE_BYTES = 64
 TYPES = ("register", "siblings", "counter", "set", "map", "exact")
 MODES = ("quorum", "primary")
 ENCRYPTIONS = ("none", "client")
-STATUSES = ("active", "retired", "revoked")
+STATUSES = ("active", READ_ONLY, "retired", "revoked")
 
 _VALID_NAME = re.compile(r"[a-zA-Z0-9_.-]{1,64}")
 _HOST_AND_PORT = re.compile(r"(?:[a-zA-Z0-9_.-]{1,253}|\[[0-9a-fA-F:.%]{2,64}\]):([0-9]{1,5})")
@@ -171,6 +172,17 @@ def check_rights(
             value = getattr(writer.limits, name)
             if not 0 <= value <= INTEGER_MAX:
                 raise fault(f"writers[{index}].{name}", f"{value} is not allowed; 0 to {INTEGER_MAX}")
+
+
+def check_read_only(
+    rights: Iterable[RightInfo], namespaces: Iterable[NamespaceInfo], writers: Iterable[WriterInfo]
+) -> None:
+    """Raise ConfigurationError if a list of writers, or a right to change keys, names a read-only key."""
+    named = {name for namespace in namespaces for name in namespace.writers}
+    named.update(name for right in rights if right.may != (READ,) for name in right.writers)
+    for writer in writers:
+        if writer.status == READ_ONLY and writer.name in named:
+            raise fault("writers", f"{writer.name} only reads. Writing needs another key: quorumcache admin add-writer")
 
 
 def _check_names(at: str, given: Sequence[str], names: set[str], else_: str) -> None:

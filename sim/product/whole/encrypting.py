@@ -24,7 +24,7 @@ _NOTICE_S: Final = 2.0
 
 
 class Encrypting:
-    """Removes a namespace, and adds it again with encryption and hidden keys."""
+    """Gives a namespace encryption and hidden keys: in one epoch, or by removing it and adding it again."""
 
     def __init__(self, users: Users) -> None:
         self._users = users
@@ -65,9 +65,12 @@ class Encrypting:
     async def _change(self) -> None:
         cluster = self._cluster
         self._plain_epochs.add(cluster.signed.configuration.digest)
-        await cluster.change(lambda last: amend.remove_namespace(last, _SPACE))
-        space = NamespaceInfo(_SPACE, encryption="client", hide_keys=True)
-        await cluster.change(lambda last: amend.add_namespace(last, space))
+        if self._stage.world.random("encrypting in one epoch").random() < 0.5:
+            await cluster.change(lambda last: amend.set_namespace(last, _SPACE, encryption="client", hide_keys=True))
+        else:
+            await cluster.change(lambda last: amend.remove_namespace(last, _SPACE))
+            space = NamespaceInfo(_SPACE, encryption="client", hide_keys=True)
+            await cluster.change(lambda last: amend.add_namespace(last, space))
         self._is_encrypted.set()
 
     def _check(self, request: m.Request) -> None:
