@@ -7,11 +7,9 @@ from typing import Protocol
 from weakref import ref
 
 from quorumcache.core.client.outcome import Found, Missed, Outcome
-from quorumcache.core.client.read.copies import Copy
 from quorumcache.driver.runtime.requests import ReadCopy, ReadEntry, ReadSlot, Request
 
-#: The result of a read: its outcome, or a copy that the nodes have confirmed.
-ReadResult = Found | Missed | Copy
+ReadResult = Found | Missed
 
 
 class ReadListener(Protocol):
@@ -37,7 +35,7 @@ class ReadListeners:
         """Tell `listener` of no further read."""
         self.present = tuple(each for each in self.present if each() not in (None, listener))
 
-    def tell(self, slot: bytes, result: Outcome | Copy, began_us: int) -> None:
+    def tell(self, slot: bytes, result: Outcome, began_us: int) -> None:
         """Tell the result of a read of `slot`, unless the read has failed."""
         if isinstance(result, ReadResult):
             for each in self.present:

@@ -83,8 +83,6 @@ class _History:
     named_s: float = 0.0
     #: The version that needs no further invalidation.
     invalidated: bytes = b""
-    #: The event of the last observed change, once it is published. Named changes are complete, and need no repeat.
-    published: bytes = b""
 
 
 class Notifications:
@@ -212,17 +210,12 @@ class Notifications:
     # --- observed changes ---
 
     def _observed(self, change: Observed) -> None:
-        database, key, kind, event, found, is_repeat = change
+        database, key, kind, event, found = change
         if not database.is_exact or event not in (b"set", b"del"):
             self.tracking.invalidate(key)
             self._publish(database.number, key, event)
             return
         history = self._history(database.string_slot(key))
-        if is_repeat:
-            self.tracking.invalidate(key)
-            self._publish(database.number, key, history.published)
-            return
-        history.published = b""
         version = b"" if found is None else version_of(found.header)
         # Two deletions have the same version, and a client may have cached a value between them.
         if not version or version != history.invalidated:
@@ -243,7 +236,6 @@ class Notifications:
 
         def publish_unless_named() -> None:
             if history.named_s < since_s:
-                history.published = event
                 self._publish(database.number, key, event)
 
         if self._wants_events:
