@@ -25,7 +25,7 @@ done
 
 mkdir gateway/keys
 cp admin/cluster.toml gateway/
-cp admin/keys/writer-default.key gateway/keys/
+cp admin/keys/writer-default.key admin/keys/read-only.key gateway/keys/
 openssl rand -hex 16 > gateway/password
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 -subj /CN=gateway \
     -addext subjectAltName=DNS:gateway,DNS:localhost,IP:127.0.0.1 -keyout gateway/tls.key -out gateway/tls.crt

@@ -24,6 +24,7 @@ spec:
           args:
             - agent
             - --cluster=/etc/quorumcache/cluster/cluster.toml
+            # If the application only reads: put keys/read-only.key into the Secret instead, and add --read-only.
             - --key=/etc/quorumcache/key/writer.key
             - --socket=/run/quorumcache/agent.sock
             - --group=10001

@@ -45,16 +45,25 @@ def read_only_key(cluster: Path, key: Path | None) -> SigningKey | None:
     from quorumcache.files.founding import read_cluster_file
 
     configuration = read_cluster_file(cluster).configuration
-    for candidate in (read_key(key), *_keys_beside(cluster)):
-        if candidate is not None and candidate.public in configuration.read_only_keys:
-            return candidate
-    if all(space.readers != ANYONE for space in configuration.namespaces):
+    if (given := read_key(key)) is not None and given.public in configuration.read_only_keys:
+        return given
+    if (found := read_only_key_beside(cluster)) is None and all(
+        space.readers != ANYONE for space in configuration.namespaces
+    ):
         problem = "there is none" if key is None else "the cluster file does not list the given key as one"
         raise Misuse(
             f"--read-only needs a read-only key in this cluster, and {problem}. Name keys/read-only.key of the "
             "cluster's directory with --key, or add such a key: quorumcache admin add-reader"
         )
-    return None
+    return found
+
+
+def read_only_key_beside(cluster: Path) -> SigningKey | None:
+    """Return a key from beside the cluster file that this file lists as read-only, or None."""
+    from quorumcache.files.founding import read_cluster_file
+
+    listed = read_cluster_file(cluster).configuration.read_only_keys
+    return next((key for key in _keys_beside(cluster) if key.public in listed), None)
 
 
 def _keys_beside(cluster: Path) -> Iterator[SigningKey]:

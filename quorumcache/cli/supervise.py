@@ -20,6 +20,7 @@ from quorumcache.cli.evidence import convictions_in
 from quorumcache.cli.logs import LogFormatOption, service_log
 from quorumcache.cli.options import ClusterOption
 from quorumcache.cli.output import say
+from quorumcache.cli.reading_keys import read_only_key_beside
 from quorumcache.cli.service_manager import report_started
 from quorumcache.errors import QuorumCacheError
 
@@ -46,8 +47,9 @@ def supervise(
 ) -> None:
     """Replace dead or convicted nodes by spares, one at a time, until Ctrl-C or SIGTERM.
 
-    The command has no key. It can only make the replacements that administrators signed with quorumcache admin
-    sign-spares. Run only one supervisor for a cluster, and not on the machine of a node.
+    The command can only make the replacements that administrators signed with quorumcache admin sign-spares. It reads
+    proofs with keys/read-only.key beside the cluster file. Run only one supervisor for a cluster, and not on the
+    machine of a node.
 
     Example: [bold]quorumcache supervise --cluster my-cluster --dry-run[/bold]
     """
@@ -59,7 +61,13 @@ def supervise(
     with service_log(log_format):
         file, trusted = current(cluster)
         plan = plan_path(file, plan)
-        supervisor = Supervisor(trusted, plan)
+        supervisor = Supervisor(trusted, plan, key := read_only_key_beside(file))
+        if key is None and not trusted.rights_table.reading_is_open:
+            _log.warning(
+                "without keys/read-only.key beside the cluster file, nodes hide the proofs of namespaces that need a "
+                "key to read. So a convicted node may stay in the cluster",
+                extra={"event": "no_key"},
+            )
         signed, known = supervisor.read_plan(), convictions()  # Wrong files end the command at once.
         if not dry_run:
             _log.info("%s: %s", plan, "; ".join(signed.plan.describe()), extra={"event": "started"})

@@ -19,6 +19,7 @@ from quorumcache.files.spares import SignedPlan, choose, chosen_in, read_plan
 from quorumcache.net.epoch_change import move
 from quorumcache.ops.examination import examine
 from quorumcache.ops.health import Health
+from quorumcache.wire.keys import SigningKey
 
 ASK_S_MAX: Final = 5.0
 CHANGE_S_MAX: Final = 30.0
@@ -95,11 +96,15 @@ def _obstacle(name: str, before: Configuration, after: Configuration | None, hea
 
 
 class Supervisor:
-    """Watches the cluster of the configuration `trusted`, with the plan in `file`."""
+    """Watches the cluster of the configuration `trusted`, with the plan in `file`.
 
-    def __init__(self, trusted: Configuration, file: Path) -> None:
+    Nodes show it the proofs of the namespaces that `key` may read.
+    """
+
+    def __init__(self, trusted: Configuration, file: Path, key: SigningKey | None = None) -> None:
         self.configuration = trusted
         self._file = file
+        self._key = key
         self._down_since_s: dict[str, float] = {}
 
     def read_plan(self) -> SignedPlan:
@@ -113,7 +118,7 @@ class Supervisor:
 
     async def look(self, convictions: Sequence[Conviction] = ()) -> Decision:
         """Examine the cluster, and return what to do. `convictions` add to the proofs that nodes hold."""
-        found = await examine(self.configuration, timeout_s=ASK_S_MAX, convictions=convictions)
+        found = await examine(self.configuration, timeout_s=ASK_S_MAX, key=self._key, convictions=convictions)
         self.configuration, now_s = found.configuration, time.monotonic()
         # If more than f nodes of a group seem to have failed, this machine's network may be the cause. So the time for
         # which each node is down starts again from 0, until the cluster works.

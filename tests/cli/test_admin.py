@@ -181,7 +181,16 @@ def test_rights_and_limits_are_given_changed_and_taken_away_by_commands_alone(tm
     cluster = tmp_path / "c"
     names = [f"worker-{i}" for i in range(50)]
     assert (
-        run("init", cluster, "--writers", ",".join(names), "--namespaces", f"log={'+'.join(names)}")[0]
+        run(
+            "init",
+            cluster,
+            "--writers",
+            ",".join(names),
+            "--namespaces",
+            f"log={'+'.join(names)}",
+            "--readers",
+            "log=anyone",
+        )[0]
         == exit_codes.EXIT_OK
     )
 

@@ -114,11 +114,8 @@ def test_a_party_sees_the_risks_of_an_edited_draft_and_signs_no_other_fingerprin
     assert not Path(COPIES[1]).exists()
 
 
-def test_a_party_learns_how_to_separate_restricted_maps_before_the_cluster_exists(draft: Path) -> None:
-    assert "separate_maps" not in sign("alice", draft)[1]
+def test_parties_can_restrict_their_maps_without_a_warning(draft: Path) -> None:
     draft.write_text(re.sub(r'(?s)(name = "maps".*?writers = )\S+', r'\1["alice"]', draft.read_text()))
-    (line,) = re.findall(r"begins with: (.+\n)", sign("alice", draft)[1])
-    draft.write_text(line + draft.read_text())
     output = sign("alice", draft)[1]
     assert "separate from Redis" in output
     assert "Warning" not in output

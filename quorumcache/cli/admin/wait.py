@@ -10,6 +10,7 @@ from quorumcache.cli import exit_codes
 from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption, follow_epochs
 from quorumcache.cli.output import say
+from quorumcache.cli.reading_keys import key_for_reading
 
 
 def wait(
@@ -42,6 +43,7 @@ def wait(
         say("Waiting: " + "; ".join(f"{name}: {why}" for name, why in blockers.items()), err=True)
 
     configuration = follow_epochs(cluster, 2.0)[0].configuration
+    key = key_for_reading(cluster, None)
     left = run_loop(wait_until_ready(configuration, timeout_s=timeout, on_change=tell))
     if left:
         tell(left)
@@ -56,6 +58,6 @@ def wait(
     if configuration.previous:
         with progress_line() as show:
             show("looking for keys that need all nodes")
-            fragile = run_loop(keys_with_lone_orphans(configuration, timeout_s=DEEP_TIMEOUT_S_MIN))
+            fragile = run_loop(keys_with_lone_orphans(configuration, key, timeout_s=DEEP_TIMEOUT_S_MIN))
         print_disputed(fragile)
     say("Ready: one node may be stopped.")

@@ -124,7 +124,7 @@ REFUSED: dict[str, tuple[Configuration, Configuration, str]] = {
     "sealing": (
         amend.successor_of(FIRST, namespaces=(NamespaceInfo("default", encryption="client"), FIRST.namespaces[1])),
         FIRST,
-        "default, encryption",
+        "removal_epoch: default is gone",
     ),
     "a namespace less": (amend.successor_of(FIRST, namespaces=FIRST.namespaces[:1]), FIRST, "own is gone"),
 }

@@ -23,7 +23,7 @@ def latencies_ms(run):
     return list(run.ops.query("phase == 'faults'")["latency_ms"])
 
 
-@pytest.mark.parametrize(("key_type", "share_maps"), [("map", None), ("set", None), ("map", False)])
+@pytest.mark.parametrize(("key_type", "share_maps"), [("map", True), ("set", True), ("map", False)])
 def test_both_engines_report_what_the_caller_waits(key_type, share_maps):
     async def program(cluster):
         cache = await cluster.client()
@@ -42,7 +42,7 @@ def test_both_engines_report_what_the_caller_waits(key_type, share_maps):
 
     real = sim.run(program=program, share_maps=share_maps, **WORLD)
     core = sim.run(workload=workload, clients=1, key_type=key_type, share_maps=share_maps, **WORLD)
-    assert real.value[-2:] == pytest.approx([20 if share_maps is False else 40, 10], abs=1)
+    assert real.value[-2:] == pytest.approx([40 if share_maps else 20, 10], abs=1)
     assert latencies_ms(real) == pytest.approx(real.value, abs=1)
     assert latencies_ms(core) == pytest.approx(real.value, abs=1)
 
@@ -55,7 +55,7 @@ def test_a_write_fails_with_either_of_its_looks():
             with suppress(OutcomeUnknown, Unavailable):
                 await fields.set("name", b"value")
 
-    world = {"timeline": "at 3.032 s kill n0 n1; never heal", **WORLD}
+    world = {"timeline": "at 3.032 s kill n0 n1; never heal", "share_maps": True, **WORLD}
     writes = [sim.Call(at_s, "write", "key", 0) for at_s in (2, 3, 9)]
     core = sim.run(workload=lambda draw: writes, clients=1, key_type="map", **world)
     for run in (core, sim.run(program=program, **world)):
