@@ -69,7 +69,8 @@ def test_a_write_costs_one_cache_write_and_one_save(kind):
         assert await seconds(a.set("k", 1)) < 1.2 * await seconds(a.plain.set("l", 1))
         await read_often(a, 1)
         await settle(a)
-        assert len(queries) == 2  # A request and its reply.
+        # Each query is a request and a reply. A write through also checks the row's version.
+        assert len(queries) == (2 if kind is WriteBehind else 4)
 
     with_workers(story, kind, timeline=FAR)
 

@@ -1,10 +1,19 @@
 """Once a worker has connected, the cluster's time orders its writes, even if its own clock is wrong."""
 
+from unittest import mock
+
 import pytest
 
 from quorumcache import WriteBehind, WriteThrough
+from quorumcache.client.backing import ReadThrough
 from tests.client.database_workers import Table
 from tests.support.wrong_clock import client_with_wrong_clock
+
+
+@pytest.fixture
+def unconnected(monkeypatch):
+    """The first write does not get the cluster's time, as in an outage."""
+    monkeypatch.setattr(ReadThrough, "_learn_time", mock.AsyncMock())
 
 
 def new_worker(kind, client, rows, queue):
@@ -29,6 +38,7 @@ async def test_after_a_read_a_wrong_clock_changes_no_order(cluster, client, tmp_
 
 
 @pytest.mark.parametrize("ahead_s", [3600, -3600])
+@pytest.mark.usefixtures("unconnected")
 async def test_write_through_loses_no_write_to_the_clock_of_a_new_client(cluster, client, ahead_s):
     rows = {}
     wrong_client = client_with_wrong_clock(cluster, ahead_s)
@@ -41,6 +51,7 @@ async def test_write_through_loses_no_write_to_the_clock_of_a_new_client(cluster
 
 
 @pytest.mark.parametrize("ahead_s", [3600, -3600, 0])
+@pytest.mark.usefixtures("unconnected")
 async def test_write_behind_warns_once_that_it_has_used_a_wrong_time(cluster, tmp_path, caplog, ahead_s):
     client = client_with_wrong_clock(cluster, ahead_s)
     async with new_worker(WriteBehind, client, {}, tmp_path / "queue") as worker:
