@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -148,7 +149,9 @@ def test_a_private_namespace_needs_the_right_key_and_the_data_keys(up: Up, tmp_p
     assert "hide the keys" in said  # This shows that the data keys were accepted.
     up.environment["QUORUMCACHE_KEY"], kept = "", up.environment["QUORUMCACHE_KEY"]
     try:
-        code, _, said = up.run("get", "secret", *private)
+        assert up.run("get", "secret", *private)[:2] == (exit_codes.EXIT_OK, b"value")  # The key is beside the file.
+        far_from_keys = shutil.copy(up.environment["QUORUMCACHE_CLUSTER"], tmp_path / "copy.toml")
+        code, _, said = up.run("get", "secret", *private, "--cluster", str(far_from_keys))
     finally:
         up.environment["QUORUMCACHE_KEY"] = kept
     assert code == exit_codes.EXIT_DENIED
