@@ -28,6 +28,7 @@ from quorumcache.cli.options import (
 )
 from quorumcache.cli.output import clear_line, say, write_whole
 from quorumcache.cli.progress import progress_line
+from quorumcache.cli.reading_keys import key_for_reading
 from quorumcache.errors import DiskFailed, Misuse, QuorumCacheError
 
 if TYPE_CHECKING:
@@ -248,7 +249,7 @@ def _gateway(
 
     path = options.cluster_path(cluster)
     password = secrets.token_hex()
-    writer = options.read_key(options.key_path(path, key) if may_write else key)
+    writer = options.read_key(options.key_path(path, key)) if may_write else key_for_reading(path, key)
     data = options.read_data(data_keys)
     settings = Settings(
         port=0,

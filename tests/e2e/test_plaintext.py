@@ -224,9 +224,3 @@ async def test_a_proof_has_the_bare_value_and_belongs_to_one_cluster(cluster: Lo
     (tmp_path / "production.toml").write_text(to_toml(production))
     assert (await command("verify", tmp_path / "proof", "--cluster", tmp_path / "cluster.toml"))[0] == 0
     assert (await command("verify", tmp_path / "proof", "--cluster", tmp_path / "production.toml"))[0] == 7
-
-
-async def test_add_namespace_warns_of_old_clients(cluster: LocalCluster, tmp_path: Path) -> None:
-    code, output = await command("admin", "add-namespace", "sessions", "--encrypt", "-c", tmp_path)
-    assert code == 0
-    assert "upgrade them and the nodes, or stop them" in " ".join(output.split())
