@@ -58,11 +58,12 @@ def load(key: bytes, stored: bytes, secrets: Secrets, operations: Operations, de
 def _is_only_writer(operations: Operations) -> bool:
     """Return whether the cluster has never had another writer. It keeps listing retired and revoked keys."""
     configuration = operations.configuration
-    if len(configuration.writers) == 1:
+    writers_count = len(configuration.writers) - len(configuration.read_only_keys)
+    if writers_count == 1:
         return True
     own = configuration.writer_by_key(operations.writer or b"")
     earlier = [] if own is None else earlier_keys(configuration, own.name)
-    return sum(each.status == "retired" for each in earlier) == len(configuration.writers) - 1
+    return sum(each.status == "retired" for each in earlier) == writers_count - 1
 
 
 def _is_tagged(key: bytes, stored: bytes, secrets: Secrets, operations: Operations) -> bool:

@@ -259,7 +259,7 @@ def test_up_does_not_announce_a_server_whose_port_is_taken(tmp_path: Path) -> No
 
 
 def test_a_node_whose_disk_hangs_says_so_everywhere_and_still_stops_in_time(site: Site) -> None:
-    first = "from quorumcache.net import stopping as s; s.DRAIN_S_MAX, s.STOP_S_MAX = 0.5, 1"
+    first = "from quorumcache.net.serving import stopping as s; s.DRAIN_S_MAX, s.STOP_S_MAX = 0.5, 1"
     node = Server(site, "node", f"{first}; from quorumcache.storage import stalls; stalls.CALL_S_MAX = 1")
 
     def hang() -> None:
