@@ -153,8 +153,8 @@ async def test_django_caches_without_rights_in_the_exact_namespace(tmp_path):
     def serve():
         cache = QuorumCache("", {"OPTIONS": {"cluster": site.place, "key": site.key("bob")}})
         try:
-            with pytest.raises(PermissionDenied, match="prefix 'changing '"):
-                cache.add("other", 1)
+            assert (cache.add("other", 1), cache.incr("other"), cache.touch("other")) == (True, 2, True)
+            assert (cache.delete("other"), cache.delete("other")) == (True, False)
             assert cache.get_or_set("key", lambda: 1) == cache.get_or_set("key", lambda: 2) == 1
         finally:
             close_all()

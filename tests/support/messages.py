@@ -89,10 +89,14 @@ class Speech:
         places = st.builds(m.Position, st.integers(0, 9) | st.integers(0, (1 << 16) - 1), st.just(b"") | keys)
         many, values = (st.lists(each, min_size=1, max_size=4) for each in (headers, salted))
         leaves = st.sampled_from([bytes(32), bytes(64)]) | st.binary(min_size=32, max_size=96)
+        condition = st.builds(m.Condition, TIMES, st.none() | st.binary(max_size=48), st.none() | st.booleans())
+        conditions = st.lists(st.none() | condition, max_size=4)
         self.requests = real_requests | st.one_of(
             st.builds(
                 m.Prepare, IDS, configurations, groups, writers, signatures, st.lists(headers, min_size=1, max_size=4)
             ),
+            st.builds(m.PrepareIf, IDS, configurations, groups, writers, signatures, many, conditions),
+            st.builds(m.Release, IDS, configurations, headers),
             st.builds(m.Commit, IDS, configurations, st.lists(bundles, min_size=1, max_size=3)),
             st.builds(
                 m.Read,

@@ -176,7 +176,14 @@ def test_requests_are_no_replies() -> None:
 def test_the_table_is_complete() -> None:
     """Every message has its own number, and every request has a reply."""
     numbers = [kind.__struct_config__.tag for kind in {*m.TABLE, *m.TABLE.values(), m.Reject}]
-    assert sorted(numbers) == [*range(1, 28), *range(30, 39), *range(40, 57), *range(60, 64), *range(70, 74), 80, 81]
+    assert sorted(numbers) == [
+        *range(1, 28),
+        *range(30, 39),
+        *range(40, 57),
+        *range(60, 64),
+        *range(70, 74),
+        *range(80, 84),
+    ]
 
 
 def test_an_entry_has_only_one_valid_encoding() -> None:

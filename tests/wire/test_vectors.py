@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import astuple
 from nacl.signing import VerifyKey
 
 from quorumcache.core import merkle
@@ -189,6 +190,8 @@ def every_message() -> list[m.Request | m.Reply]:
         m.SilenceReply(17, clock_us, b"\x81", 21_000_000),
         m.AskTurn(m.HELD_IDS + 19, digest, slots[0], bytes(range(36)), 2, START_US, 300_000),
         m.TurnReply(m.HELD_IDS + 19, clock_us, 2, True),
+        m.PrepareIf(*astuple(one.prepare()), [m.Condition(START_US, entry.stamp, None, True)]),
+        m.Release(20, digest, entry.header),
         m.AskRoom(18, digest, b"exact"),
         m.RoomReply(18, clock_us, 900_000, 14_000_000, 1500, True),
         m.Fences(16, digest, [0, 7], slots),

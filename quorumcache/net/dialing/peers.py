@@ -18,6 +18,7 @@ from quorumcache.net.dialing.link import Link
 from quorumcache.net.dialing.node_socket import NodeSocket, note_response
 from quorumcache.net.dialing.reachability import quorum_margin
 from quorumcache.net.dialing.resolver import Resolver
+from quorumcache.version import PROTOCOL_MIN
 from quorumcache.wire import codec
 from quorumcache.wire.keys import SigningKey
 
@@ -118,7 +119,8 @@ def send_all(links: dict[int, Link], outbox: Iterable[tuple[tuple[int, ...], Req
 class Peers:
     """Sessions with the given nodes, as an async context manager. Replies go to `on_reply(node, reply)`.
 
-    `key` is the key that this side proves, or None. `Link` describes `is_wanted`.
+    `key` is the key that this side proves, or None. `Link` describes `is_wanted`. Nodes and tools use these sessions
+    during an upgrade too, so their requests have to be those of `PROTOCOL_MIN`.
     """
 
     def __init__(
@@ -157,6 +159,7 @@ class Peers:
                 is_wanted=self._is_wanted,
                 before_reply=self.background.give_way,
                 on_part=lambda node: self.on_part(node),
+                protocol=PROTOCOL_MIN,
             )
             self.links[node] = link
             link.start()

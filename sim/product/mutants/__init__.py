@@ -10,6 +10,7 @@ from sim.product.mutants import (
     agents,
     catalogue,
     checkpoints,
+    conditions,
     database,
     explain,
     formats,
@@ -32,6 +33,7 @@ from sim.protocol.mutants.base import mutants_in
 
 PRODUCT_MUTANTS = mutants_in(
     checkpoints,
+    conditions,
     lasting,
     agents,
     database,

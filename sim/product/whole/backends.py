@@ -1,8 +1,4 @@
-"""Actions of the backends for Django and Flask, and of their middlewares. They use the program's own client.
-
-In a plain namespace, a backend's changes are atomic only among themselves and against overwrites. So a family that
-`has_claims` leaves out the client's own `touch` and loaders there, and other families leave out these changes.
-"""
+"""Actions of the backends for Django and Flask, and of their middlewares. They use the program's own client."""
 
 from __future__ import annotations
 
@@ -92,10 +88,6 @@ def _shows(found: object) -> Condition:
     return _is_empty if found is None else has(found)
 
 
-def _may_change(run: ActionRun) -> bool:
-    return run.family.space == "exact" or run.family.has_claims
-
-
 @ACTIONS.on(*VALUES, weight=2, place="site")
 async def _read(run: ActionRun) -> None:
     cache = _Cache(run)
@@ -131,24 +123,21 @@ async def _write(run: ActionRun) -> None:
 
 @ACTIONS.on(*VALUES, weight=2, place="site")
 async def _add(run: ActionRun) -> None:
-    if _may_change(run):
-        cache = _Cache(run)
-        content = b"%d000" % next(run.records.numbers) if run.flip() else run.content()
-        timeout, life = cache.timeout()
-        step = run.may(run.key, f"adds {content!r:.40}", lambda old: Value(content, life) if _is_empty(old) else old)
-        with run.writing(step):
-            is_added = await cache.add(cache.key, content, timeout)
-        if not is_added and run.family.space == "exact":  # There, a loader's None may be a value for `add`.
-            step.effects = {}
-            run.found(step, is_added, lambda old: old is not None)
-        else:
-            run.found(step, is_added, lambda old: _is_empty(old) == is_added)
+    cache = _Cache(run)
+    content = b"%d000" % next(run.records.numbers) if run.flip() else run.content()
+    timeout, life = cache.timeout()
+    step = run.may(run.key, f"adds {content!r:.40}", lambda old: Value(content, life) if _is_empty(old) else old)
+    with run.writing(step):
+        is_added = await cache.add(cache.key, content, timeout)
+    if not is_added and run.family.space == "exact":  # There, a loader's None may be a value for `add`.
+        step.effects = {}
+        run.found(step, is_added, lambda old: old is not None)
+    else:
+        run.found(step, is_added, lambda old: _is_empty(old) == is_added)
 
 
 @ACTIONS.on(*VALUES, weight=3, place="site")
 async def _incr(run: ActionRun) -> None:
-    if not _may_change(run):
-        return
     run.key = run.key if run.flip(0.2) else run.family.keys[-1]
     cache = _Cache(run)
     by = run.draw.choice((1, 7, -3))
@@ -180,7 +169,7 @@ async def _incr(run: ActionRun) -> None:
 
 @ACTIONS.on(*VALUES, place="site")
 async def _touch(run: ActionRun) -> None:
-    if _may_change(run) and not (cache := _Cache(run)).is_flask:
+    if not (cache := _Cache(run)).is_flask:
         timeout, life = cache.timeout()
         step = run.may(run.key, f"lives for {life.ttl_s}", lambda old: old and old._replace(life=life))
         with run.writing(step):
@@ -190,21 +179,14 @@ async def _touch(run: ActionRun) -> None:
 
 @ACTIONS.on(*VALUES, weight=2, place="site")
 async def _delete(run: ActionRun) -> None:
-    """Under a claim, the look at the key and its deletion are two steps. But only one call can delete each value."""
-    key = run.key
+    """The look at the key and its deletion are one step. A plain `delete` that cannot tell returns False."""
     cache = _Cache(run)
-    with run.writing(step := put(run, key, MISSING)):
+    with run.writing(step := put(run, run.key, MISSING)):
         existed = await cache.delete(cache.key)
-    if run.family.space == "exact":
+    if existed or run.family.space == "exact":
         run.found(step, existed, lambda old: existed == (old is not None))
-    elif existed:
-        key.redeemed.append(step)
-
-        def has_rivals() -> bool:
-            return any(x.step.span.overlaps(step.span) and x.step not in key.redeemed for x in key.writes)
-
-        run.saw_existence(key, True)
-        run.found(step, existed, lambda old: old is not None or has_rivals())
+    elif run.is_calm:
+        run.found(step, existed, _is_empty)
 
 
 @ACTIONS.on(*VALUES, place="site")
@@ -220,7 +202,7 @@ async def _get_or_set(run: ActionRun) -> None:
         loaded.append((content, running))
         step = put(run, run.key, content, life if life is FOR_EVER else Life(Span(run.now_us), life.ttl_s))
         step.span.start_us, step.is_leased = running.start_us, True
-        if run.family.has_claims:  # It never replaces the result of a change.
+        if run.family.space != "exact":  # It never replaces the result of a change.
             step.conditions[run.key.name] = _is_empty
         return content
 
@@ -246,7 +228,7 @@ async def _as_django_redis(run: ActionRun) -> None:
         found = [KEY_START + each for each in cache.keys(pattern)]
         for key in keys:
             run.saw_existence(key, key.name in found).sees_stale = True
-    elif run.flip() and _may_change(run):
+    elif run.flip():
         with run.writing(step := run.may(run.key, "persists", lambda old: old and old._replace(life=FOR_EVER))):
             if not cache.persist(name):
                 step.effects = {}

@@ -52,7 +52,6 @@ class _Duel:
         self._took_s = took_s
         self._stage = users.records.stage
         self._draw = users.records.draw
-        users.records.has_claims = first.name.startswith("backends")
         self.family = users.records.new_family(space)
         self._key = self._draw.choice(self.family.keys)
         self._fitting = [each for each in users.actions_of(space) if each.weight]

@@ -64,8 +64,6 @@ class Key:
     lives: list[Life] = field(default_factory=list)
     #: The fields that a writer has written which is then revoked.
     of_partner: set[Any] = field(default_factory=set)
-    #: The deletions by backends that have returned True.
-    redeemed: list[Step] = field(default_factory=list)
     #: The deferred writes of the last holder of the key's lock, and the time until which it was promised the lock.
     guarded: tuple[list[Step], int] = ([], 0)
 
@@ -78,9 +76,8 @@ class Key:
 class Family:
     """A few keys with a common prefix. A busy key hides a loss, so users soon go on to the next family."""
 
-    def __init__(self, space: str, number: int, *, has_claims: bool = False) -> None:
+    def __init__(self, space: str, number: int) -> None:
         self.space = space
-        self.has_claims = has_claims
         self.prefix = f"{KEY_START}{number}:"
         self.calls_count = 0
         #: By tag or tagged key: the number that its latest finished invalidation drew at its start (see tags.py).
@@ -121,8 +118,6 @@ class Records:
         self.apart: Cluster | None = None
         #: They start with the first command.
         self.gateways: Gateways | None = None
-        #: Whether backends change the plain keys of new families (see backends.py).
-        self.has_claims = False
         #: The names of the keys with which programs may write.
         self.writers = ["app", "leaked"]
         #: By the name of a program's process: the name of its key.
@@ -142,7 +137,7 @@ class Records:
         """Let the users of `space` go on to keys that do not exist yet."""
         if space in self.current:
             self.check(self.current[space])  # A run that has found a bug need not go on.
-        self.current[space] = Family(space, next(self.numbers), has_claims=self.has_claims)
+        self.current[space] = Family(space, next(self.numbers))
         self.families.append(self.current[space])
         return self.current[space]
 

@@ -158,8 +158,6 @@ class Request:
             run.follows = [step for step, _ in self._deferred]
             if run.family.space == "exact":
                 await run.draw.choice((exact.cas, exact.incr, exact.append))(run)
-            elif run.family.has_claims:
-                return
             else:
                 await values.touch(run)
         self.note_barrier(run.span.start_us)

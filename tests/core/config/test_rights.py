@@ -251,6 +251,8 @@ def test_every_message_that_tells_of_entries_is_checked() -> None:
     # - `Follow` and `SealEpoch` are about configurations. These are no secret, and every client needs them.
     harmless = {
         m.Prepare,
+        m.PrepareIf,
+        m.Release,
         m.Commit,
         m.CommitAll,
         m.Put,

@@ -1,4 +1,4 @@
-"""Locks, claims, transactions and updates wait in one queue (§17, "Turns")."""
+"""Locks, changes, transactions and updates wait in one queue (§17, "Turns")."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ async def test_a_slow_update_gets_its_turn_among_quick_increments(cluster: Local
     assert len(runs) <= 3
 
 
-async def test_the_claims_of_several_processes_take_turns(cluster: LocalCluster) -> None:
+async def test_the_plain_changes_of_several_processes_take_turns(cluster: LocalCluster) -> None:
     clients = [await cluster.client() for _ in range(4)]
     await clients[0].set("n", b"")
 

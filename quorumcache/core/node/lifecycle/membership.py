@@ -160,7 +160,7 @@ class Membership:
         If the node has sealed its epoch or begun another one, the request is answered as if it had just arrived.
         """
         if self._serving is piecewise.node:
-            return piecewise.step(now_us)
+            return piecewise.step(now_us, client)
         piecewise.finished = True
         return self.handle(piecewise.request, now_us, client)
 

@@ -81,8 +81,12 @@ class NodeFloors:
 
     def raise_key(self, shard: Shard, slot: bytes, time_us: int) -> None:
         """Do the same as `raise_namespace` for one plain key. A restart extends this floor to the key's namespace."""
-        shard.evicted.add(slot, time_us, len(shard.slots))
+        self.note_forgotten(shard, slot, time_us)
         self._raise_namespace(shard, slot, time_us)
+
+    def note_forgotten(self, shard: Shard, slot: bytes, time_us: int) -> None:
+        """Note which plain key a floor stands for, so that only the loaders of that key give way (§3b)."""
+        shard.evicted.add(slot, time_us, len(shard.slots))
 
     def _raise_namespace(self, shard: Shard, slot: bytes, time_us: int) -> None:
         if time_us > shard.namespace_floor_of(slot):
@@ -195,6 +199,11 @@ class NodeFloors:
         """Set the barriers after a start with stored state."""
         self.register_barrier_us = self.horizon_us
         self.key_barrier_us = self._tables.configuration.first_floor_us(now_us)
+        for shard in self._tables.shards:  # Storage keeps no notes of single keys.
+            shard.evicted.cover(min(shard.plain_floor_us, now_us))
+            for slot, time_us in shard.slot_floors.items():
+                self.note_forgotten(shard, slot, time_us)
+            shard.late_entry_us = now_us
 
     def take_over(self, old: NodeFloors) -> None:
         """Continue with the horizon and the barriers of the previous epoch."""
