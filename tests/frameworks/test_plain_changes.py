@@ -382,9 +382,29 @@ def test_a_counter_that_has_changed_since_a_crash_does_not_wait():
     assert (count, took_s < 1) == (2, True)
 
 
+def test_a_distant_incr_gets_its_turn_beside_a_near_one():
+    async def count(until):
+        cache = await backend()
+        await until(2)
+        for _ in range(150):
+            if await cache.aincr("n") > 1000:
+                return True
+        return False
+
+    async def program(cluster):
+        until, far = clock(), await backend()
+        await far.aset("n", 0)
+        counting = asyncio.ensure_future(sim.process(count, until))
+        await until(2.1)
+        await far.aincr("n", 1000)
+        return await counting
+
+    assert run(program, DISTANT, 0.004)
+
+
 async def test_the_wait_for_a_key_is_bounded_in_callers_and_time(monkeypatch):
     monkeypatch.setattr(changes, "QUEUED_CALLERS_MAX", 2)
-    monkeypatch.setattr(changes, "_store", lambda *_: asyncio.sleep(0.1, False))  # A rival always comes first.
+    monkeypatch.setattr(changes, "_store", lambda *_, **__: asyncio.sleep(0.1, False))  # A rival always comes first.
     async with LocalCluster(f=0, tls=False) as cluster:
         client = (await cluster.client()).namespace(timeout=1)
         await client.set("k", b"1")

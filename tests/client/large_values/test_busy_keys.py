@@ -53,7 +53,7 @@ async def test_an_earlier_write_that_still_waits_does_not_undo_a_large_set(delet
         for node in (0, 1):
             await cluster.kill(node)
             await cluster.restart(node)
-        await asyncio.sleep(1.2)
+        await asyncio.sleep(0.4)
         loading = asyncio.create_task(client.get_or_set("k", lambda: b"loaded", 600))  # Its fill waits for floors.
         await asyncio.sleep(0.05)
         with pytest.raises(TimeoutError):
