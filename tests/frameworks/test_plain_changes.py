@@ -13,7 +13,7 @@ from quorumcache import OutcomeUnknown, QuorumCacheError
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Missed
 from quorumcache.core.model import header_slot, slot_of
-from quorumcache.driver.namespace import changes
+from quorumcache.driver.exact import conditional
 from quorumcache.errors import DeadlineExceeded, QueueFull
 from quorumcache.frameworks.django import QuorumCache
 from quorumcache.frameworks.entries import Entries
@@ -403,8 +403,10 @@ def test_a_distant_incr_gets_its_turn_beside_a_near_one():
 
 
 async def test_the_wait_for_a_key_is_bounded_in_callers_and_time(monkeypatch):
-    monkeypatch.setattr(changes, "QUEUED_CALLERS_MAX", 2)
-    monkeypatch.setattr(changes, "_store", lambda *_, **__: asyncio.sleep(0.1, False))  # A rival always comes first.
+    monkeypatch.setattr(conditional, "QUEUED_CALLERS_MAX", 2)
+    monkeypatch.setattr(
+        conditional, "_store", lambda *_, **__: asyncio.sleep(0.1, False)
+    )  # A rival always comes first.
     async with LocalCluster(f=0, tls=False) as cluster:
         client = (await cluster.client()).namespace(timeout=1)
         await client.set("k", b"1")
