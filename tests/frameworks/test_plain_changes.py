@@ -404,9 +404,7 @@ def test_a_distant_incr_gets_its_turn_beside_a_near_one():
 
 async def test_the_wait_for_a_key_is_bounded_in_callers_and_time(monkeypatch):
     monkeypatch.setattr(conditional, "QUEUED_CALLERS_MAX", 2)
-    monkeypatch.setattr(
-        conditional, "_store", lambda *_, **__: asyncio.sleep(0.1, False)
-    )  # A rival always comes first.
+    monkeypatch.setattr(conditional, "_store", lambda *_, **__: asyncio.sleep(0.1, False))  # Rivals always win.
     async with LocalCluster(f=0, tls=False) as cluster:
         client = (await cluster.client()).namespace(timeout=1)
         await client.set("k", b"1")

@@ -1,1 +1,1 @@
-"""Compare-and-set and locks, in namespaces of type exact."""
+"""Atomic changes: compare-and-set and locks in namespaces of type exact, and conditional writes of plain keys."""
