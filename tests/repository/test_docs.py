@@ -169,7 +169,7 @@ def test_the_documented_codes_match_the_source() -> None:
     for kind, codes in (
         ("refusal", m.REFUSALS),
         ("commit", dict(enumerate(m.COMMIT_CODES))),
-        ("ballot", {code: name for code, name in m.BALLOT_CODES.items() if code > max(m.REFUSALS)}),
+        ("ballot", {code: name for code, name in m.BALLOT_CODES.items() if code and code not in m.REFUSALS}),
         ("reject", m.REJECTIONS),
     ):
         (row,) = re.findall(rf"^\| {kind} \| (.*) \|$", text_of(f"{SPEC}/13-messages.md"), re.MULTILINE)
