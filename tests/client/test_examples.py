@@ -249,8 +249,8 @@ from django.core.cache import caches
 from django.utils.module_loading import import_string
 import_string(MIDDLEWARE[0])
 flask_cache.set("menu", "soup")
-caches["limits"].set("logins", 1), caches[SESSION_CACHE_ALIAS].set("session", "ada")
-found = cache.get("menu"), flask_cache.get("menu"), caches["limits"].incr("logins"), caches["sessions"].get("session")
+cache.set("logins", 1), caches[SESSION_CACHE_ALIAS].set("session", "ada")
+found = cache.get("menu"), flask_cache.get("menu"), cache.incr("logins"), caches["sessions"].get("session")
 print(found == (["tea", "milk"], "soup", 2, "ada"))
 """,
     ),
