@@ -7,6 +7,7 @@ import gc
 import os
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from typing import Any
 
@@ -254,10 +255,132 @@ def test_a_blocking_mirror_keeps_its_client_alive() -> None:
             assert mirror["k"] == b"v"
 
 
+def test_a_blocking_mirror_that_nobody_holds_ends_unless_it_has_on_change() -> None:
+    changed = threading.Event()
+    with LocalCluster(tls=False, live=True) as cluster:
+        cache = cluster.sync_client()
+        has_ended = threading.Event()
+        cache.mirror("k")._twin._replica._task.add_done_callback(lambda _: has_ended.set())
+        kept = weakref.ref(cache.mirror("k", on_change=lambda _: changed.set()))
+        gc.collect()
+        cache.set("k", b"v")
+        assert has_ended.wait(10)
+        assert changed.wait(10)
+        kept().close()
+
+
+def in_fork(work: Callable[[], object]) -> str:
+    """Return the repr of what `work` returns or raises in a forked process."""
+    reading, writing = os.pipe()
+    if not (child := os.fork()):
+        try:
+            os.write(writing, repr(work()).encode())
+        except BaseException as error:  # noqa: BLE001 - the parent's test fails with it
+            os.write(writing, repr(error).encode())
+        os._exit(0)
+    os.close(writing)
+    with open(reading) as pipe:
+        told = pipe.read()
+    os.waitpid(child, 0)
+    return told
+
+
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-def test_a_mirror_is_stale_in_a_forked_process() -> None:
-    with LocalCluster(tls=False) as cluster, cluster.sync_client().mirror("k") as mirror:
-        if not (child := os.fork()):
-            os._exit(int(mirror.is_stale))
-        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 1
-        assert not mirror.is_stale
+def test_a_blocking_mirror_begins_again_in_a_forked_process() -> None:
+    seen: list[Any] = []
+    changed = threading.Event()
+
+    def on_change(key: Any) -> None:
+        seen.append((key, flags.get(key), "k" in other))
+        changed.set()
+
+    def child() -> object:
+        cache.set("k1", b"new")
+        first = flags["k1"], flags.is_stale
+        changed.clear()
+        cache.delete("k2")
+        changed.wait(10)
+        return first, seen
+
+    with LocalCluster(tls=False, live=True) as cluster:
+        cache = cluster.sync_client()
+        cache.set_many({"k1": b"old", "k2": b"old"})
+        with cache.mirror("k", on_change=on_change) as flags, cache.mirror("o") as other:
+            assert in_fork(child) == repr(((b"new", False), [("k1", b"new", False), ("k2", None, False)]))
+            flags.sync()
+            assert (flags.copy(), flags.is_stale) == ({"k1": b"new"}, False)
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+async def test_an_async_mirror_raises_in_a_forked_process_until_its_sync(client: Client) -> None:
+    async def child() -> object:
+        await client.set("forked", b"new")
+        with pytest.raises(Misuse, match="before a fork"):
+            mirror.get("forked")
+        await mirror.sync()
+        return mirror.copy()
+
+    async with client.mirror("forked") as mirror:
+        assert await asyncio.to_thread(in_fork, lambda: asyncio.run(child())) == repr({"forked": b"new"})
+
+
+@pytest.mark.parametrize("lie", ["stale", "silent"])
+def test_after_sync_a_mirror_shows_each_complete_write_beside_a_liar(lie: str) -> None:
+    async def program(cluster: Any) -> None:
+        reader, writer = await cluster.client(), await cluster.client()
+        async with reader.mirror("k") as mirror:
+            for number in range(8):
+                items = {"k": b"%d" % number, f"k{number}": b"new"}
+                await asyncio.gather(writer.set_many(items), writer.delete(f"k{number - 1}"))
+                await mirror.sync()
+                assert mirror.copy() == items
+
+    run(program, timeline="at 0 s slow client 2 -> n3 by 300 ms; never heal", liars=["n0"], lies=[lie])
+
+
+def test_calls_of_sync_share_their_reads_and_raise_if_keys_do_not_fit() -> None:
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        await cache.set("k", b"v")
+        await asyncio.sleep(1)
+        async with cache.mirror("k", bytes_max=5000) as mirror:
+            reads_count = cache.counts["reads_fast"]
+            await asyncio.gather(*(mirror.sync() for _ in range(50)))
+            assert cache.counts["reads_fast"] == reads_count + 1
+            await cache.set("k2", bytes(5000))
+            with pytest.raises(Unavailable, match="bytes_max"):
+                await mirror.sync()
+        with pytest.raises(Misuse, match="closed"):
+            await mirror.sync()
+
+    run(program)
+
+
+def test_an_unreadable_value_goes_when_it_expires() -> None:
+    async def program(cluster: Any) -> None:
+        reader, writer = await cluster.client(serializer="json"), await cluster.client()
+        await writer.set("k", b"{no json", ttl=10)
+        async with reader.mirror("k") as mirror:
+            assert "k" in mirror
+            await until(lambda: "k" not in mirror, 10.5)
+
+    run(program)
+
+
+def test_on_change_hears_of_a_value_that_compares_equal() -> None:
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client(serializer="json")
+        await cache.map_("k").set("a", 0)
+        changed: list[Any] = []
+        async with cache.namespace("maps").mirror("k", on_change=changed.append) as mirror:
+            await cache.map_("k").set("a", False)
+            await asyncio.sleep(10)
+            assert (changed, repr(mirror["k"])) == (["k"], "{'a': False}")
+
+    run(program)
+
+
+async def test_a_star_in_the_prefix_of_a_mirror_warns(client: Client) -> None:
+    with pytest.warns(UserWarning, match="star"):
+        async with client.mirror("flag:*"):
+            pass

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from quorumcache.client.near_cache import ENTRY_BYTES
+from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.values.arguments import Key
 from quorumcache.errors import QuorumCacheError
 
@@ -17,10 +18,10 @@ class Held(NamedTuple):
 
     value: Any
     size: int
-    #: Differs if the key has changed.
+    #: Differs if the key has changed. It is never None, and no value of a user: 0 and False would compare equal.
     version: Any
-    #: The time to live of a plain or exact key. The watch reports the expiries of other keys.
-    left_s: float = math.inf
+    #: The `now_us` at which a plain or exact key expires. The watch reports the expiries of other keys.
+    ends_us: float = math.inf
 
 
 class Unreadable(NamedTuple):
@@ -56,26 +57,34 @@ class Content:
             self.held.pop(key, None)
         else:
             self.held[key] = after
-            if after.left_s < math.inf:
-                self._expiries[key] = asyncio.get_running_loop().call_later(after.left_s, self.put, key, None)
-        if _differ(before, after):
+            self._time_expiry(key, after)
+        if (before and before.version) != (after and after.version):
             self._on_change(key)
         return fits
+
+    def copy(self) -> Content:
+        """Return a content with the same keys, whose timers run in the caller's event loop."""
+        other = Content(self.bytes_max, self._on_change)
+        other.held = self.held.copy()
+        for key, held in other.held.items():
+            other._bytes += _bytes_of(key, held)
+            other._time_expiry(key, held)
+        return other
+
+    def overflow_text(self) -> str:
+        """Return the end of the sentence "The keys need more than", with a cure."""
+        return f"bytes_max={self.bytes_max}: raise that, or mirror a longer prefix"
 
     def stop_expiries(self) -> None:
         """Cancel the timers, so that the event loop no longer refers to the content."""
         while self._expiries:
             self._expiries.popitem()[1].cancel()
 
+    def _time_expiry(self, key: Key, held: Held) -> None:
+        if held.ends_us < math.inf:
+            left_s = (held.ends_us - now_us()) / 1e6
+            self._expiries[key] = asyncio.get_running_loop().call_later(left_s, self.put, key, None)
+
 
 def _bytes_of(key: Key, held: Held | None) -> int:
     return 0 if held is None else ENTRY_BYTES + len(key) + held.size
-
-
-def _differ(before: Held | None, after: Held | None) -> bool:
-    if before is None or after is None:
-        return before is not after
-    try:
-        return bool(before.version != after.version)
-    except Exception:  # noqa: BLE001 - values such as arrays cannot be compared
-        return True

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import logging
-import math
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
-from contextlib import suppress
 from typing import Any, Final, Self
 
 from quorumcache.client.mirror.content import Content, Held, Unreadable
 from quorumcache.client.mirror.follower import Follower
-from quorumcache.driver.cursor import as_given
+from quorumcache.client.mirror.replica import Replica
+from quorumcache.driver.cursor import as_given, prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
-from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.scopes.scope import as_barrier
-from quorumcache.driver.values.arguments import Duration, Key, integer_of, seconds_of
+from quorumcache.driver.values.arguments import Duration, Key, integer_of, key_bytes, seconds_of
 from quorumcache.driver.values.value_type import V
 from quorumcache.errors import Misuse
 
@@ -43,6 +40,7 @@ class Mirror(Mapping[Key, V]):
         operations: Operations,
         prefix: Key,
         *,
+        fallback: Mapping[Any, V] | None = None,
         on_change: Callable[[Key], object] | None,
         refresh: Duration,
         bytes_max: int,
@@ -50,38 +48,38 @@ class Mirror(Mapping[Key, V]):
         """Internal: use `Client.mirror`."""
         if inspect.iscoroutinefunction(on_change) or not (on_change is None or callable(on_change)):
             raise Misuse("on_change has to be a function that takes a key, and is not async")
-        # The client's limit for one call may be too short for a batch.
-        self._operations = operations.with_settings(timeout=None if operations.settings.timeout is None else math.inf)
-        self._operations.stop_counting()
+        self._operations = operations
         self._prefix = prefix
         self._on_change = on_change
+        self._fallback = None if fallback is None else self._checked(fallback)
         self._content = Content(integer_of(bytes_max, "bytes_max", 1), self._report_change)
-        self._follower = Follower(self._operations, prefix, self._content, seconds_of(refresh, "refresh"))
-        self._task: asyncio.Task[None] | None = None
-        #: The error that has ended the mirror before it was closed.
-        self._error: BaseException | None = None
-        self._is_closed = False
-        self._process = this_process()
+        refresh_s = seconds_of(refresh, "refresh")
+        self._follower = Follower(operations, prefix, self._content, refresh_s, may_begin_stale=fallback is not None)
+        self._replica: Replica | None = None
+        self._has_begun = self._is_closed = False
+        #: An object that has to live as long as the mirror runs.
+        self._owner: object = None
 
     def __repr__(self) -> str:
         return f"<Mirror of {self._prefix!r}, {len(self._content.held)} keys{', stale' if self.is_stale else ''}>"
 
     @as_barrier
     async def __aenter__(self) -> Self:
-        """Read all keys. Raises Unavailable if that fails, and Misuse if they need more than `bytes_max`."""
-        if self._task is not None or self._is_closed:
+        """Read all keys. Raises Misuse beyond `bytes_max`, and Unavailable in an outage unless it has a `fallback`."""
+        if self._replica is not None or self._is_closed:
             raise Misuse("a mirror can begin only once: make a new one")
-        self._process = this_process()
-        self._task = asyncio.create_task(self._follower.run(), name="mirroring")
-        self._task.add_done_callback(self._note_end)
-        begun = asyncio.create_task(self._follower.begun.wait())
+        for key, held in (self._fallback or {}).items():
+            if not self._content.put(key, held):
+                raise Misuse(f"the keys of fallback need more than {self._content.overflow_text()}")
+        self._replica = Replica(self._follower)
         try:
-            await asyncio.wait([self._task, begun], return_when=asyncio.FIRST_COMPLETED)
-            self._held()
+            await self._replica.started()
+            if not self._follower.is_stale:
+                self._follower.selection.warn_if_mistaken()
         except BaseException:
-            begun.cancel()
             self.close()
             raise
+        self._has_begun = True
         return self
 
     async def __aexit__(self, *_error: object) -> None:
@@ -90,9 +88,9 @@ class Mirror(Mapping[Key, V]):
     def close(self) -> None:
         """Stop following the changes. The values stay, and are stale."""
         self._is_closed = True
-        if self._task is not None:
-            with suppress(RuntimeError):  # The event loop has ended.
-                self._task.get_loop().call_soon_threadsafe(self._task.cancel)
+        self._owner = None
+        if self._replica is not None:
+            self._replica.close()
 
     @property
     def is_stale(self) -> bool:
@@ -100,8 +98,20 @@ class Mirror(Mapping[Key, V]):
 
         An outage shows within 2 op_time, which is 10 s by default.
         """
-        is_forked = self._process != this_process()
-        return self._is_closed or is_forked or self._follower.is_stale
+        replica = self._replica
+        return self._is_closed or replica is None or replica.is_copied or replica.follower.is_stale
+
+    @as_barrier
+    async def sync(self) -> None:
+        """Return when the mirror shows each write that was complete before this call. Otherwise raise Unavailable.
+
+        This lists and reads all keys, as the start does. Calls that wait at the same time share that work.
+        """
+        if self._is_closed:
+            raise Misuse("this mirror is closed")
+        if self._running().is_copied:
+            self._begin_again()
+        await self._running().sync()
 
     def copy(self) -> dict[Key, V]:
         """Return the content at one moment as a dict. Unlike `dict(mirror)`, this is safe in any thread."""
@@ -130,14 +140,28 @@ class Mirror(Mapping[Key, V]):
 
     # --- internals ---
 
-    def _held(self) -> dict[Key, Held]:
+    def _running(self) -> Replica:
         if self._operations.connection.is_closed and not self._is_closed:
             raise Misuse("the client of this mirror is closed")
-        if self._error is not None:
-            raise self._error.with_traceback(None)
-        if not self._follower.begun.is_set():
+        if self._replica is None or not self._has_begun:
             raise Misuse("the mirror has not begun: enter it with `async with` first")
+        return self._replica
+
+    def _held(self) -> dict[Key, Held]:
+        replica = self._running()
+        if replica.is_copied and not self._is_closed:
+            raise Misuse("this mirror is from before a fork: await its sync() in this process first")
+        replica.check()
         return self._content.held
+
+    def _begin_again(self) -> None:
+        """Follow the keys in the caller's event loop. The values stay until they are read again."""
+        self._running().close()
+        self._content = self._content.copy()
+        self._follower = self._follower.successor(self._content)
+        self._replica = Replica(self._follower)
+        if self._is_closed:  # Another thread may have closed the previous replica.
+            self.close()
 
     def _like_prefix(self, key: Any) -> Any:
         """Return `key` in the form in which the mirror holds it. Text and its bytes name the same key."""
@@ -147,13 +171,16 @@ class Mirror(Mapping[Key, V]):
             return key.encode(errors="surrogatepass")
         return key
 
-    def _note_end(self, task: asyncio.Task[None]) -> None:
-        error = Misuse("the event loop of this mirror has ended") if task.cancelled() else task.exception()
-        if not self._is_closed:
-            self._error = error
+    def _checked(self, fallback: Mapping[Any, V]) -> dict[Key, Held]:
+        if not isinstance(fallback, Mapping):
+            raise Misuse(f"fallback has to be a dict of keys and values, not a {type(fallback).__name__}")
+        for key in fallback:
+            if not key_bytes(key).startswith(prefix_bytes(self._prefix)):
+                raise Misuse(f"fallback has the key {key!r:.80}, which does not begin with {self._prefix!r}")
+        return {self._like_prefix(key): Held(value, 0, "fallback") for key, value in fallback.items()}
 
     def _report_change(self, key: Key) -> None:
-        if self._on_change is None or self._is_closed or not self._follower.begun.is_set():
+        if self._on_change is None or self._is_closed or not self._has_begun:
             return
         try:
             self._on_change(key)

@@ -5,13 +5,23 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable
-from typing import Any, Final
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from quorumcache.client.collections.any_type import handle_of
+from quorumcache.client.collections.counter import CounterHandle
+from quorumcache.client.collections.handle import generation_text
+from quorumcache.client.collections.siblings import SiblingsHandle
+from quorumcache.client.explanation import writer_of
 from quorumcache.client.mirror.content import Held, Unreadable
 from quorumcache.core.client.outcome import Found, Outcome
+from quorumcache.core.model import DELETE, KIND_AT, SALT_BYTES, header_expires_at, header_slot
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.runtime.clock import now_us
+from quorumcache.driver.scopes.scope import as_barrier
 from quorumcache.driver.values.arguments import Key
 from quorumcache.driver.values.envelope import STALE_VALUE
 from quorumcache.errors import CannotOpen, InvalidValue, Unavailable
@@ -25,6 +35,13 @@ _BATCH_GROWTH: Final = 4
 
 #: None stands for a miss.
 Result = Held | Unavailable | None
+
+
+class Written(NamedTuple):
+    """The version of a plain or exact key. That of siblings is their `Context`."""
+
+    header: bytes
+    writer: str
 
 
 class Reader:
@@ -51,9 +68,18 @@ class Reader:
     async def _read_collections(self, keys: list[Key]) -> list[Held | BaseException | None]:
         return await asyncio.gather(*map(self._read_collection, keys), return_exceptions=True)
 
+    @as_barrier
     async def _read_collection(self, key: Key) -> Held | None:
-        snapshot = await handle_of(self._operations, key).snapshot()
-        return None if snapshot is None else Held(snapshot.value, _size_of(snapshot.value), snapshot)
+        handle = handle_of(self._operations, key)
+        if isinstance(handle, SiblingsHandle):
+            values, context = await handle.read()
+            return Held(values, _size_of(values), context) if context.generation else None
+        if (found := await handle._found()) is None:
+            return None
+        fields = found.fields or []
+        value = handle._value_of(fields)
+        stored = value if isinstance(handle, CounterHandle) else _digest_of(fields)
+        return Held(value, _size_of(value), (generation_text(found), stored))
 
     async def _read_values(self, keys: list[Key]) -> list[Held | BaseException | None]:
         slots = list(map(self._operations.slot, keys))
@@ -71,10 +97,16 @@ class Reader:
             needs_vouchers = self._is_expected(key) and not operations.is_primary
             operations.check_miss(outcome, strict=True if needs_vouchers else None)
             return None
-        if (value := operations.decode((slot, outcome))) is STALE_VALUE:
+        expires_at_us = header_expires_at(outcome.header)
+        try:
+            expires_at_us = operations.present(slot, outcome).ends_us
+            value = operations.decode((slot, outcome))
+        except (InvalidValue, CannotOpen) as error:
+            value = Unreadable(type(error), str(error))
+        if value is STALE_VALUE or (left_s := operations.left_s(expires_at_us)) is None:
             return None
-        left_s = operations.left_s(operations.present(slot, outcome).ends_us)
-        return None if left_s is None else Held(value, len(outcome.salted), outcome.header, left_s)
+        version = Written(outcome.header, writer_of(operations.configuration, outcome))
+        return Held(value, len(outcome.salted), version, now_us() + left_s * 1e6)
 
 
 def _result_of(read: Held | BaseException | None) -> Result:
@@ -84,6 +116,12 @@ def _result_of(read: Held | BaseException | None) -> Result:
     if isinstance(read, BaseException) and not isinstance(read, Unavailable):
         raise read
     return read
+
+
+def _digest_of(fields: list[tuple[bytes, bytes]]) -> bytes:
+    """Return a hash of the names and stored values of a map or set."""
+    stored = sorted((header_slot(raw), salted[SALT_BYTES:]) for raw, salted in fields if raw[KIND_AT] != DELETE)
+    return blake2b(msgspec.msgpack.encode(stored), digest_size=16).digest()
 
 
 def _size_of(value: Any) -> int:

@@ -56,11 +56,16 @@ async def list_keys(run: ActionRun) -> None:
 async def _mirror(run: ActionRun) -> None:
     """Read the keys of a family through a new mirror. copies.py keeps a mirror for the whole run."""
     options: dict[str, Any] = {"on_change": bool, "refresh": "1m", "bytes_max": 1 << 20}
+    syncs = run.flip(0.3)
     if is_in_thread():
         with run.program.blocking_within(run.family.space).mirror(run.family.prefix, **options) as blocking:
+            if syncs:
+                blocking.sync()
             found = blocking.copy()
     else:
         async with run.client.mirror(run.family.prefix, **options) as mirror:
+            if syncs:
+                await mirror.sync()
             found = mirror.copy()
     closed = blocking if is_in_thread() else mirror
     shown = {name: closed.get(name) for name in closed.keys()}  # noqa: SIM118 - this calls the method
