@@ -10,7 +10,7 @@ from aiohttp import web
 
 from quorumcache.client.collections.any_type import AnyHandle, add_to, check_field_ttl, read_field, with_names
 from quorumcache.client.collections.maps import MapHandle
-from quorumcache.client.collections.siblings import Context, SeenInKey, SiblingsHandle
+from quorumcache.client.collections.siblings import Context, SeenInKey, SiblingsHandle, Values
 from quorumcache.core.types.siblings import decode_seen, encode_seen
 from quorumcache.errors import Misuse
 
@@ -22,6 +22,8 @@ FIELD_PARAMETERS: Final = {
     "PATCH": frozenset(("ttl", "field_ttl")),
     "DELETE": frozenset(("field",)),
 }
+
+_QUOTED_BYTES: Final = 64 << 10
 
 
 async def read(handle: AnyHandle, field: bytes | None) -> web.Response | None:
@@ -53,23 +55,30 @@ async def write(handle: AnyHandle, method: str, asked: dict[str, bytes], body: b
         raise Misuse("PUT takes ?field=NAME for a map, and ?context= for siblings. PATCH adds to a counter or set")
 
 
+def json_of(value: Any, context: Any) -> dict[str, Any]:
+    """Return the JSON for the value of a whole key. Only siblings need the `context` of their read."""
+    if isinstance(value, Values):
+        siblings = [each._replace(value=quoted(each.value))._asdict() for each in value.siblings]
+        seen: SeenInKey = context.seen
+        text = b".".join(map(base64.urlsafe_b64encode, (encode_seen(seen), seen.key_tag))).decode()
+        return {"siblings": siblings, "context": text}
+    if isinstance(value, dict):
+        return {"items": {quoted(name): quoted(item) for name, item in value.items()}}
+    return {"members": sorted(map(quoted, value))} if isinstance(value, set) else {"value": value}
+
+
+def quoted(data: str | bytes) -> str:
+    """Return `data` percent-encoded. This works in parts, because `quote` needs many bytes of memory for each byte."""
+    whole = data.encode("utf-8", "surrogateescape") if isinstance(data, str) else data
+    return "".join(quote(whole[at : at + _QUOTED_BYTES], safe="") for at in range(0, len(whole), _QUOTED_BYTES))
+
+
 async def _whole(handle: AnyHandle) -> dict[str, Any] | None:
     if isinstance(handle, SiblingsHandle):
         values, context = await handle.read()
-        siblings = [each._replace(value=_quoted(each.value))._asdict() for each in values.siblings]
-        if not isinstance(seen := context.seen, SeenInKey):
-            return None
-        text = b".".join(map(base64.urlsafe_b64encode, (encode_seen(seen), seen.key_tag))).decode()
-        return {"siblings": siblings, "context": text}
-    if (snapshot := await handle.snapshot()) is None:
-        return None
-    if isinstance(value := snapshot.value, dict):
-        return {"items": {_quoted(name): _quoted(item) for name, item in value.items()}}
-    return {"members": sorted(map(_quoted, value))} if isinstance(value, set) else {"value": value}
-
-
-def _quoted(data: str | bytes) -> str:
-    return quote(data.encode("utf-8", "surrogateescape") if isinstance(data, str) else data, safe="")
+        return json_of(values, context) if isinstance(context.seen, SeenInKey) else None
+    snapshot = await handle.snapshot()
+    return None if snapshot is None else json_of(snapshot.value, None)
 
 
 def _context_in(text: bytes) -> Context:

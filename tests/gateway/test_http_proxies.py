@@ -15,6 +15,6 @@ async def test_proxies_may_keep_no_value_miss_or_listing():
         try:
             for key, status in (("hello", 200), ("missing", 404), ("", 200)):
                 async with aiohttp.request("GET", f"http://127.0.0.1:{gateway.port}/v1/default/{key}") as answer:
-                    assert (answer.status, answer.headers["Cache-Control"]) == (status, "no-store")
+                    assert (answer.status, answer.headers["Cache-Control"]) == (status, "no-store, no-transform")
         finally:
             await gateway.stop()
