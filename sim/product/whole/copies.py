@@ -1,4 +1,4 @@
-"""Keeps copies of a namespace: a mirror, and a dict that follows a watch. At the end, both equal the cluster."""
+"""Keeps copies of a namespace: a mirror, and dicts that follow a watch and a feed. All end equal to the cluster."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Any, Final
 from quorumcache.client import Client, Gap, Mirror, WatchEvent
 from quorumcache.client.collections.any_type import handle_of
 from quorumcache.errors import Unavailable
+from sim.product.whole.feeds import FeedCopy
 from sim.product.whole.program import Program
 from sim.product.whole.records import COLLECTIONS, KEY_START, VALUES, Records
 
@@ -96,7 +97,10 @@ def _first_difference(held: dict[Any, Any], truth: dict[Any, Any]) -> str:
 
 
 class CopyKeeper:
-    """Keeps a mirror of `space` during the whole run. It also keeps an `EventCopy`, unless nodes may evict keys."""
+    """Keeps a mirror and a `FeedCopy` of `space` during the whole run.
+
+    It also keeps an `EventCopy`, unless nodes may evict keys.
+    """
 
     def __init__(self, records: Records, space: str) -> None:
         self._records = records
@@ -104,7 +108,8 @@ class CopyKeeper:
         self._program = Program(records, "app")
         self._mirror: Mirror[Any] | None = None
         self._copy: EventCopy | None = None
-        self._tasks = [self._program.process.create_task(self._keep_mirror())]
+        self._fed = FeedCopy(records.stage.world.random(f"feed of {space}"))
+        self._tasks = [self._program.process.create_task(work) for work in (self._keep_mirror(), self._keep_fed())]
         if space in FOLLOWED and not records.stage.plan.ballast_kib:
             self._tasks.append(self._program.process.create_task(self._keep_copy()))
 
@@ -116,13 +121,19 @@ class CopyKeeper:
         """End the program."""
         self._program.process.kill()
 
+    @property
+    def _refresh_s(self) -> float:
+        """Only evictions need a refresh. It would hide lost events."""
+        return 1 if self._records.stage.plan.ballast_kib else 3600
+
+    async def _keep_fed(self) -> None:
+        await self._fed.follow(self._program.within(self._space), KEY_START, self._refresh_s)
+
     async def _keep_mirror(self) -> None:
-        # Only evictions need a refresh. It would hide lost events.
-        refresh_s = 1 if self._records.stage.plan.ballast_kib else 3600
         while self._mirror is None:
             with suppress(Unavailable):
                 client = self._program.within(self._space)
-                self._mirror = await client.mirror(KEY_START, refresh=refresh_s).__aenter__()
+                self._mirror = await client.mirror(KEY_START, refresh=self._refresh_s).__aenter__()
             await asyncio.sleep(_GLANCE_S)
 
     async def _keep_copy(self) -> None:
@@ -138,6 +149,8 @@ class CopyKeeper:
             reader = client.namespace(self._space, serializer="bytes", call_timeout=_CATCHING_UP_S)
             problem = await difference(self._mirrored, lambda: self._read(reader))
             self._records.expect(not problem, f"the mirror of {self._space}: {problem}", "copies")
+            problem = await difference(self._fed.current, lambda: self._read_present(reader))
+            self._records.expect(not problem, f"the copy that follows a feed of {self._space}: {problem}", "copies")
             if (copy := self._copy) is not None:
                 problem = await difference(lambda: filled(copy.values), lambda: self._read_filled(reader))
                 message = f"the copy that follows a watch of {self._space}: {problem}"
@@ -151,6 +164,9 @@ class CopyKeeper:
 
     async def _read(self, reader: Client[Any]) -> dict[Any, Any]:
         return await read_keys(reader, [key.name for key in self._records.keys_of(self._space) if key.writes])
+
+    async def _read_present(self, reader: Client[Any]) -> dict[Any, Any]:
+        return {name: value for name, value in (await self._read(reader)).items() if value is not None}
 
     async def _read_filled(self, reader: Client[Any]) -> dict[Any, Any]:
         return filled(await self._read(reader))
