@@ -9,6 +9,8 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -322,6 +324,35 @@ async def test_an_async_mirror_raises_in_a_forked_process_until_its_sync(client:
 
     async with client.mirror("forked") as mirror:
         assert await asyncio.to_thread(in_fork, lambda: asyncio.run(child())) == repr({"forked": b"new"})
+
+
+def test_a_mirror_with_a_fallback_begins_in_an_outage_and_catches_up() -> None:
+    fallback = {"k1": b"saved", b"k2": b"saved"}
+
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        await cache.set("k1", b"stored")
+        async with cache.mirror("k", fallback=fallback) as mirror:
+            assert mirror.copy() == {"k1": b"stored"}
+        with pytest.raises(Misuse, match="does not begin with"):
+            cache.mirror("flag:", fallback=fallback)
+        await asyncio.sleep(3)
+        changed: list[Any] = []
+        async with cache.mirror("k", fallback=fallback, on_change=changed.append) as mirror:
+            assert (mirror.copy(), mirror.is_stale) == ({"k1": b"saved", "k2": b"saved"}, True)
+            with pytest.raises(Unavailable):
+                await mirror.sync()
+            await until(lambda: not mirror.is_stale)
+            assert (mirror.copy(), changed) == ({"k1": b"stored"}, ["k1", "k2"])
+
+    run(program, timeline="at 2 s cut client 1; at 40 s heal")
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_a_forked_process_gets_the_fallback_before_the_agent_has_ever_run(tmp_path: Path) -> None:
+    cache = SyncClient(agent=tmp_path / "a.sock")
+    with closing(cache), cache.mirror("k", fallback={"k": b"saved"}) as mirror:
+        assert in_fork(lambda: (mirror["k"], mirror.is_stale)) == repr((b"saved", True))
 
 
 @pytest.mark.parametrize("lie", ["stale", "silent"])

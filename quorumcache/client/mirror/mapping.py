@@ -40,7 +40,7 @@ class Mirror(Mapping[Key, V]):
         operations: Operations,
         prefix: Key,
         *,
-        fallback: Mapping[Any, V] | None = None,
+        fallback: Mapping[Any, V] | None,
         on_change: Callable[[Key], object] | None,
         refresh: Duration,
         bytes_max: int,

@@ -56,7 +56,9 @@ async def list_keys(run: ActionRun) -> None:
 async def _mirror(run: ActionRun) -> None:
     """Read the keys of a family through a new mirror. copies.py keeps a mirror for the whole run."""
     options: dict[str, Any] = {"on_change": bool, "refresh": "1m", "bytes_max": 1 << 20}
-    syncs = run.flip(0.3)
+    if has_fallback := run.flip(0.3):
+        options["fallback"] = {run.key.name: b"fallback"}
+    syncs = has_fallback or run.flip(0.3)  # Without it, an outage at the start would leave the fallback.
     if is_in_thread():
         with run.program.blocking_within(run.family.space).mirror(run.family.prefix, **options) as blocking:
             if syncs:
