@@ -157,7 +157,7 @@ class Links:
     def _edges_of(self, fault: LinkFault) -> list[tuple[str, str]]:
         """Return the edges of a link, or all edges of a place. The fault of one process has none."""
         if fault.directions:
-            return [(self.place_of(here), self.place_of(there)) for here, there in fault.directions]
+            return list(dict.fromkeys((self.place_of(here), self.place_of(there)) for here, there in fault.directions))
         assert isinstance(self.distances, Topology)
         return [edge for edge in self.distances.graph().edges if fault.names[0] in map(label_of, edge)]
 
@@ -184,7 +184,7 @@ class Links:
             return None
         route: Route | None = _with_jitter(Route(), self._jitter_ms)
         if self.graph is not None:
-            route = _shortest(self.graph, here, there, self._jitter_ms)
+            route = self._on_graph(self.graph, here, there)
         elif isinstance(self.distances, Latencies | str):
             route = _with_jitter(Route(*one_way_us(self.distances, here, there)), self._jitter_ms)
         elif isinstance(self.distances, float):
@@ -193,6 +193,18 @@ class Links:
             return None
         bandwidth = min(filter(None, (route.bandwidth, state.bandwidth)), default=0)
         return route._replace(latency_us=route.latency_us + state.delay_us, bandwidth=bandwidth)
+
+    def _on_graph(self, graph: nx.DiGraph, here: str, there: str) -> Route | None:
+        assert isinstance(self.distances, Topology)
+        if here != there:
+            try:
+                path = nx.dijkstra_path(graph, here, there, weight="round_trip_ms")
+            except nx.NetworkXNoPath:
+                return None
+            return _along(graph, path, self._jitter_ms)
+        if here not in self.distances.looped:
+            return _with_jitter(Route(*one_way_us("zones", here, there)), self._jitter_ms)
+        return _along(graph, [here, here], self._jitter_ms) if graph.has_edge(here, here) else None
 
 
 def graph_of(links: Links, names: Mapping[int, str], loss: float = 0.0, **edge: float) -> nx.DiGraph:
@@ -237,14 +249,9 @@ def _with_jitter(route: Route, jitter_ms: float | None) -> Route:
     return route if jitter_ms is None else route._replace(jitter_us=round(1000 * jitter_ms))
 
 
-def _shortest(graph: nx.DiGraph, here: str, there: str, jitter_ms: float | None) -> Route | None:
-    if here == there:
-        return _with_jitter(Route(*one_way_us("zones", here, there)), jitter_ms)
-    try:
-        round_trip_ms, path = nx.single_source_dijkstra(graph, here, there, weight="round_trip_ms")
-    except nx.NetworkXNoPath:
-        return None
+def _along(graph: nx.DiGraph, path: Sequence[str], jitter_ms: float | None) -> Route:
     edges = [graph.edges[pair] for pair in pairwise(path)]
+    round_trip_ms = sum(edge["round_trip_ms"] for edge in edges)
     if any("jitter_ms" in edge for edge in edges):
         jitter_ms = sum(edge.get("jitter_ms", _JITTER_SHARE * edge["round_trip_ms"] / 2) for edge in edges)
     return _with_jitter(_route_of(round_trip_ms), jitter_ms)._replace(

@@ -53,7 +53,7 @@ def plot_graph(found: Run, ax: Axes | None, at_s: float | None, positions: Mappi
     if whole.graph is None:  # Clients never talk to each other.
         pairs = [pair for pair in combinations(residents, 2) if not pair[0].startswith("client")]
     else:
-        pairs = list(whole.graph.to_undirected().edges)
+        pairs = [(here, there) for here, there in whole.graph.to_undirected().edges if here != there]
     has_times = whole.graph is not None and len(pairs) <= _LABELLED_EDGES_MAX
     is_large = len(residents) > _FEW_PLACES_MAX
     if is_large and not positions and whole.graph is not None:

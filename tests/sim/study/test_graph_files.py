@@ -1,0 +1,73 @@
+"""A graph counts with all that it says, also if it comes from a file."""
+
+import networkx as nx
+import pytest
+
+import sim
+from sim.base.topology import topology_of
+
+
+def ring(**attributes):
+    graph = nx.cycle_graph("abcde")
+    for name, value in attributes.items():
+        nx.set_edge_attributes(graph, value, name)
+    return graph
+
+
+def test_an_edge_from_a_place_to_itself_is_the_distance_within_it():
+    graph = nx.Graph()
+    graph.add_edge("campus", "campus", round_trip_ms=50)
+    graph.add_edge("campus", "home", round_trip_ms=80)
+    settings = {"topology": graph, "places": ["campus"], "client_places": ["campus"], "jitter_ms": 0}
+    run = sim.run(faults=0, clients=1, operations=30, **settings)
+    assert run.summary()["read_p50_ms"] == pytest.approx(50, abs=1)
+    run.plot_graph()
+    links = run.config.links()
+    links.begin(run.config.link_ends.fault("slow", "n0 - n1", 10_000))
+    assert links.route("n0", "n1").latency_us == 35_000
+    links.begin(run.config.link_ends.fault("cut", "n0 - n1"))
+    assert links.route("n0", "n1") is None
+
+
+@pytest.mark.parametrize(("bandwidths", "best"), [((1000, 5000), 5000), ((0, 1000), 0)])
+def test_of_two_equally_quick_edges_the_wider_counts(bandwidths, best):
+    graph = nx.MultiGraph([("a", "b", {"round_trip_ms": 10, "bandwidth": each}) for each in bandwidths])
+    assert {edge.bandwidth for edge in topology_of(graph).edges} == {best}
+
+
+@pytest.mark.parametrize(("name", "write"), [("ring.graphml", nx.write_graphml), ("RING.GML", nx.write_gml)])
+def test_a_file_gives_the_same_run_as_its_graph(tmp_path, name, write):
+    write(graph := ring(round_trip_ms=20), path := tmp_path / name)
+    runs = [sim.run(topology=source, faults=0, operations=5) for source in (graph, path, str(path))]
+    assert len({run.digest for run in runs}) == 1
+    assert runs[1].config.topology.places == tuple("abcde")
+
+
+def test_the_defaults_of_graphml_count(tmp_path):
+    graph = ring(round_trip_ms=20)
+    graph.edges["a", "b"]["loss"] = 0.0
+    graph.graph["edge_default"] = {"loss": 0.1}
+    nx.write_graphml(graph, path := tmp_path / "ring.graphml")
+    assert sorted(edge.loss for edge in topology_of(path).edges) == [0] * 2 + [0.1] * 8
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "problem"),
+    [
+        ("none.gml", None, "no such file"),
+        ("ring.dot", "", "Read it with networkx"),
+        ("ring.graphml", "<graphml", "networkx cannot read"),
+        ("ring.gml", "graph [ node", "networkx cannot read"),
+        ("shadow.gml", 'graph [ node [ id 0 ] edge [ source 0 target 0 latency "1 ms" ] ]', "no time.*'latency'"),
+    ],
+)
+def test_a_bad_file_is_refused(tmp_path, name, text, problem):
+    if text is not None:
+        (tmp_path / name).write_text(text)
+    with pytest.raises(sim.BadSetting, match=problem):
+        sim.SimConfig(topology=str(tmp_path / name))
+
+
+def test_an_attribute_that_looks_like_ours_is_named():
+    with pytest.warns(sim.NoEffectWarning, match="no effect: 'delay', 'packet_loss'\\."):
+        topology_of(ring(round_trip_ms=20, packet_loss=0.1, delay=3, mapping="x", colour="red"))
