@@ -51,9 +51,9 @@ def dashboard(
         convictions=convictions,
         trusted_writers=trust_writer or (),
     )
-    draft_file = cluster_file_of(path).absolute().with_name("next.toml")
+    cluster_file = cluster_file_of(path).absolute()
     with service_log("text"):
-        run_loop(_serve(Dashboard(trusted, look, port=port, draft_file=draft_file), watch_stdin))
+        run_loop(_serve(Dashboard(trusted, look, port=port, cluster_file=cluster_file), watch_stdin))
 
 
 async def _serve(server: Dashboard, watch_stdin: bool) -> None:

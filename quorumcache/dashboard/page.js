@@ -38,7 +38,7 @@ async function reload() {
 
 async function keepReloading() {
   const trouble = await reload();
-  const time = examinedAt.toLocaleTimeString();
+  const time = `${examinedAt.toISOString().slice(11, 19)} UTC`;
   const warning = trouble && `${trouble} This page shows the state at ${time}.`;
   if (byId("stale").textContent !== warning) byId("stale").textContent = warning;
   byId("time").textContent = time;

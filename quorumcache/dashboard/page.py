@@ -84,9 +84,13 @@ class _Node:
 
 
 def render(
-    found: Examination, samples: Sequence[Sample], draft: ConfigurationDraft | None, events: Sequence[Happening] = ()
+    found: Examination,
+    samples: Sequence[Sample],
+    draft: ConfigurationDraft | None,
+    events: Sequence[Happening] = (),
+    cluster_file: Path = Path("cluster.toml"),
 ) -> str:
-    """Return the page about `found`, whose figures are the last of `samples`."""
+    """Return the page about `found`, whose figures are the last of `samples`. Commands name `cluster_file`."""
     answering = {x.node.name: x.clock_offset_us for x in found.reports if x.status is not None}
     usual_offset_us = statistics.median_low(answering.values() or [0])
     return _templates.get_template("page.html").render(
@@ -105,5 +109,6 @@ def render(
         plots=plots_of(samples),
         loss_remedy=LOSS_REMEDY,
         draft=draft,
+        cluster_file=cluster_file,
         warnings=warnings_of(found.configuration),
     )

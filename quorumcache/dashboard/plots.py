@@ -50,7 +50,7 @@ def plots_of(samples: Sequence[Sample]) -> list[Plot]:
     liars = sum((Counter(x.lies) for x in samples), Counter[str]()).most_common(LIE_PLOTS_MAX)
     redis = plot("Redis hit ratio", [x.clients.redis_lookups.percent for x in samples], " %")
     return [
-        plot("Failures left", [x.failures_left for x in samples]),
+        plot("Failures left", [max(0, x.failures_left) for x in samples]),
         *(plot(f"Reported lies of {name}", [x.lies.get(name, 0) for x in samples], "/min") for name, _ in liars),
         plot("Operations", counted("operations"), "/min"),
         plot("Unavailable or unknown", counted("unavailable", "unknown"), "/min"),

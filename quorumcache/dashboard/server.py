@@ -33,8 +33,8 @@ _PAGE_HEADERS: Final = {
 class Dashboard:
     """Serves the page about the cluster of `trusted` at 127.0.0.1:`port`. Port 0 chooses a free one.
 
-    `examine` examines the cluster of a configuration. `draft_file` is the file in which to look for a draft. All
-    browsers see the same examination, so open pages add nothing to the load on the nodes.
+    `examine` examines the cluster of a configuration. The page's commands name `cluster_file`, and a draft is beside
+    that file. All browsers see the same examination, so open pages add nothing to the load on the nodes.
     """
 
     def __init__(
@@ -43,11 +43,11 @@ class Dashboard:
         examine: Callable[[Configuration], Awaitable[Examination]],
         *,
         port: int,
-        draft_file: Path,
+        cluster_file: Path,
     ) -> None:
         self._trusted = trusted
         self._examine = examine
-        self._draft_file = draft_file
+        self._cluster_file = cluster_file
         self.open_files = OpenFiles("dashboard")
         self._listener = Listener("127.0.0.1", port, open_files=self.open_files)
         self._history = SampleHistory()
@@ -98,6 +98,7 @@ class Dashboard:
             return web.Response(body=body, content_type=_FILES[request.path], headers=_PAGE_HEADERS)
         assert self._found is not None
         samples = self._history.samples
-        page = render(self._found, samples, draft_in(self._draft_file, self._trusted), self._events.latest)
+        draft = draft_in(self._cluster_file.with_name("next.toml"), self._trusted)
+        page = render(self._found, samples, draft, self._events.latest, self._cluster_file)
         age = {"Age": str(int(time.monotonic() - samples[-1].time_s))}
         return web.Response(text=page, content_type="text/html", headers=_PAGE_HEADERS | age)

@@ -1,5 +1,7 @@
 """The page has the right figures, and nothing that a node sends can break it."""
 
+import html
+import re
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -113,7 +115,7 @@ async def test_other_sites_cannot_read_the_page(tmp_path: Path) -> None:
     async def examine(_trusted: Configuration) -> Examination:
         return _found()
 
-    dashboard = Dashboard(FOUR, examine, port=0, draft_file=tmp_path / "next.toml")
+    dashboard = Dashboard(FOUR, examine, port=0, cluster_file=tmp_path / "cluster.toml")
     await dashboard.start()
     try:
         async with open_http() as http:
@@ -196,3 +198,15 @@ def test_each_change_is_one_event() -> None:
     history = SampleHistory()
     history.add(well, 0)
     assert "n0: down (&lt;img" in render(well, history.samples, None, events.latest)
+
+
+def test_each_command_names_the_cluster_and_no_count_is_negative() -> None:
+    history = SampleHistory()
+    history.add(found := _found(first=None, rest=None), 0)
+    page = render(found, history.samples, None, cluster_file=Path("/srv/my cluster/cluster.toml"))
+    commands = re.findall(r'<code id="code-.*?">(.*?)</code>', page)
+    assert commands
+    assert all(html.unescape(each).endswith(" --cluster '/srv/my cluster/cluster.toml'") for each in commands)
+    assert '<dt>Failures left</dt><dd class="value">0</dd>' in page
+    assert "3 too many in the group" in page
+    assert "-3" not in page
