@@ -3,6 +3,7 @@
 import shlex
 from pathlib import Path
 
+import pytest
 from typer.testing import CliRunner
 
 from quorumcache.cli.app import app
@@ -17,3 +18,10 @@ def test_suggested_commands_quote_their_paths(tmp_path: Path) -> None:
     directory = str(tmp_path / "Ada's [red] cluster")
     assert directory in suggested("init", directory)
     assert f"{directory}/next.toml" in suggested("admin", "add-namespace", "extra", "--cluster", directory)
+
+
+@pytest.mark.parametrize(("theirs", "ours"), [("put", "set"), ("ls", "keys"), ("snapshot", "backup")])
+def test_a_command_of_another_store_names_ours(theirs: str, ours: str) -> None:
+    result = CliRunner().invoke(app, [theirs])
+    assert result.exit_code == 2
+    assert f"Did you mean '{ours}'?" in result.output
