@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from html import escape
 from typing import Any, Final, NamedTuple
@@ -18,7 +17,6 @@ _CELL_CHARS_MAX: Final = 32
 
 def fault_sentence(kind: str, target: str, detail: str) -> str:
     """Return a row of the table `faults` as `inject` takes it."""
-    target = re.sub(r"^node (?=\d+$)", "n", target)
     if kind == "lie":
         return f"let {target} lie {detail}"
     return f"{'partition' if kind == 'split' else kind} {target} {detail}".rstrip()

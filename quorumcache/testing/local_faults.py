@@ -24,6 +24,7 @@ from quorumcache.testing.timeline import (
     LinkFault,
     LinkSpan,
     Span,
+    is_healing,
     parse_faults,
 )
 from quorumcache.testing.untold_lies import warn_of_untold
@@ -90,7 +91,7 @@ class LocalFaults:
         ends = self._ends._replace(clients=self._clients.numbers)
         has_healed = False
         for event in parse_faults(faults, ends, LIE_NAMES, lasting, broken):
-            heals = not event.begins if isinstance(event, LinkEvent) else event.verb == "heal"
+            heals = is_healing(event)
             if has_healed and not heals:
                 await self._clients.let_reconnect()
             await carry_out(event, self, self.recording)

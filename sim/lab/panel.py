@@ -31,8 +31,10 @@ setTimeout(() => {
 class Lab(LiveCluster):
     """Simulated nodes, two writers and a reader. As the last line of a notebook's cell, it shows its controls.
 
-    The methods do the same as the controls. Virtual time passes only during an action, and each action ends with a
-    read. Without ipywidgets, or in a saved notebook, the lab shows only its picture.
+    `inject` takes faults as sentences, and the other methods do the same as the controls. Virtual time passes only
+    during an action, and each action ends with a read.
+
+    Without ipywidgets, or in a saved notebook, the lab shows only its picture.
 
     `base` and further keywords describe the cluster, as for `check`. In a timeline, Ada is client 1, Bob client 2, and
     the reader client 3.

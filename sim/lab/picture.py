@@ -68,6 +68,8 @@ def figure_of(cluster: LiveCluster) -> Figure:
         _write(
             ax, _READER_X[1], HEIGHT - 24, f"{liars} nodes lie, and the\ncluster tolerates {f}.", _ORANGE, ha="right"
         )
+    if faults := "; ".join(cluster.link_faults):
+        _write(ax, _READER_X[1], 38, f"{faults:.70}", _RED, 11, ha="right")
     return figure
 
 

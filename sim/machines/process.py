@@ -114,6 +114,12 @@ class Process(asyncio.AbstractEventLoop):
             self.paused_until_us = self.world.now_us + duration_us
             self.world.at(self.paused_until_us, self._resume)
 
+    def end_pause(self) -> None:
+        """End a pause before its time."""
+        if self.is_paused:
+            self.paused_until_us = self.world.now_us
+            self._resume(None, None)
+
     def kill(self) -> None:
         """Run nothing any more, as after SIGKILL. No `finally` block runs."""
         if not self.is_dead:
@@ -231,8 +237,9 @@ class Process(asyncio.AbstractEventLoop):
             self.world.at(self.world.now_us + _ITERATION_US, self._iterate)
 
     def _resume(self, _first: None, _second: None) -> None:
-        self.is_paused = False
-        self._schedule_iteration()
+        if self.world.now_us >= self.paused_until_us:  # This may be the timer of an earlier pause.
+            self.is_paused = False
+            self._schedule_iteration()
 
     def _iterate(self, _first: None, _second: None) -> None:
         self._is_scheduled, ready = False, self._ready

@@ -89,6 +89,20 @@ class PlannedFault(NamedTuple):
         return f"{self.target} {_FAULT_TEXTS[self.kind]}{detail} for {length}"
 
 
+@dataclass
+class Period:
+    """The time of a fault that has begun, since the start of the run."""
+
+    fault: PlannedFault
+    start_us: int
+    end_us: int
+
+
+def endless_fault(kind: str, target: str, lie: str = "", link: LinkFault | None = None) -> PlannedFault:
+    """Return a fault that lasts until somebody ends it."""
+    return PlannedFault(0, kind, target, _NEVER_US / 1e6, lie, link=link)
+
+
 def faults_in(config: SimConfig, seed: int) -> list[PlannedFault]:
     """Return the faults of the timeline, and those of the user's functions."""
     own = spans_ahead(config, seed, lasting_lies(config, seed)) if config.own_faults else []
@@ -120,7 +134,7 @@ def _planned(span: Span | LinkSpan, timeline_end_us: int, nodes: int) -> Planned
 
 
 def aimed_at(calls: Sequence[ClientCall], seed: int, config: SimConfig) -> list[PlannedFault]:
-    """Return up to three faults of clients and two of nodes, but no more than `config.faults`."""
+    """Return up to three faults of clients and two of nodes, but no more than `config.fault_count`."""
     if not calls:
         return []
     draw = random.Random(f"{seed} aim")
@@ -149,7 +163,7 @@ def aimed_at(calls: Sequence[ClientCall], seed: int, config: SimConfig) -> list[
         faults.append(
             PlannedFault(when, kind, node, _duration_s(draw), draw.choice(DRAWN_REAL_LIES) if kind == "lie" else "")
         )
-    return faults if len(faults) <= config.faults else draw.sample(faults, config.faults)
+    return faults if len(faults) <= config.fault_count else draw.sample(faults, config.fault_count)
 
 
 def _one_of(calls: Sequence[ClientCall], draw: random.Random) -> ClientCall:

@@ -1,11 +1,11 @@
-"""Follows the calls of a program's clients, and begins and heals the planned faults."""
+"""Follows the calls of a program's clients, and begins and heals faults: planned ones, and those of `inject`."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from typing import Any, Final
 
 from quorumcache.core import messages as m
@@ -13,17 +13,22 @@ from quorumcache.driver.exact.locks import Lock
 from quorumcache.driver.runtime.engine import Engine
 from quorumcache.driver.runtime.tokens import Token
 from quorumcache.net.dialing.liveness import RETRY_S_MAX
+from quorumcache.testing.local_clients import RECONNECT_S_MAX
+from quorumcache.testing.timeline import Event, LinkEvent, LinkFault, Span, is_healing, parse_faults
 from sim.base.clock import START_US
 from sim.machines.stops import step_of
-from sim.programs.faults import CALL_BEGINS, CALL_ENDS, ClientCall, PlannedFault
+from sim.machines.threads import running_worker
+from sim.programs.faults import CALL_BEGINS, CALL_ENDS, ClientCall, Period, PlannedFault, endless_fault
 from sim.programs.loop import RUNNING_CLIENT, RUNNING_LIFE, Life
 from sim.programs.places import calling_lines
 from sim.programs.simulation import Simulation
+from sim.protocol.engine.effects import NodeLie
 
 #: The injector of the running program.
 INJECTOR: Final[ContextVar[Injector | None]] = ContextVar("injector", default=None)
 #: After a fault, clients have connected again within this time.
 _RECONNECT_S: Final = RETRY_S_MAX + 1
+_LOOK_EVERY_S: Final = 0.02
 
 
 def calm() -> Calm:
@@ -77,9 +82,13 @@ class Injector:
     ) -> None:
         #: The calls outside `calm`.
         self.calls: list[ClientCall] = []
-        #: The faults that began, each with its description.
+        #: The planned faults that began, each with its description.
         self.begun: dict[PlannedFault, str] = {}
-        self.starts_us: dict[PlannedFault, int] = {}
+        #: The times of all faults that began, planned or not.
+        self.periods: list[Period] = []
+        #: A description of each call of `inject`, and each node with each lie that such a call has given it.
+        self.injected: list[str] = []
+        self.injected_lies: set[NodeLie] = set()
         #: The open blocks of `calm`, each with its process.
         self.calm_blocks: dict[Calm, Life | None] = {}
         #: The faults of a timeline that found no client to kill.
@@ -90,7 +99,8 @@ class Injector:
         self._callers: dict[str, _Callers] = {}
         self._waiting: defaultdict[object, list[PlannedFault]] = defaultdict(list)
         #: The present fault of each kind at each node or client.
-        self._active: dict[tuple[str, str], PlannedFault] = {}
+        self._active: dict[tuple[str, str], Period] = {}
+        simulation.cluster._inject = self.inject
         simulation.on_client = self._on_client
         simulation.on_request = self._on_request
         for fault in faults:
@@ -109,11 +119,89 @@ class Injector:
     def _is_calm(self) -> bool:
         return any(not (life and life.is_dead) for life in self.calm_blocks.values())
 
+    @property
+    def lasting(self) -> list[PlannedFault]:
+        """The faults that have begun and not ended."""
+        return [period.fault for period in self._active.values()]
+
+    def inject(self, faults: str) -> None:
+        """Do `SimulatedCluster.inject`."""
+        events = self.events_of(faults)
+        self.injected.append(f"at {self._simulation.loop.time():.3f} s: {faults}")
+        has_healed = False
+        for event in events:
+            heals = is_healing(event)
+            if has_healed and not heals:
+                self._let_reconnect()
+            Context().run(self.carry_out, event)  # A node that starts must not belong to the caller's client.
+            has_healed = heals
+        if has_healed:
+            self._let_reconnect()
+
+    def events_of(self, faults: str) -> list[Event | LinkEvent]:
+        """Return the events of the sentences that `inject` takes. Raises Misuse."""
+        simulation = self._simulation
+        config = simulation.config
+        ends = config.link_ends._replace(clients=range(1, len(simulation.lives) + 1), are_real=True)
+        of_nodes = [
+            Span(0, fault.kind.replace("lose", "cut"), simulation.address_of(fault.target), fault.lie)
+            for fault in self.lasting
+            if fault.link is None and fault.target in simulation.nodes
+        ]
+        events = parse_faults(faults, ends, config.known_lies, of_nodes, simulation.network.links.faults)
+        for event in events:
+            if isinstance(event, LinkEvent):
+                config.links().begin(event.fault)  # This refuses an edge that the graph lacks.
+        return events
+
+    def carry_out(self, event: Event | LinkEvent) -> None:
+        """Let an event happen now."""
+        if isinstance(event, LinkEvent):
+            self.change_link(event.fault, begins=event.begins)
+            return
+        for number in event.nodes:
+            if event.verb == "heal":
+                self.end(f"n{number}")
+            else:
+                self.begin(f"n{number}", event.verb, event.lie)
+            if event.lie:
+                self.injected_lies.add((number, event.lie))
+
+    def begin(self, node: str, kind: str, lie: str = "") -> None:
+        """Give a node a fault until `end`. A lie replaces the previous one."""
+        if lie:
+            self.end(node, "lie")
+        self._start(endless_fault(kind, node, lie))
+
+    def end(self, node: str, *kinds: str) -> None:
+        """End all faults of a node, or those of some `kinds`."""
+        for fault in self.lasting:
+            if fault.link is None and fault.target == node and (fault.kind in kinds or not kinds):
+                self._heal(fault, None)
+
+    def change_link(self, link: LinkFault, *, begins: bool, loses: bool = False) -> None:
+        """Begin or end a fault of the network. If its end `loses` the waiting messages, their connections break."""
+        if begins:
+            self._start(endless_fault(link.kind, link.target, link=link))
+            return
+        if loses:
+            self._simulation.network.release(lambda ends: True)
+        for fault in self.lasting:
+            if fault.link == link:
+                self._heal(fault, None)
+
     def note_lock(self, lock: Lock) -> None:
         """Note that a client has taken a lock with its last call, so that pauses can outlast the lock."""
         if isinstance(callers := lock._operations.engine.callers, _Callers):  # Not after a kill.
             callers.locks.append(lock)
             callers.last.lock_s = max(callers.last.lock_s, lock._ttl)
+
+    def _let_reconnect(self) -> None:
+        end_s = self._simulation.loop.time() + RECONNECT_S_MAX
+        while (thread := running_worker()) and self._simulation.has_lost_client:
+            if self._simulation.loop.time() >= end_s:  # Too many nodes are still down.
+                return
+            thread.sleep(_LOOK_EVERY_S)
 
     def _on_client(self, name: str, engine: Engine) -> None:
         last = self._callers[name].last if name in self._callers else ClientCall(name, 0, ())
@@ -150,17 +238,22 @@ class Injector:
         if fault.heeds_calm and self._is_calm:
             return
         simulation = self._simulation
-        target = fault.target
-        life = simulation.lives.get(target)
+        life = simulation.lives.get(fault.target)
         if fault.kind == "die" and life is None:
             self.missed.append(fault)
         if fault.kind == "die" and (life is None or life.is_dead):
             return
-        if self._active.setdefault(_place_of(fault), fault) is not fault:
-            return
+        if _place_of(fault) not in self._active:
+            self.begun[fault] = f"at {simulation.loop.time():.3f} s: {fault}{occasion}"
+            self._start(fault)
+
+    def _start(self, fault: PlannedFault) -> None:
+        simulation = self._simulation
+        target = fault.target
         simulation.idleness.end()
-        self.begun[fault] = f"at {simulation.loop.time():.3f} s: {fault}{occasion}"
-        self.starts_us[fault] = simulation.world.now_us - START_US
+        start_us = simulation.world.now_us - START_US
+        self._active[_place_of(fault)] = period = Period(fault, start_us, round(start_us + fault.duration_s * 1e6))
+        self.periods.append(period)
         if not fault.is_endless:
             self._healed_s = max(self._healed_s, simulation.loop.time() + fault.duration_s + _RECONNECT_S)
         self._tell(f"FAULT: {fault}")
@@ -173,6 +266,7 @@ class Injector:
         elif fault.kind == "lie":
             simulation.let_lie(target, fault.lie)
         elif fault.kind == "die":
+            life = simulation.lives[target]
             assert life is not None
             simulation.loop.end_life(life)
         elif fault.kind != "pause":
@@ -183,10 +277,12 @@ class Injector:
             simulation.loop.paused[target] = []
 
     def _heal(self, fault: PlannedFault, _unused: None) -> None:
-        if self._active.get(_place_of(fault)) is not fault:
+        period = self._active.get(_place_of(fault))
+        if period is None or period.fault is not fault:
             return
         del self._active[_place_of(fault)]
         simulation = self._simulation
+        period.end_us = min(period.end_us, simulation.world.now_us - START_US)
         target = fault.target
         simulation.idleness.end()
         self._tell(f"HEALED: {fault}")
@@ -203,9 +299,11 @@ class Injector:
             life = simulation.lives[target]
             assert life is not None
             life.restart.set_result(None)
-        elif fault.kind == "pause":
+        elif target not in simulation.nodes:
             simulation.loop.resume(target)
-        elif simulation.nodes[target].process.is_dead:  # The user of a lab may have started it.
+        elif fault.kind == "pause":
+            simulation.nodes[target].process.end_pause()
+        else:
             if fault.kind == "wipe":
                 simulation.nodes[target].machine.wipe()
             simulation.start(target)

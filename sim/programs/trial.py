@@ -16,14 +16,14 @@ from quorumcache.driver.exact.locks import Lock
 from quorumcache.testing.local import STARTED
 from sim.base.patches import Patches
 from sim.programs.blocking import SimulatedRedirect, simulate_blocking_clients
-from sim.programs.faults import ClientCall, PlannedFault, aimed_at
+from sim.programs.faults import ClientCall, Period, PlannedFault, aimed_at
 from sim.programs.injector import INJECTOR, Injector
 from sim.programs.loop import ProgramLoop
 from sim.programs.places import own_lines, place_of
 from sim.programs.processes import result_of
 from sim.programs.simulation import Simulation
 from sim.programs.standard_library import following
-from sim.protocol.engine.effects import Doubt
+from sim.protocol.engine.effects import Doubt, NodeLie, no_effect
 from sim.protocol.settings import BadSetting, SimConfig
 
 #: The limits of a run are checked after this much virtual time.
@@ -39,8 +39,10 @@ class Ending:
     faults: dict[PlannedFault, str]
     #: An advice for each planned fault whose client did not exist, or could not be killed.
     missed: list[str]
-    #: When each of `faults` began, since the start of the run.
-    starts_us: dict[PlannedFault, int]
+    periods: list[Period]
+    #: As in `Injector`.
+    injected: list[str]
+    injected_lies: set[NodeLie]
     lasted_s: float
     value: Any = None
     error: BaseException | None = None
@@ -91,11 +93,14 @@ class Trial:
     @property
     def aims(self) -> bool:
         """Whether a seed aims faults at the calls of a first run."""
-        return self.config.timeline is None and self.config.faults > 0 and not self.config.own_faults
+        return self.config.timeline is None and self.config.fault_count > 0 and not self.config.own_faults
 
     def faults_after(self, first: Ending, seed: int) -> list[PlannedFault]:
-        """Return the faults that `seed` aims at the calls of its `first` run. A run that has failed needs none."""
-        return [] if first.failure else aimed_at(first.calls, seed, self.config)
+        """Return the faults that `seed` aims at the calls of its `first` run.
+
+        A run that has failed needs none. A program that injects faults has only these.
+        """
+        return [] if first.failure or first.injected else aimed_at(first.calls, seed, self.config)
 
     def doubts_about(self, ending: Ending) -> list[Doubt]:
         """Return why a run has not tested all that it should. Raises BadSetting if a fault has hit nobody."""
@@ -107,7 +112,9 @@ class Trial:
             advice = f'Add "never heal" to keep them, or "at {end_s:g} s heal" if you mean that'
             text = f"the timeline has no end, so its faults heal at {end_s:g} s, while the program still runs"
             doubts.append(Doubt(f"{text}. {advice}"))
-        if doubts or ending.failure or ending.faults:
+        if self.aims and self.config.faults and ending.injected:
+            doubts.append(no_effect("faults", "the program injects its own faults"))
+        if doubts or ending.failure or ending.faults or (self.aims and ending.injected):
             return doubts
         if self.aims and not ending.calls:
             return [Doubt("the program has made no call outside sim.calm(), so no fault has tested it")]
@@ -177,7 +184,13 @@ class Trial:
         if loop.refusal:
             raise loop.refusal
         ending = Ending(
-            list(injector.calls), dict(injector.begun), _missed(injector, simulation), injector.starts_us, loop.time()
+            list(injector.calls),
+            dict(injector.begun),
+            _missed(injector, simulation),
+            injector.periods,
+            injector.injected,
+            injector.injected_lies,
+            loop.time(),
         )
         if main.done():
             try:

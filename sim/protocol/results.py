@@ -96,6 +96,8 @@ class Run:
     verdict: Verdict | None = None
     #: Each node with each lie that it has told.
     told: frozenset[tuple[int, str]] = frozenset()
+    #: Each node with each lie that the program has given it by `inject`.
+    injected_lies: frozenset[tuple[int, str]] = frozenset()
     #: The reasons why the run of a program has not tested all that it should.
     doubts: tuple[Doubt, ...] = ()
     #: The mean round trip that the seed has chosen for a program without distances.

@@ -122,7 +122,7 @@ def _faults(found: Run) -> Iterator[str]:
     rows = tables.fault_rows(found)
     for start_us, end_us, kind, target, detail in rows[:_FAULTS_SHOWN_MAX]:
         when = f"{start_us / 1e6:.2f} s" + (f" to {end_us / 1e6:.2f} s" if end_us > start_us else "")
-        whom = " and ".join(f"[{side}]" for side in target.split(" | ")) if kind == "split" else tables.label_of(target)
+        whom = " and ".join(f"[{side}]" for side in target.split(" | ")) if kind == "split" else target
         parts = _FAULT_WORDS.get(kind, kind.replace("_", " ")), whom, _with_names(found, _DURATION.sub("", detail))
         yield f"{when}: {', '.join(filter(None, parts))}"
     if len(rows) > _FAULTS_SHOWN_MAX:

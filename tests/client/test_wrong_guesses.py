@@ -42,7 +42,7 @@ async def test_each_advice_runs() -> None:
 def test_a_verb_of_a_timeline_points_to_a_sentence_that_inject_takes() -> None:
     with LocalCluster(live=True, tls=False) as cluster:
         client = cluster.sync_client()
-        for verb in (*EXAMPLES, "isolate"):
+        for verb in (*(verb for verb in EXAMPLES if verb not in dir(cluster)), "isolate"):
             with pytest.raises(AttributeError, match="live=True") as caught:
                 getattr(cluster, verb)
             cluster.inject(str(caught.value).split('"')[1])
@@ -84,3 +84,12 @@ def test_a_missing_attribute_stays_an_attribute_error_if_a_tracer_wraps_it(monke
     wrapped = SyncClient.__getattr__
     monkeypatch.setattr(SyncClient, "__getattr__", lambda client, name: wrapped(client, name))
     assert not hasattr(object.__new__(SyncClient), "nothing")
+
+
+@pytest.mark.parametrize("kind", [Client, SyncClient])
+@pytest.mark.parametrize(
+    ("theirs", "ours"), [("memoize", "cached"), ("put", "set"), ("get_prefix", "keys"), ("watch_prefix", "watch")]
+)
+def test_a_method_of_another_library_names_ours(kind: type, theirs: str, ours: str) -> None:
+    with pytest.raises(AttributeError, match=rf"client\.{ours}\("):
+        getattr(object.__new__(kind), theirs)

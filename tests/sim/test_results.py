@@ -70,7 +70,7 @@ def test_the_table_of_messages_names_processes_and_losses(study: sim.Study) -> N
     assert (table["arrived_us"] >= table["sent_us"])[~table["lost"]].all()
     at, first = next(pair for pair in enumerate(study.raw.messages) if pair[1][2] >= LYING.nodes)
     assert table.loc[at, "source"] == f"client {first[2] - LYING.nodes}"
-    assert table.loc[at, "target"] == f"node {first[3]}"
+    assert table.loc[at, "target"] == f"n{first[3]}"
 
 
 def test_faults_end_and_states_cover_the_run(study: sim.Study) -> None:
@@ -91,7 +91,7 @@ def test_faults_end_and_states_cover_the_run(study: sim.Study) -> None:
 
 def test_lies_are_told_by_the_liar_alone(study: sim.Study) -> None:
     lies = study.lies
-    assert set(lies["node"]) == {f"node {study.plan.byzantine[0]}"}
+    assert set(lies["node"]) == {f"n{study.plan.byzantine[0]}"}
     assert set(lies["lie"]) - {"listing"} == {"stale", "silent"}
     assert set(lies.loc[lies["lie"] == "silent", "effect"]) == {"silent"}
 

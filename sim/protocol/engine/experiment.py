@@ -52,12 +52,12 @@ def experiment_plan(config: SimConfig, seed: int, features: tuple[str, ...]) -> 
     distances = config.links("rack").distances
     keys = config.keys or _KEYS
     lanes = _BURST_LANES if "burst" in features else 1
-    per_lane = max(1, config.operations // (config.clients * lanes))
+    per_lane = max(1, config.operation_count // (config.clients * lanes))
     pause_us = pause_us_for(config, features, 0 if config.key_type else _PAUSE_US, per_lane, op_time_us)
     pace = Pace(_READ_SHARE, 0, lanes, pause_us)
     span_us = per_lane * (pause_us + usual_call_us(config))
     span_us += further_span_us(config, seed, features, "", op_time_us)
-    first = min(config.operations, STRETCH)
+    first = min(config.operation_count, STRETCH)
     liars = _liars(config, seed)
     attacks = _attacks(config, seed)
     plan = Plan(
@@ -80,7 +80,7 @@ def experiment_plan(config: SimConfig, seed: int, features: tuple[str, ...]) -> 
         steps=_steps(random.Random(f"{seed} calls"), config, features, keys, pace, first),
         faults=drawn_faults(random.Random(f"{seed} faults"), config, features, span_us, op_time_us),
         pace=pace,
-        later=config.operations - first,
+        later=config.operation_count - first,
         key_type=config.key_type or "",
     )
     featured = with_features(plan, config, seed)
@@ -114,10 +114,11 @@ def on_typed_key(op: OpPlan, key_type: str, draw: random.Random) -> OpPlan:
 
 
 def features_for(config: SimConfig, seed: int) -> tuple[str, ...]:
-    """Return the features that the settings name. If they leave the kinds of faults open, the seed chooses these."""
+    """Return the features that the settings name. A number of `faults` without a kind stands for all kinds."""
     named = config.features or config.also
-    if config.features is None and not config.has_stated_faults:
-        named += tuple(name for name in features_of(config, seed, None) if name in FAULT_KINDS)
+    lacks_kinds = config.features is None and set(named).isdisjoint(FAULT_KINDS)
+    if config.faults and lacks_kinds and not config.has_stated_faults:
+        named += tuple(kind for kind in FAULT_KINDS if kind != "ambush")  # An ambush is several faults, or none.
     if config.key_type not in (None, "plain"):
         named += ("exact" if config.key_type == "exact" else "types",)
     return features_of(config.but(features=named, also=()), seed, None)

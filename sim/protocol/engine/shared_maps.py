@@ -13,7 +13,7 @@ from typing import Final
 from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Failed, Found, Missed, Outcome
 from quorumcache.core.model import slot_of, slot_parts, stamp_time
 from quorumcache.core.types.base import field_slot, generation_of
-from sim.base.record import Op
+from sim.base.record import ROOT, Op
 from sim.protocol.world.clients import ClientProcess
 from sim.protocol.world.exact_client import EXACT
 from sim.protocol.world.field_client import Take
@@ -63,12 +63,23 @@ class SharingClient(ClientProcess):
         self._look(op, take_look)
 
     def _write(self, op: Op, word: str) -> None:
+        deletes_key = (op.kind, op.slot) == ("delete", op.base)
+
         def after_look(look: Outcome, base: Outcome | None = None) -> None:
             if isinstance(look, Failed):
                 self._end(op, look)
                 return
             if base is not None:
                 self.core.generations.note_read(op.base, base, self.stopwatch.read_us())
+            if deletes_key:  # The client finds out which generation it deletes.
+                self.core.read(field_slot(op.base, _NO_FIELD), self.token(write_fields))
+            else:
+                write_fields(look)
+
+        def write_fields(read: Outcome) -> None:
+            if isinstance(read, Failed):
+                self._end(op, read)
+                return
             self._takers[op.id] = after_fields
             ClientProcess._start_fields(self, op, word)
 
@@ -78,7 +89,6 @@ class SharingClient(ClientProcess):
             else:
                 self._look(op, partial(self._end_after_look, op, fields))
 
-        deletes_key = (op.kind, op.slot) == ("delete", op.base)
         if deletes_key or self.core.generations.knows(op.base, self.stopwatch.read_us()):
             self._look(op, after_look)
             return
@@ -101,7 +111,7 @@ class SharingClient(ClientProcess):
 
         op.known["looks"] = op.known.get("looks", 0) + 1
         # The run's own exact keys have the same names as its maps and sets.
-        slot = slot_of(EXACT.encode(), b"root of " + slot_parts(op.base)[1])
+        slot = op.known[ROOT] = slot_of(EXACT.encode(), b"root of " + slot_parts(op.base)[1])
         self.core.read(slot, self.token(after_read))
 
     def _end_after_look(self, op: Op, fields: Outcome, look: Outcome) -> None:

@@ -31,7 +31,7 @@ class TransactionLoad:
         self._slots = account_slots(draw.choice((2, 3, TRANSACTION_KEYS_MAX)))
         self._stalls = cluster.world.random("stalls")
         self._values = 0
-        for _ in range(min(cluster.config.operations // 2, _ACCESSES_MAX)):
+        for _ in range(min(cluster.config.operation_count // 2, _ACCESSES_MAX)):
             cluster.world.at(cluster.now_us + draw.randrange(cluster.plan.span_us), self._start)
 
     def audit(self) -> None:

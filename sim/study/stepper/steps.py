@@ -14,7 +14,7 @@ from sim.protocol.results import Run
 from sim.protocol.settings import BadSetting
 from sim.study.engines import trace_of
 from sim.study.stepper.contents import Contents, key_text, value_text
-from sim.study.tables import faults, label_of, outcome_of, process_name
+from sim.study.tables import faults, outcome_of, process_name
 
 #: This many messages make a file of about 5 MB.
 STEPPED_MESSAGES_MAX: Final = 20_000
@@ -120,7 +120,7 @@ class _Teller:
         #: By (time of sending, source, target, kind, id): the message's gist, the name of its lie, and the truth.
         self._said: dict[tuple[int, ...], tuple[str, str, str]] = {}
         self.trace = trace_of(found, self._watch)
-        self.names = [label_of(process_name(found, process)) for process in sorted(found.graph.nodes)]
+        self.names = [process_name(found, process) for process in sorted(found.graph.nodes)]
         self.nodes = [name for name in self.names if name.startswith("n")]
         self.ops = [op for op in found.ops if op.start_us <= last_us and (op.end_us or last_us) >= first_us]
         self._ops_in: dict[tuple[int, bytes], list[Op]] = defaultdict(list)
@@ -221,10 +221,10 @@ class _Teller:
         """Yield the start and end of each fault, each change of a node's state, and the end of all faults."""
         found = self._found
         for fault in faults(found).itertuples():
-            label = " ".join(filter(None, (fault.kind, label_of(str(fault.target)), fault.detail)))
+            label = " ".join(filter(None, (fault.kind, str(fault.target), fault.detail)))
             yield Step(int(fault.start_us), "fault", label, f"Fault: {label}.")
             if fault.end_us > fault.start_us:
-                label = " ".join(filter(None, (fault.kind, label_of(str(fault.target)))))
+                label = " ".join(filter(None, (fault.kind, str(fault.target))))
                 yield Step(int(fault.end_us), "fault", f"end of {label}", f"End of the fault: {label}.")
         for time_us, node, state in found.states:
             yield Step(time_us - found.start_us, "fault", f"n{node} is {state}", f"n{node} is {state}.")

@@ -56,6 +56,7 @@ def test_drawn_faults_fall_among_the_calls_at_any_distance(round_trip_ms):
     assert run.faults["start_us"].min() < starts_us.median() < run.faults["start_us"].max() <= starts_us.max()
 
 
+@pytest.mark.filterwarnings("ignore:.*calls are too few")
 def test_an_experiment_makes_all_its_calls_however_long_they_take():
     run = sim.run(key_type="exact", faults=0, keys=1, clients=12, operations=72, round_trip_ms=10, op_time_ms=100)
     assert run.summary()["ops"] == 72
@@ -108,6 +109,7 @@ def test_the_liar_of_a_program_tells_each_of_its_lies():
 
 
 @pytest.mark.parametrize("key_type", KEY_TYPES)
+@pytest.mark.filterwarnings("ignore:.*calls are too few")
 def test_all_calls_use_keys_of_the_key_type(key_type):
     for given, keys in (({"operations": 20, "keys": 1}, {"key 0"}), ({"workload": SHORT}, {"key 0", "key 1"})):
         run = sim.run(key_type=key_type, faults=0, **given)
@@ -115,6 +117,7 @@ def test_all_calls_use_keys_of_the_key_type(key_type):
         assert set(calls_of(run)["key"]) == keys
 
 
+@pytest.mark.filterwarnings("ignore:.*calls are too few")
 def test_a_write_of_an_exact_key_is_an_increment():
     writes = calls_of(sim.run(key_type="exact", faults=0, keys=1, operations=40)).query("kind == 'write'")
     assert sorted(map(int, writes["value"])) == list(range(1, len(writes) + 1))

@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from statistics import mean, median
 
+import networkx as nx
 import pytest
 
 import quorumcache
@@ -341,7 +342,7 @@ def test_the_delay_of_a_slow_node_does_not_grow_under_load(engine):
 
 def test_a_message_to_a_paused_node_keeps_its_time_of_sending():
     run = on_core(evenly(1, 0), timeline="at 0.5 s pause n0 n1; at 2 s heal")
-    first = run.messages.query("source == 'client 0' and target == 'node 0' and kind == 'Read'").iloc[0]
+    first = run.messages.query("source == 'client 0' and target == 'n0' and kind == 'Read'").iloc[0]
     assert (first.sent_us, first.arrived_us) == pytest.approx((1e6, 2e6), abs=5000)
 
 
@@ -391,3 +392,16 @@ def test_an_uncertain_miss_was_served_unless_it_raises(read, outcomes):
     run = sim.run(program=program, timeline="at 1 s kill n0; at 1 s wipe n1; at 1.1 s heal n1; never heal")
     assert list(run.ops.outcome) == ["ok"] * 3 + outcomes
     assert ("Unavailable" in run.raw.error) == ("failed" in outcomes)
+
+
+def test_a_read_under_loss_takes_one_round_trip_if_it_hears_the_value_and_two_hashes():
+    graph = nx.complete_graph(["client 0", "n0", "n1", "n2", "n3"])
+    nx.set_edge_attributes(graph, 10, "round_trip_ms")
+    nx.set_edge_attributes(graph, 0.1, "loss")
+    # The reads begin when all nodes have the value. A node that has missed a write is of no use to a fast read.
+    calls = [sim.Call(0, "write", "k"), *(sim.Call(5 + at / 50, "read", "k") for at in range(1000))]
+    run = sim.run(topology=graph, workload=lambda draw: calls, clients=1, faults=0, jitter_ms=0, checkers=())
+    answers = 0.9**2
+    expected = answers * (answers**3 + 3 * answers**2 * (1 - answers))
+    reads = run.ops.query("phase == 'faults' and kind == 'read'")
+    assert (reads["latency_ms"] < 12).mean() == pytest.approx(expected, abs=0.05)

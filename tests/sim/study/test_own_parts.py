@@ -89,10 +89,10 @@ def test_a_timeline_stops_calls_exactly_while_too_many_nodes_are_away() -> None:
     run = sim.run(timeline=f"{story}; at 1.1 s end")
     assert not run.violations
     assert [tuple(row) for row in run.faults.to_numpy()] == [
-        (200_000, 700_000, "kill", "node 0", ""),
-        (200_000, 400_000, "pause", "node 1", ""),
-        (600_000, 700_000, "cut", "node 2", ""),
-        (1_000_000, 1_100_000, "wipe", "node 3", ""),
+        (200_000, 700_000, "kill", "n0", ""),
+        (200_000, 400_000, "pause", "n1", ""),
+        (600_000, 700_000, "cut", "n2", ""),
+        (1_000_000, 1_100_000, "wipe", "n3", ""),
     ]
     ends = run.ops["end_us"]
     assert not (ends.between(205_000, 400_000) | ends.between(605_000, 700_000)).any()

@@ -166,7 +166,7 @@ def test_an_interval_with_few_samples_has_no_step() -> None:
 
 def test_no_step_crosses_the_start_of_a_fault_or_a_pause() -> None:
     starts_s = [i / 100 for i in (*range(35), *range(900, 915))]
-    steps = plot_latency(result_of(starts_s, [(0.145, 10, "cut", "node 0")])).lines[1].get_xydata()
+    steps = plot_latency(result_of(starts_s, [(0.145, 10, "cut", "n0")])).lines[1].get_xydata()
     assert [at_s for at_s, ms in steps if not math.isnan(ms)] == pytest.approx([0, 0.14, 0.15, 0.34, 9, 9.14])
 
 
@@ -179,7 +179,7 @@ def test_a_plot_of_many_calls_keeps_the_slowest() -> None:
 
 
 def test_faults_that_overlap_get_their_names_in_rows(monkeypatch: pytest.MonkeyPatch) -> None:
-    faults = [(1, 4, "cut", "node 0"), (1, 4, "cut", "node 1"), (2, 3, "kill", "node 2"), (9.9, 10, "pause", "node 3")]
+    faults = [(1, 4, "cut", "n0"), (1, 4, "cut", "n1"), (2, 3, "kill", "n2"), (9.9, 10, "pause", "n3")]
     ax = plot_latency(result_of([0, 5, 10], faults))
     assert {"cut n0 n1", "kill n2", "pause n3"} <= {text.get_text() for text in drawn_texts(ax, monkeypatch)}
 
@@ -199,7 +199,7 @@ def test_a_partition_has_the_users_word(verb: str, monkeypatch: pytest.MonkeyPat
 
 def test_more_reads_do_not_hide_that_reads_and_writes_have_slowed() -> None:
     calls = [("read", 1), ("write", 10), ("write", 10)] * 15 + [("read", 2), ("read", 2), ("write", 20)] * 15
-    result = result_of([i / 10 for i in range(90)], [(4.45, 9, "cut", "node 0")])
+    result = result_of([i / 10 for i in range(90)], [(4.45, 9, "cut", "n0")])
     result.ops[["kind", "latency_ms"]] = calls
     result.ops["latency_ms"] = result.ops["latency_ms"].astype(float)
     _, reads, _, writes, *_ = plot_latency(result, quantiles=[0.5]).lines
@@ -229,7 +229,7 @@ def test_a_short_history_has_lanes_values_outcomes_and_faults(monkeypatch: pytes
 
 def test_a_narrow_history_keeps_the_name_of_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
     ax = Figure(figsize=(4, 3), layout="constrained").add_subplot()
-    Played([], [(0, 1000, "lie", f"node {node}", "stale") for node in range(3)], [], Verdict()).plot(ax)
+    Played([], [(0, 1000, "lie", f"n{node}", "stale") for node in range(3)], [], Verdict()).plot(ax)
     assert "let n0 n1 n2 lie stale" in {text.get_text() for text in drawn_texts(ax, monkeypatch)}
 
 
@@ -239,7 +239,7 @@ def test_a_history_of_any_length_is_readable_and_shows_a_wrong_read(
 ) -> None:
     same = {"kind": "read", "namespace": "default", "key": "k", "field": "", "value": "v", "outcome": "ok"}
     rows = [{"id": i, "client": i % 30, "start_us": 900 * i, "end_us": 900 * i + 500, **same} for i in range(count)]
-    faults = [(0, 1000, "kill", f"node {node}", "") for node in (0, 1)]
+    faults = [(0, 1000, "kill", f"n{node}", "") for node in (0, 1)]
     ax = Played(rows, faults, [], Verdict(marks={1: "stale"})).plot()
     texts = {text.get_text() for text in drawn_texts(ax, monkeypatch)}
     assert "kill n0 n1" in texts

@@ -54,7 +54,7 @@ def test_each_client_has_its_own_core_and_waiting_writes_share_a_sync() -> None:
 def test_a_rack_has_a_limit_and_tables_show_who_is_busy() -> None:
     run = run_of("reference", tasks=64)
     assert 64_000 / run.value < 20_000
-    assert list(run.processes["process"]) == ["node 0", "node 1", "node 2", "node 3", "client 1"]
+    assert list(run.processes["process"]) == ["n0", "n1", "n2", "n3", "client 1"]
     row = run_of({"batch_us": 1000}, cores=2).summary()
     assert (row["node_busy"], row["client_busy"]) == (pytest.approx(0.02 / row["virtual_s"], rel=0.1), 0)
 
