@@ -47,7 +47,7 @@ lab: $(LAB)  ## Install JupyterLab and open the notebooks, beginning with the si
 
 # Tests with processes wait at times, so three workers keep two cores busy.
 # Without root certificates, processes start faster.
-PYTEST := SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -n 3 --dist worksteal -p no:nbmake
+PYTEST := SSL_CERT_FILE=/dev/null $(PY) -m pytest -q -n 3 --dist worksteal
 
 test: $(if $(ARGS),$(READY),$(TESTS))  ## Run the quick tests of every folder, or a whole folder: make test ARGS=tests/net
 	$(PYTEST) -rfE -m "not slow and not thorough" $(or $(ARGS),--part quick)
@@ -122,7 +122,8 @@ bench: $(READY)  ## Measure the hot path; make bench ARGS=--help lists the other
 	$(PY) -m bench $(or $(ARGS),hotpath)
 
 notebooks: $(READY)  ## Execute the notebooks: they fail if their text is no longer true.
-	$(PY) -m pytest -q --nbmake --nbmake-timeout=180 $(or $(NOTEBOOKS),notebooks) $(ARGS)
+	$(PY) -m pytest -q -m slow $(foreach name,$(notdir $(or $(NOTEBOOKS),$(wildcard notebooks/*.ipynb))),\
+	  'tests/repository/test_notebooks.py::test_the_text_is_true[$(basename $(name))]') $(ARGS)
 
 notebooks-save: $(READY)  ## Execute the notebooks and save them with their outputs.
 	$(PY) notebooks/save.py $(ARGS)

@@ -1,17 +1,19 @@
 """The notebooks teach in the same way, and are saved with their outputs, so that readers see the pictures.
 
-`make notebooks` executes the notebooks. Their cells assert what their text claims.
+`make notebooks` executes the notebooks, and asserts what their text claims. notebooks.toml has these assertions.
 """
 
 from __future__ import annotations
 
 import json
 import re
+import tomllib
 from pathlib import Path
 
 import pytest
 
 FOLDER = Path(__file__).parents[2] / "notebooks"
+CHECKS = tomllib.loads(Path(__file__).with_name("notebooks.toml").read_text(encoding="utf-8"))
 BYTES_MAX = 200_000
 #: JupyterLab shows so many characters beside its list of files.
 LINE_CHARS_MAX = 92
@@ -52,15 +54,42 @@ def test_no_line_of_code_runs_off_a_screen_of_1200_pixels(path: Path) -> None:
     assert [line for cell in cells for line in cell["source"] if len(line.rstrip()) > LINE_CHARS_MAX] == []
 
 
+@each_notebook
+def test_no_cell_fails_on_purpose_or_hides_its_progress(path: Path) -> None:
+    """A reader may change or add anything, and still has to see the results."""
+    cells = [cell for cell in json.loads(path.read_text(encoding="utf-8"))["cells"] if cell["cell_type"] == "code"]
+    assert [line for cell in cells for line in cell["source"] if re.search(r"\bassert|Assertion|progress=", line)] == []
+
+
+def execute(name: str, change: str | None, *checks: str) -> None:
+    """Run a notebook with `change` in place of its cell to change, and then `checks`. Raises if a cell fails."""
+    import nbformat
+    from nbclient import NotebookClient
+
+    notebook = nbformat.read(FOLDER / f"{name}.ipynb", as_version=4)
+    (changed,) = (cell for cell in notebook.cells if cell.metadata.get("tags") == ["parameters"])
+    changed.source = change or changed.source
+    notebook.cells += map(nbformat.v4.new_code_cell, checks)
+    NotebookClient(notebook, timeout=300).execute()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@each_notebook
+def test_the_text_is_true(path: Path) -> None:
+    execute(path.stem, None, CHECKS[path.stem]["claims"])
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @each_notebook
 def test_the_answer_to_the_exercise_is_true(path: Path) -> None:
-    import nbformat
-    from nbclient import NotebookClient
+    checks = CHECKS[path.stem]
+    execute(path.stem, checks["exercise"], checks["claims"], checks["answer"])
 
-    notebook = nbformat.read(path, as_version=4)
-    (changed,) = (cell for cell in notebook.cells if cell.metadata.get("tags") == ["parameters"])
-    changed.source = notebook.metadata.exercise.change
-    notebook.cells.append(nbformat.v4.new_code_cell(notebook.metadata.exercise.check))
-    NotebookClient(notebook, timeout=300).execute()  # It raises if an assertion in a cell fails.
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("name", "change"), [(name, x) for name, checks in CHECKS.items() for x in checks["invited"]])
+def test_an_invited_change_runs(name: str, change: str) -> None:
+    execute(name, change)
