@@ -68,7 +68,7 @@ class OnlyHead:
 
 
 class Probe(OnlyHead):
-    """The token of a read that only asks whether the nodes answer. The statistics leave it out."""
+    """The token of a question that no program has asked, such as whether nodes answer. The statistics leave it out."""
 
 
 def tell(token: Token, outcome: Outcome) -> None:
