@@ -61,3 +61,20 @@ def test_a_write_fails_with_either_of_its_looks():
     for run in (core, sim.run(program=program, **world)):
         assert list(run.ops.query("phase == 'faults' and kind == 'write'")["outcome"]) == ["ok", "unknown", "failed"]
         assert not run.violations
+
+
+def test_both_engines_count_each_step_of_a_write_and_a_delete():
+    async def program(cluster):
+        cart = (await cluster.client()).map_("cart")
+        for call in (lambda: cart.set("tea", b"1"), cart.delete, cart.items):
+            await asyncio.sleep(0.5)
+            await call()
+
+    calls = [sim.Call(0.5 * at, kind, "cart", 0) for at, kind in enumerate(("write", "delete", "read"), 1)]
+    core = sim.run(workload=lambda draw: calls, clients=1, key_type="map", share_maps=True, **WORLD)
+    real = sim.run(program=program, share_maps=True, **WORLD)
+    for run in (core, real):
+        assert latencies_ms(run)[1] == pytest.approx(50, abs=1)
+        # A round trip has eight messages. Each of the two writes has at least four round trips.
+        assert run.summary()["write_messages"] >= 4.5 * 8
+        assert run.summary()["read_messages"] >= 2 * 8
