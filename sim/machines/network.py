@@ -265,6 +265,9 @@ class Socket:
     async def send_bytes(self, data: bytes) -> None:
         self.send(WSMsgType.BINARY, data)
 
+    async def send_str(self, _text: str) -> None:
+        """Drop a client's last testimony, because simulated nodes keep none."""
+
     async def ping(self) -> None:
         self.send(WSMsgType.PING, b"")
 

@@ -12,7 +12,6 @@ from quorumcache import Client, PrometheusCollector, ReadThrough, SyncClient
 from quorumcache.cli.status import _print_hit_ratios
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.runtime import statistics
-from quorumcache.driver.runtime.clock import now_us
 from quorumcache.ops.examination import examine
 from quorumcache.testing import LocalCluster
 from tests.support.agents import LocalAgent
@@ -189,9 +188,6 @@ async def test_status_shows_the_ratio_of_each_namespace(
     async with cache:
         await cache.get_many(["page:1", "page:2", "missing"])
         await cache.namespace("exact").get("missing")
-        engine = cache._engine
-        engine._reporter._testify(engine._core, engine.links.values(), now_us(), 30)
-        await engine._reporter._posting
     _print_hit_ratios(await examine(cluster.configuration, timeout_s=30))
     assert capsys.readouterr().out.splitlines() == [
         "Hit ratio in the last minute: 50.0 % (2 hits, 2 misses)",

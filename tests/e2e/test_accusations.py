@@ -78,7 +78,6 @@ async def test_writers_and_junk_accuse_nobody() -> None:
 
 
 async def test_a_closing_client_reports_the_lies_that_it_has_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reporter, "LAST_POST_S_MAX", 10)
     monkeypatch.setattr(peer_checks.PeerChecks, "round", lambda _self: None)  # Or the peers catch the liar too.
     async with LocalCluster(byzantine={0: "equivocating-grants"}, tls=False) as cluster:
         async with await cluster.client() as client:

@@ -3,6 +3,8 @@
 Only a client can compare the answers of several nodes, or time a whole call. So it regularly signs a report, called a
 *testimony*, with the lies that it caught and with its figures for the dashboard. It sends the report to f+1 nodes,
 because up to f nodes may be faulty and drop it. core/testimony.py defines the report.
+
+A client that leaves sends its last report over its open sessions, because a new connection would delay its exit.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import random
 import zlib
 from collections import Counter, deque
 from collections.abc import Iterable
+from itertools import islice
 from typing import Final, NamedTuple
 
 from quorumcache.core.client.coordinator import Coordinator
@@ -28,15 +31,13 @@ from quorumcache.core.testimony import (
 from quorumcache.driver.runtime.statistics import Statistics
 from quorumcache.net.dialing.link import Link
 from quorumcache.net.dialing.peers import Http
-from quorumcache.net.testimonies import POST_S_MAX, post_testimony
+from quorumcache.net.testimonies import post_testimony
 from quorumcache.telemetry.timings import BOUNDS_S, Histogram
 from quorumcache.wire.keys import SigningKey
 
 HOT_NAMESPACES_MAX: Final = 10
 #: A gateway reports this many of its busiest commands, and as many of its slowest.
 REPORTED_COMMANDS_MAX: Final = 12
-#: A closing client waits at most this long to hand over lies that it has not reported yet.
-LAST_POST_S_MAX: Final = 0.5
 
 _random: Final = random.SystemRandom()
 
@@ -87,16 +88,19 @@ class Reporter:
             self._due_us += TESTIFY_US * (1 + (now_us - self._due_us) // TESTIFY_US)
             is_own_period = (self._process + self._due_us // TESTIFY_US) % (COUNTS_LIFE_US // TESTIFY_US) == 0
             if is_own_period or self._has_unreported or not is_crowded:
-                self._testify(core, links, now_us, POST_S_MAX)
+                self._testify(core, links, now_us)
             else:
                 self._last_minute(core)  # This moves the minute on.
 
     async def stop(self, core: Coordinator, links: Iterable[Link], now_us: int) -> None:
-        """Report the last lies, if there are any, and stop."""
+        """Report the last lies and figures, if there are any, and stop. This waits for no node."""
         self._take_lies(core, now_us)
         self.abandon()
-        if self._has_unreported:
-            self._testify(core, links, now_us, LAST_POST_S_MAX)
+        if (signed := self._signed_testimony(core, now_us)) is not None:
+            usable = deque(link for link in links if link.up and not link.is_silent)
+            usable.rotate(self._process)
+            for link in islice(usable, core.configuration.f + 1):
+                await link.send_last_testimony(signed)
         if self._posting is not None:
             await asyncio.wait([self._posting])
 
@@ -111,26 +115,29 @@ class Reporter:
             self._has_unreported = True
         core.lies.clear()
 
-    def _testify(self, core: Coordinator, links: Iterable[Link], now_us: int, timeout_s: float) -> None:
-        configuration = core.configuration
+    def _testify(self, core: Coordinator, links: Iterable[Link], now_us: int) -> None:
+        if (signed := self._signed_testimony(core, now_us)) is None:
+            return
+        # One of f+1 nodes is correct and keeps the testimony.
+        nodes = [link.node for link in links if link.up]
+        chosen = _random.sample(nodes, min(len(nodes), core.configuration.f + 1))
+        self.abandon()
+        self._posting = asyncio.create_task(post_testimony(self._http, core.configuration, chosen, signed))
+
+    def _signed_testimony(self, core: Coordinator, now_us: int) -> bytes | None:
         time_us = core.clock.time_us(now_us)
         accusations = self._lies.accusations(time_us)
         counts, namespaces, hits, misses, latencies_us, calls, durations = self._last_minute(core)
         counts += Counter(client_hits=hits.total(), client_misses=misses.total())
         if not (accusations or counts):
-            return
+            return None
         hottest = dict(namespaces.most_common(HOT_NAMESPACES_MAX))
         for name, _ in (hits + misses).most_common(HOT_NAMESPACES_MAX):
             hottest |= {figure_name("hits", name): hits[name], figure_name("misses", name): misses[name]}
         figures = counts, hottest, latencies_us, _notable_commands(calls, durations)
         testimony = Testimony(self._key.public, self._process, time_us, accusations, *figures)
-        signed = sign_testimony(configuration, testimony, self._key.sign)
-        # One of f+1 nodes is correct and keeps the testimony.
-        nodes = [link.node for link in links if link.up]
-        chosen = _random.sample(nodes, min(len(nodes), configuration.f + 1))
-        self.abandon()
-        self._posting = asyncio.create_task(post_testimony(self._http, configuration, chosen, signed, timeout_s))
         self._has_unreported = False
+        return sign_testimony(core.configuration, testimony, self._key.sign)
 
     def _last_minute(self, core: Coordinator) -> _Figures:
         statistics = self._statistics
