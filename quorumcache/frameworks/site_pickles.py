@@ -57,6 +57,8 @@ def load(key: bytes, stored: bytes, secrets: Secrets, operations: Operations, de
 
 def _is_only_writer(operations: Operations) -> bool:
     """Return whether the cluster has never had another writer. It keeps listing retired and revoked keys."""
+    if not operations.knows_cluster:
+        return False
     configuration = operations.configuration
     writers_count = len(configuration.writers) - len(configuration.read_only_keys)
     if writers_count == 1:

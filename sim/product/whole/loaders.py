@@ -9,6 +9,8 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from quorumcache.driver.loaders.single_flight import Abandoned
+from quorumcache.errors import ConfigurationError
+from quorumcache.files.proof import read_proof
 from sim.machines.stops import log_uniform
 from sim.product.whole import listings
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
@@ -162,6 +164,21 @@ async def invalidate(run: ActionRun) -> None:
     run.expect(function.key_of(rest) in (run.key.name, run.key.name.encode()), f"the key is {function.key_of(rest)}")
     with run.writing(put(run, run.key, MISSING)):
         await function.invalidate(rest)
+
+
+@ACTIONS.on(*VALUES, weight=0.3)
+async def _prove_result(run: ActionRun) -> None:
+    """A function proves what its key holds, and another version of it has no result."""
+    rest = run.key.name.removeprefix(run.family.prefix)
+    run.expect(await _cached(run, lambda: sleep(0), version=2).proof(rest) is None, "another version has a result")
+    try:
+        proof = await _cached(run, lambda: sleep(0)).proof(rest)
+    except ConfigurationError:
+        run.expect(run.client.configuration.epoch > 1, "it lacks the only configuration")
+    else:
+        if proof is not None:
+            run.saw(run.key, "a proven result", lambda value: value is not None).sees_stale = True
+            run.expect(read_proof(proof, None).namespace == run.client.namespace_name, "it is of another namespace")
 
 
 @ACTIONS.on(*VALUES, weight=0.5)

@@ -115,9 +115,9 @@ async def test_the_deadline_of_set_many_gives_each_failed_key_its_own_error(
     assert {key: type(error) for key, error in told.value.failed.items()} == {"b": Unavailable, "c": OutcomeUnknown}
 
 
-async def test_a_client_without_options_is_not_wrapped(client: Client) -> None:
+async def test_a_client_without_options_neither_retries_nor_traces(client: Client) -> None:
     for plain in (client, client.namespace(ttl=5), client.within("default")):
-        assert type(plain._operations.runner) is DirectRunner
+        assert type(plain._operations.runner._runner) is DirectRunner
 
 
 class Told:

@@ -84,6 +84,10 @@ class NodeFloors:
         self.note_forgotten(shard, slot, time_us)
         self._raise_namespace(shard, slot, time_us)
 
+    def note_late_entry(self, shard: Shard, now_us: int) -> None:
+        """Note that the shard stores a plain entry which is older than op_time (§3b, leftovers)."""
+        shard.late_entry_us = now_us
+
     def note_forgotten(self, shard: Shard, slot: bytes, time_us: int) -> None:
         """Note which plain key a floor stands for, so that only the loaders of that key give way (§3b)."""
         shard.evicted.add(slot, time_us, len(shard.slots))
