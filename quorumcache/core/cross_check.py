@@ -31,6 +31,7 @@ from quorumcache.core.model import (
 )
 from quorumcache.core.proofs.certificate import Verifier, grant_string
 from quorumcache.core.testimony import FALSE_GRANT, FALSE_LISTING, FALSE_READ, FORGED_ENTRY, HIDDEN_WRITE
+from quorumcache.core.types.base import is_dead
 
 #: The results of a check that found no offence.
 PASSED: Final = "passed"
@@ -92,6 +93,9 @@ def cross_check(
         return PASSED  # The entry may have been stored or evicted between the two answers.
     if (fast.digests, fast.values) == (digest_of(first.entry.header), [first.entry.header, first.entry.salted]):
         return PASSED
+    is_withheld = configuration.node_by_key(fast.digests) is not None
+    if is_withheld and configuration.is_exact(slot) and is_dead(first.entry.header, fast.clock_us):
+        return PASSED  # A change may still prolong the value (§17, expiry 3).
     # A write may have come between the two answers. Then the next full read differs from the first.
     return FALSE_READ if (yield from read_in_full()) == first else PASSED
 

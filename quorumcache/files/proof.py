@@ -161,9 +161,9 @@ def read_proof(data: bytes, trust: Trust | None) -> ProvenWrite:
     rests_on_former_keys = False
     for entry in entries:
         digest = entry.certificate.configuration
-        header, writer = _checked(entry, configurations[digest], verifiers[digest])
+        header, its_writers = _checked(entry, configurations[digest], verifiers[digest])
         headers.append(header)
-        writers.setdefault(writer.key, writer)
+        writers |= {each.key: each for each in its_writers if each.key not in writers}
         if trust is not None and trust.present is not None:
             _check_in_present(header, configurations[digest], trust)
             rests_on_former_keys |= _is_orphan(entry, configurations[digest], trust.present)
@@ -201,8 +201,8 @@ def _decoded(data: bytes) -> tuple[list[str], list[Entry]]:
     return content
 
 
-def _checked(entry: Entry, configuration: Configuration, verifier: Verifier) -> tuple[Header, WriterInfo]:
-    """Return the header and the writer of an entry that `configuration` allows."""
+def _checked(entry: Entry, configuration: Configuration, verifier: Verifier) -> tuple[Header, list[WriterInfo]]:
+    """Return the header of an entry that `configuration` allows, with its author and its signer."""
     try:
         header = verifier.check_entry(entry)
         namespace = slot_parts(header.slot)[0]
@@ -210,20 +210,24 @@ def _checked(entry: Entry, configuration: Configuration, verifier: Verifier) -> 
         raise InvalidProof(f"the entry in the proof is not valid: {error}") from None
     if configuration.namespace(namespace) is None:
         raise InvalidProof("the configuration in the proof has no such namespace")
-    writer = configuration.writer_by_key(header.writer)
-    if writer is None:
+    if configuration.writer_by_key(header.writer) is None:
         raise InvalidProof("the configuration in the proof does not list the writer")
     try:
         verifier.check_right(header, configuration)
     except Malformed as error:
         raise InvalidProof(str(error)) from None
     _check_not_revoked(header, configuration)
-    return header, writer
+    return header, list(filter(None, map(configuration.writer_by_key, _writers_of(header, configuration))))
+
+
+def _writers_of(header: Header, configuration: Configuration) -> tuple[bytes, ...]:
+    """Only nodes check the claim of an author, so the signer counts too."""
+    return configuration.writers_of(header.raw, doubts_claims=True)
 
 
 def _check_not_revoked(header: Header, configuration: Configuration) -> None:
-    if configuration.is_revoked(header.writer):
-        name = configuration.rights_table.name_of(header.writer)
+    for writer in filter(configuration.is_revoked, _writers_of(header, configuration)):
+        name = configuration.rights_table.name_of(writer)
         raise InvalidProof(f"the writer {name} is revoked in epoch {configuration.epoch}, so its key proves nothing")
 
 

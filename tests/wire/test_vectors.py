@@ -19,23 +19,27 @@ from nacl.signing import VerifyKey
 
 from quorumcache.core import merkle
 from quorumcache.core import messages as m
+from quorumcache.core.client.transaction.marks import Content, Mark, TransactionIdentity, seen_in
 from quorumcache.core.config import SignedConfiguration, canonical, to_toml
+from quorumcache.core.config.authors import claims_for, with_claims
 from quorumcache.core.messages.epochs import Shown, signed_of
 from quorumcache.core.messages.floors import floors_of
-from quorumcache.core.model import DELETE, digest_of, header_stamp, slot_of, stamp_of, value_hash_of
+from quorumcache.core.model import DELETE, PUT, digest_of, encode_header, header_stamp, slot_of, stamp_of, value_hash_of
 from quorumcache.core.proofs.ballots import signed_together
 from quorumcache.core.proofs.certificate import exact_grant_string, grant_string, intent_string, vote_string
 from quorumcache.core.proofs.evidence import Equivocation, SignedHeader
+from quorumcache.core.proofs.lineage import successor_of
 from quorumcache.core.proofs.seals import Seal
 from quorumcache.errors import InvalidProof
 from quorumcache.files.key_files import write_key_file
 from quorumcache.files.proof import PROOF_FORMAT, read_proof
 from quorumcache.wire import codec, handshake
 from quorumcache.wire.frame import Sealer
+from quorumcache.wire.protocol_8 import encode as encode_for_8
 from sim.product.world.former_keys import FormerKeys
 from tests.support.batches import Draft
 from tests.support.cluster import START_US, configuration_of, key_of
-from tests.support.exact import Hand
+from tests.support.exact import Hand, lock_slot
 
 VECTORS = Path(__file__).parent.parent / "vectors"
 CONFIGURATION = configuration_of()
@@ -112,6 +116,32 @@ def ballots() -> dict[str, Any]:
     return {"public": key.public.hex(), "strings": [string.hex() for string in strings], "trees": trees}
 
 
+def authors() -> dict[str, Any]:
+    """Return a value of w1, a mark of w2 over it, and the metadata with which w3 stores either content (§18)."""
+    first = Hand(CONFIGURATION, START_US, value=b"old")
+    old, new = Content(first.salted, 0), Content(bytes(16) + b"new", START_US + 9)
+    owner, helper = key_of("w2").public, key_of("w3").public
+    mark = Mark(TransactionIdentity(owner, b"n", START_US, b"k", first.digest), old, new, (b"j",), False, START_US + 5)
+    salted = bytes(16) + mark.change(0).value
+    value_hash = value_hash_of(salted)
+    stamp = stamp_of(START_US + 1, owner, int.from_bytes(value_hash[:8], "big"))
+    metadata = with_claims(successor_of(first.header), claims_for(mark.versions, first.header, owner, is_mark=True))
+    header = encode_header(lock_slot(), stamp, PUT, value_hash, len(salted) - 16, 0, metadata)
+    assert seen_in(header, salted).mark == mark
+    claims = [claims_for([version], header, helper, is_mark=False) for version in mark.versions]
+    return {
+        "value": first.header.hex(),
+        "mark": {"header": header.hex(), "salted": salted.hex()},
+        "metadata_after": [with_claims(successor_of(header), each).hex() for each in claims],
+    }
+
+
+def protocol_8() -> dict[str, str]:
+    """Return the replies that have another form in protocol 8."""
+    forms = {type(each).__name__: (encode_for_8(each), codec.encode(each)) for each in every_message()}
+    return {name: old.hex() for name, (old, new) in forms.items() if old != new}
+
+
 def equivocation() -> Equivocation:
     first, second = (Draft(CONFIGURATION).put("k", value) for value in (b"one", b"two"))
     signed = [SignedHeader(d.headers[0], d.group, 1, 0, b"", d.intent) for d in (first, second)]
@@ -144,7 +174,7 @@ def every_message() -> list[m.Request | m.Reply]:
         m.Read(3, digest, slots, 0, 1),
         m.ReadReply(3, clock_us, digest_of(draft.headers[0]) + bytes(32), [draft.headers[0], draft.salted[0]]),
         m.ReadFull(4, digest, slots),
-        m.ReadFullReply(4, clock_us, [m.FullAnswer(entry, START_US), m.FullAnswer(None, START_US)]),
+        m.ReadFullReply(4, clock_us, [m.FullAnswer(entry, START_US, True), m.FullAnswer(None, START_US, False, 5, 6)]),
         m.Report(5, digest, 7, slots[0]),
         m.ReportRest(5, digest, 7, slots[0], 0, digest[:8]),
         m.ReportReply(5, clock_us, START_US, [entry], True, True),
@@ -179,7 +209,7 @@ def every_message() -> list[m.Request | m.Reply]:
         m.CommitAll(15, digest, hand.group.id, slots, digest + digest, locked.votes),
         m.BallotReply(11, clock_us, m.LOCKED, b"", START_US, ballot, hand.entry(ballot), locked, "locked"),
         m.ExactReport(12, digest, 7, slots[0]),
-        m.ExactReportReply(12, clock_us, START_US, [m.ExactHeld(hand.entry(ballot), locked)], True),
+        m.ExactReportReply(12, clock_us, START_US, [m.ExactHeld(hand.entry(ballot), locked, True)], True),
         m.Confirm(30, digest, START_US, 17, slots[:1]),
         m.ConfirmReply(30, clock_us, START_US, 19, slots, False, bytes(32)),
         m.ReadSigned(31, digest, slots[:1], 0, 1, bytes(32)),
@@ -288,7 +318,7 @@ def test_only_the_valid_proof_of_the_vectors_passes() -> None:
             read_proof(bytes.fromhex(proof), None)
 
 
-@pytest.mark.parametrize("vectors", [model, certificate, ballots, messages, frame, files])
+@pytest.mark.parametrize("vectors", [model, certificate, ballots, authors, protocol_8, messages, frame, files])
 def test_vectors(vectors: Any, request: pytest.FixtureRequest) -> None:
     """§2: the canonical encoding has not changed."""
     path = VECTORS / f"{vectors.__name__}.json"

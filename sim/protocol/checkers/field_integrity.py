@@ -3,9 +3,8 @@
 All entries must belong to the key and to one generation, and each field may appear once. A read must not show an
 expired key, or a value, member or share of a writer that was revoked before the read started.
 
-If a write failed for certain, nobody may read its value. A write takes effect at most once in a generation. It may
-appear in two generations if the key's generation changed during the write (§6, "an add that races with the
-deletion of its key").
+If a write failed for certain, nobody may read its value. A write takes effect at most once, even if its key is
+deleted meanwhile (§6, writer 8).
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ class WholeKeys(Checker):
 
     def __init__(self, view: View) -> None:
         super().__init__(view)
-        self.seen: dict[tuple[int, bytes], tuple[bytes, Op]] = {}
+        self.seen: dict[int, tuple[bytes, Op]] = {}
         self.failed: dict[int, Op] = {}
 
     def ended(self, op: Op) -> None:
@@ -44,7 +43,7 @@ class WholeKeys(Checker):
         if op.kind != "read":
             if op.outcome == FAILED:
                 self.failed[op.id] = op
-                for (number, _), (_, reader) in self.seen.items():
+                for number, (_, reader) in self.seen.items():
                     if number == op.id:
                         self.fail(f"{describe(op)} failed for certain, but {describe(reader)} found what it wrote")
                         return
@@ -97,7 +96,7 @@ class WholeKeys(Checker):
                 self.fail(f"{describe(op)} found a header of {named(header_slot(raw))} that its writer never signed")
             return
         for author in authors[-1:]:
-            before, reader = self.seen.setdefault((author.id, generation_of(raw)), (raw, op))
+            before, reader = self.seen.setdefault(author.id, (raw, op))
             if author.id in self.failed:
                 self.fail(f"{describe(op)} found the value of a write that failed for certain: {describe(author)}")
             elif before != raw:

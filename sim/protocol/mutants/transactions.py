@@ -164,3 +164,8 @@ def _peek_ignores_the_anchor(patches: Patches) -> None:
     def mutant(peek: Any, *arguments: object) -> Any:
         peeked = yield from peek(*arguments)
         return {s: msgspec.structs.replace(e, content=e.mark.old or e.content) for s, e in peeked.items()}
+
+
+@add("18, rule 11: no old content while the transaction's reads can change", world="real-time-without-rights")
+def _peek_ignores_real_time(patches: Patches) -> None:
+    patches.set(resolve, "_may_commit_earlier", lambda actor, anchor: False)
