@@ -33,7 +33,7 @@ def test_a_violation_names_its_property() -> None:
     assert run.verdict("pan:1: assertion violated whole (at depth 29)\nWarning: Search not completed\n") == "whole"
 
 
-@pytest.mark.parametrize("model", ["ballots", "repair", "pages"])
+@pytest.mark.parametrize("model", ["ballots", "repair", "pages", "expiry"])
 def test_each_rule_with_a_switch_has_a_check(model: str) -> None:
     in_model = set(re.findall(r"\bNO_[A-Z0-9_]+", (run.HERE / f"{model}.pml").read_text()))
     switches = {switch for check in run.CHECKS if check.model == model for switch in check.switches.split()}
