@@ -415,3 +415,24 @@ async def test_a_star_in_the_prefix_of_a_mirror_warns(client: Client) -> None:
     with pytest.warns(UserWarning, match="star"):
         async with client.mirror("flag:*"):
             pass
+
+
+def test_an_exact_key_stays_if_a_touch_comes_just_before_its_expiry() -> None:
+    """The events of the touches reach the distant mirror after the first expiry."""
+
+    async def program(cluster: Any) -> None:
+        writer, reader = [(await cluster.client()).namespace("exact") for _ in range(2)]
+        changed: list[Any] = []
+        async with reader.mirror("k", on_change=lambda key: changed.append(key in mirror)) as mirror:
+
+            async def prolong(key: str, after_s: float) -> bool:
+                await writer.set(key, b"login", ttl=10)
+                await asyncio.sleep(after_s)
+                return bool(await writer.touch(key, 20))
+
+            assert all(await asyncio.gather(*(prolong(f"k{number}", 8.8 + number / 20) for number in range(4))))
+            await asyncio.sleep(10)
+            assert (len(mirror), all(changed)) == (4, True)
+            await until(lambda: not mirror, 12)
+
+    run(program, round_trip_ms=200)

@@ -28,6 +28,9 @@ def main(cluster: str, name: str) -> None:
             assert exact.incr(name) == number
             if number % 10 == 0:  # Old nodes take only 32 of these in one request.
                 exact.set_many({f"{name} together {i}": b"v" for i in range(70)})
+                with exact.transaction() as transaction:  # Marks of protocol 8 name no authors.
+                    transaction.set(f"{name} from", b"%d" % -number)
+                    transaction.set(f"{name} to", b"%d" % number)
         except quorumcache.OutcomeUnknown:
             assert client.configuration.epoch > epoch, "only the end of an epoch leaves an outcome open"
             exact.set(name, b"%d" % number)

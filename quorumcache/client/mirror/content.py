@@ -43,6 +43,8 @@ class Content:
         self._on_change = on_change
         self._bytes = 0
         self._expiries: dict[Key, asyncio.TimerHandle] = {}
+        #: Is called at a key's expiry. It returns how many seconds the key may stay, for a read that confirms this.
+        self.on_expiry: Callable[[Key], float] | None = None
 
     def put(self, key: Key, held: Held | None) -> bool:
         """Replace the key's value, or remove the key for None. If `held` does not fit, remove it and return False."""
@@ -77,13 +79,20 @@ class Content:
 
     def stop_expiries(self) -> None:
         """Cancel the timers, so that the event loop no longer refers to the content."""
+        self.on_expiry = None
         while self._expiries:
             self._expiries.popitem()[1].cancel()
 
     def _time_expiry(self, key: Key, held: Held) -> None:
         if held.ends_us < math.inf:
             left_s = (held.ends_us - now_us()) / 1e6
-            self._expiries[key] = asyncio.get_running_loop().call_later(left_s, self.put, key, None)
+            self._expiries[key] = asyncio.get_running_loop().call_later(left_s, self._expire, key)
+
+    def _expire(self, key: Key) -> None:
+        if self.on_expiry is not None and (wait_s := self.on_expiry(key)):
+            self._expiries[key] = asyncio.get_running_loop().call_later(wait_s, self.put, key, None)
+        else:
+            self.put(key, None)
 
 
 def _bytes_of(key: Key, held: Held | None) -> int:

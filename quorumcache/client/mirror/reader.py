@@ -105,7 +105,7 @@ class Reader:
             value = Unreadable(type(error), str(error))
         if value is STALE_VALUE or (left_s := operations.left_s(expires_at_us)) is None:
             return None
-        version = Written(outcome.header, writer_of(operations.configuration, outcome))
+        version = Written(outcome.header, writer_of(operations, outcome))
         return Held(value, len(outcome.salted), version, now_us() + left_s * 1e6)
 
 
