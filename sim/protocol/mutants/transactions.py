@@ -135,6 +135,7 @@ def _anchor_released_with_the_others(patches: Patches) -> None:
 @add("18, rule 7: a reader with the right to write waits until a mark is gone", world="real-time")
 def _reader_does_not_wait(patches: Patches) -> None:
     patches.wrap(Actor, "may", lambda may: lambda self, role, slot: bool(self.outcome) and may(self, role, slot))
+    patches.set(resolve, "_may_commit_earlier", lambda actor, anchor: False)  # Rule 11 would make it wait too.
 
 
 @add("18, rule 8: the anchor's mark has to be of the same transaction", world="same-anchor")
