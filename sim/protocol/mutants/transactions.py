@@ -135,6 +135,7 @@ def _anchor_released_with_the_others(patches: Patches) -> None:
 @add("18, rule 7: a reader with the right to write waits until a mark is gone", world="real-time")
 def _reader_does_not_wait(patches: Patches) -> None:
     patches.wrap(Actor, "may", lambda may: lambda self, role, slot: bool(self.outcome) and may(self, role, slot))
+    patches.set(resolve, "_may_commit_earlier", lambda actor, anchor: False)  # Rule 11 would make it wait too.
 
 
 @add("18, rule 8: the anchor's mark has to be of the same transaction", world="same-anchor")
@@ -164,3 +165,8 @@ def _peek_ignores_the_anchor(patches: Patches) -> None:
     def mutant(peek: Any, *arguments: object) -> Any:
         peeked = yield from peek(*arguments)
         return {s: msgspec.structs.replace(e, content=e.mark.old or e.content) for s, e in peeked.items()}
+
+
+@add("18, rule 11: no old content while the transaction's reads can change", world="real-time-without-rights")
+def _peek_ignores_real_time(patches: Patches) -> None:
+    patches.set(resolve, "_may_commit_earlier", lambda actor, anchor: False)
