@@ -10,8 +10,9 @@ from quorumcache.core.config import amend
 from quorumcache.ops.backup import back_up
 from quorumcache.ops.backup_file import create_backup, open_backup
 from quorumcache.ops.restore import Restorer
-from quorumcache.ops.revocation import Keeper, Trust
+from quorumcache.ops.revocation import Keeper
 from quorumcache.ops.stored_keys import open_source
+from quorumcache.ops.trusted_entries import Trust
 from tests.support.tenants import tenants
 
 NAMESPACES = ["counters", "maps", "siblings"]

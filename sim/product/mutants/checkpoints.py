@@ -35,7 +35,7 @@ from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.core.types.counter import Counter, share_of
 from quorumcache.core.types.ranges import contents_at
 from quorumcache.ops import shared_keys
-from quorumcache.ops.revocation import Keeper
+from quorumcache.ops.trusted_entries import Judge
 from quorumcache.redis_store.keyspace.sets import Members
 from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
@@ -138,7 +138,7 @@ def _older_member_unwatched(patches: Patches) -> None:
 
 @_add("keep-data sets a whole key back, with the later fields of other writers", workload="cheat")
 def _shared_key_set_back(patches: Patches) -> None:
-    patches.set(Keeper, "_is_shared", lambda self, key: False)
+    patches.set(Judge, "is_shared", lambda self, key: False)
 
 
 @_add("keep-data misses the part of a writer's share that is in a checkpoint", workload="cheat")

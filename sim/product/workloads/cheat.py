@@ -15,7 +15,7 @@ from quorumcache.core.model import header_slot, header_writer
 from quorumcache.core.types import FieldType
 from quorumcache.core.types.base import is_base_slot
 from quorumcache.driver.runtime import increments
-from quorumcache.ops.revocation import Trust
+from quorumcache.ops.trusted_entries import Trust
 from sim.machines.environment import FastKey
 from sim.product.world.backups import BackupFile
 from sim.product.world.cluster import Cluster

@@ -14,7 +14,7 @@ from typing import Any, Final
 from quorumcache.client import Client
 from quorumcache.core.config import amend
 from quorumcache.ops.restore import revoked_in
-from quorumcache.ops.revocation import Trust
+from quorumcache.ops.trusted_entries import Trust
 from sim.machines.environment import FastKey
 from sim.product.checkers.history import History
 from sim.product.checkers.pages import check_pages
