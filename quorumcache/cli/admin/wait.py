@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final, NoReturn
 
 import typer
 
@@ -11,6 +11,9 @@ from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption, follow_epochs
 from quorumcache.cli.output import say
 from quorumcache.cli.reading_keys import key_for_reading
+
+#: The time for each node to report its status.
+_SURVEY_S: Final = 2.0
 
 
 def wait(
@@ -25,18 +28,20 @@ def wait(
     """Wait until the next node may be stopped, to restart nodes one after the other.
 
     A node may be stopped when each group has one more ready node than a quorum. A ready node has recovered, accepts
-    writes and compare-and-set, and has the right time and a fast disk. Its clients have connected again. Exit status 3
-    if the time is over before that. The command then names the nodes that are not ready. After nodes were replaced, it
-    also warns of shared keys that cannot be read while a node is stopped.
+    writes and compare-and-set, and has the right time and a fast disk. Its clients have connected again. After nodes
+    were replaced, the command also names the keys that could not be read while a node is stopped, and waits until you
+    have repaired them. Exit status 3 if the time is over before that. The command then names what is not ready.
 
     Example: [bold]systemctl restart quorumcache-node@n0 && quorumcache admin wait --ready[/bold]
     """
+    import time
+
     from quorumcache.cli.event_loops import run_loop
     from quorumcache.cli.progress import progress_line
     from quorumcache.cli.status import print_disputed
-    from quorumcache.ops.blocked_keys import keys_with_lone_orphans
+    from quorumcache.ops.blocked_keys import Disputed, keys_with_lone_orphans
     from quorumcache.ops.examination import DEEP_TIMEOUT_S_MIN
-    from quorumcache.ops.readiness import shards_given_up, wait_until_ready
+    from quorumcache.ops.readiness import REPORT_S_MIN, shards_given_up, wait_until_ready
     from quorumcache.ops.survey import survey
 
     def tell(blockers: dict[str, str]) -> None:
@@ -44,20 +49,33 @@ def wait(
 
     configuration = follow_epochs(cluster, 2.0)[0].configuration
     key = key_for_reading(cluster, None)
-    left = run_loop(wait_until_ready(configuration, timeout_s=timeout, on_change=tell))
-    if left:
-        tell(left)
+    end_s = time.monotonic() + timeout
+
+    def give_up() -> NoReturn:
         say(f"Not ready after {timeout:g} s: stop no node now. quorumcache status shows more.", err=True)
         raise typer.Exit(exit_codes.EXIT_UNAVAILABLE)
-    for name, count in shards_given_up(run_loop(survey(configuration, timeout_s=2.0))).items():
+
+    told = Disputed()
+    left_s = timeout
+    while True:
+        if left := run_loop(wait_until_ready(configuration, timeout_s=left_s, on_change=tell)):
+            tell(left)
+            give_up()
+        with progress_line() as show:
+            show("looking for keys that need all nodes")
+            fragile = run_loop(keys_with_lone_orphans(configuration, key, timeout_s=DEEP_TIMEOUT_S_MIN))
+        if fragile != told:
+            print_disputed(told := fragile)
+        if not fragile.keys:
+            break
+        if time.monotonic() >= end_s:
+            give_up()
+        time.sleep(max(0.0, min(REPORT_S_MIN, end_s - time.monotonic())))
+        left_s = max(_SURVEY_S, end_s - time.monotonic())
+    for name, count in shards_given_up(run_loop(survey(configuration, timeout_s=_SURVEY_S))).items():
         say(
             f"Warning: {name} could not recover {count} shards, because too few nodes answered. If you restart a node "
             "without SQLite storage now, older keys of these shards are lost.",
             err=True,
         )
-    if configuration.previous:
-        with progress_line() as show:
-            show("looking for keys that need all nodes")
-            fragile = run_loop(keys_with_lone_orphans(configuration, key, timeout_s=DEEP_TIMEOUT_S_MIN))
-        print_disputed(fragile)
     say("Ready: one node may be stopped.")
