@@ -79,6 +79,7 @@ MUTANTS_BY_WORDS: Final = {
     "*Counters* (R)": ("revoked-share-counted",),
     "*Own result*": ("checkpoint-unchecked",),
     "*Pledge* (R)": ("grant-does-not-bind",),
+    "*Passed pledges*": ("pledge-not-passed-on", "lone-pledges-unlimited"),
     "*Void entries*": ("void-entry-stored", "void-entry-kept"),
     "*Contested*": ("contested-field-confirmed",),
     "*Start*": ("restart-floor-one-skew",),

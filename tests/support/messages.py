@@ -111,6 +111,7 @@ class Speech:
             st.builds(m.Report, IDS, configurations, st.integers(0, (1 << 16) - 1), slots),
             st.builds(m.Ping, IDS, configurations),
             st.builds(m.AskSilence, IDS, configurations),
+            st.builds(m.AskLock, IDS, configurations, slots),
             st.builds(
                 m.AskTurn,
                 IDS,
@@ -230,6 +231,7 @@ class Speech:
             st.builds(m.Pong, IDS, TIMES),
             st.builds(m.ReadSignedReply, IDS, TIMES, st.just(bytes(32)), st.just([]), st.just([]), st.just([])),
             st.builds(m.ConfirmReply, IDS, TIMES, st.just(1), TIMES, st.just([]), st.booleans(), st.just(bytes(32))),
+            st.builds(m.LockReply, IDS, TIMES, st.none()),
             st.builds(m.SilenceReply, IDS, TIMES, st.binary(max_size=3), TIMES),
             st.builds(
                 m.TurnReply,

@@ -121,6 +121,7 @@ requests = st.one_of(
     st.builds(m.LockAll, ids, hashes, group_ids, some_headers, some_salted, signatures, some_grants),
     st.builds(m.CommitAll, ids, hashes, group_ids, st.lists(slots, min_size=1, max_size=3), hashes, some_grants),
     st.builds(m.Fences, ids, hashes, st.lists(st.integers(0, (1 << 16) - 1), max_size=3), st.lists(slots, max_size=3)),
+    st.builds(m.AskLock, ids, hashes, slots),
     st.builds(m.ExactReport, ids, hashes, st.integers(0, (1 << 16) - 1), slots),
 )
 replies = st.one_of(
@@ -146,6 +147,7 @@ replies = st.one_of(
         st.lists(hashes, max_size=2),
     ),
     st.builds(m.ConfirmReply, ids, times, st.integers(1, 9), times, st.lists(slots, max_size=3), st.booleans(), small),
+    st.builds(m.LockReply, ids, times, st.none() | locks),
     st.builds(m.SilenceReply, ids, times, small, times),
     st.builds(m.TurnReply, ids, times, st.integers(0, 2), st.booleans(), small, small),
     st.builds(m.RoomReply, ids, times, times, times, times, st.booleans()),

@@ -27,7 +27,8 @@ from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.store.fields.large_checkpoints import Sweep, take_piece
 from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.node.store.slots import Slots
-from quorumcache.core.node.upkeep import epoch_state
+from quorumcache.core.node.upkeep import entry_collector, epoch_state
+from quorumcache.core.node.upkeep.reported_pledges import LonePledges
 from quorumcache.core.types import map as named
 from quorumcache.core.types import revoked, siblings
 from quorumcache.core.types.base import is_dead
@@ -85,6 +86,16 @@ def _sweep_drops_all(patches: Patches) -> None:
 def _grant_does_not_bind(patches: Patches) -> None:
     patches.set(checkpoints, "is_doomed", lambda kind, key, header: False)
     patches.set(Key, "is_unsure", False)
+
+
+@_add("6, checkpoints: a node takes a key from reports without their pledges")
+def _pledge_not_passed_on(patches: Patches) -> None:
+    patches.set(entry_collector, "pledge_for_key", lambda verdict, q: 0)
+
+
+@_add("6, checkpoints: a node takes any number of pledges from one peer")
+def _lone_pledges_unlimited(patches: Patches) -> None:
+    patches.set(LonePledges, "admit", lambda self, slot, reporters, f, is_needless: True)
 
 
 @_add("6, siblings: a node drops a hidden sibling at once, and its vector with it")

@@ -97,6 +97,10 @@ class Forger:
         match request, reply:
             case m.ExactReport() as asked, m.ExactReportReply() as report:
                 return replace(report, items=self._exact_slots(asked), more=False)
+            case m.AskLock() as asked, m.LockReply() as shown if asked.slot in self._node.conspiracy.asked:
+                return replace(shown, locked=self._lock(draw.choice(self._node.conspiracy.asked[asked.slot])))
+            case _, m.ReportReply() as page if bases := self._bases_in(page):
+                return replace(page, pledges=dict.fromkeys(bases, draw.choice((reply.clock_us, 1 << 60))))
             case m.Changes() as asked, m.ChangesReply() as changes:
                 return replace(changes, headers=self._changes(asked), lost=draw.random() < 0.2)
             case _, m.EvidenceReply() as evidence:
@@ -119,6 +123,10 @@ class Forger:
                     values = [entry.header, entry.salted][: len(read.values)]
                     return replace(read, digests=draw.choice((read.digests, digest_of(entry.header))), values=values)
         return None
+
+    def _bases_in(self, page: m.ReportReply) -> list[bytes]:
+        shown = (header_slot(entry.header) for entry in page.entries)
+        return [slot for slot in shown if slot in self._node.node.slots.keys]
 
     def _marked(self, entry: Entry) -> Entry:
         if not self._node.configuration.is_exact(header_slot(entry.header)):

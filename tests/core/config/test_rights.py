@@ -242,6 +242,7 @@ def test_every_message_that_tells_of_entries_is_checked() -> None:
         m.ExactReport: m.ExactReport(1, digest, 0, b""),
         m.ReportRest: m.ReportRest(1, digest, 0, secret),
         m.Fences: m.Fences(1, digest, [], [secret]),
+        m.AskLock: m.AskLock(1, digest, secret),
         m.AskTurn: m.AskTurn(1, digest, secret, bytes(36), 2),
     }
     # These need no check of the right to read:

@@ -244,8 +244,8 @@ def test_a_lone_later_orphaned_lock_does_not_block_the_lock_of_the_other_three(p
 
 
 def test_one_try_frees_all_keys_of_an_abandoned_batch(play: Play) -> None:
-    """A node asks about few keys at a time, and dropped the others from its queue."""
-    keys = [f"batch{number}" for number in range(12)]
+    """A node asks about few keys at a time. The others wait in its queue, and follow as soon as answers come."""
+    keys = [f"batch{number}" for number in range(40)]
 
     async def script(scene: Scene) -> None:
         await scene.call(lambda client: client.set_many(dict.fromkeys(keys, b"old")))
@@ -255,7 +255,10 @@ def test_one_try_frees_all_keys_of_an_abandoned_batch(play: Play) -> None:
         await scene.retire_writer()
         with suppress(OutcomeUnknown):
             await scene.call(lambda client: client.set_many(dict.fromkeys(keys, b"first try")))
-        await asyncio.sleep(REPAIR_S)
+        slots = scene.cluster.nodes[HOLDER].node.slots
+        for slot in (slot_of(b"exact", key.encode()) for key in keys):
+            has_lock = slots.instances.get(slot).locked is not None
+            assert has_lock or not slots.current[slot].salted.endswith(b"old")
         await scene.call(lambda client: client.set_many(dict.fromkeys(keys, b"new")))
         assert await scene.call(lambda client: client.get_many(keys)) == dict.fromkeys(keys, b"new")
 
@@ -263,7 +266,7 @@ def test_one_try_frees_all_keys_of_an_abandoned_batch(play: Play) -> None:
 
 
 def test_retries_of_a_blocked_key_cause_one_question_in_four_op_times(play: Play) -> None:
-    """Each answer is a whole page of a report."""
+    """The dead node could be the second holder, so each question waits for it."""
 
     async def script(scene: Scene) -> None:
         await scene.replace_signers()
@@ -275,7 +278,7 @@ def test_retries_of_a_blocked_key_cause_one_question_in_four_op_times(play: Play
         for _ in range(7):
             with pytest.raises(OutcomeUnknown):
                 await scene.write(b"refused")
-        assert sum(isinstance(each, m.ExactReport) for each in requests) == 2 * len(REPLACED)
+        assert sum(isinstance(each, m.AskLock) for each in requests) == 2 * len(REPLACED)
         await scene.cluster.stop([FAULTY], 0, lambda machine: None)
         await asyncio.sleep(1)
         await scene.write(b"new")
@@ -284,7 +287,7 @@ def test_retries_of_a_blocked_key_cause_one_question_in_four_op_times(play: Play
 
 
 def test_a_lock_is_adopted_beside_large_values_on_slow_links(play: Play) -> None:
-    """The reports took longer than op_time. That is a tenth of the real one here, so 100 Mbit/s stand for 10."""
+    """A page of a report takes longer than op_time. That is a tenth of the real one, so 100 Mbit/s stand for 10."""
 
     async def script(scene: Scene) -> None:
         await scene.leave_lock(REPLACED)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from quorumcache.core.model import Entry, Header
+from quorumcache.core.model import Entry, Header, stamp_time
 from quorumcache.core.node.upkeep.shard_reports import PeerReport
 from quorumcache.core.types.base import FieldType, base_slot_of, generation_of, rank_of
 from quorumcache.core.types.checkpoints import (
@@ -24,18 +24,27 @@ class EntryReport(PeerReport):
         #: A header's bytes -> the first verified entry with this header. All reports of a round share this table.
         self.verified = verified
         self.partial = False
-        #: Keys that vanished or began again between two pages. The report may lack some of their fields.
+        #: Keys that vanished or began again between two pages, so that the report may lack some of their fields.
+        #: Also those whose pledge exceeds the peer's limit.
         self.broken: set[bytes] = set()
         #: Keys with too many siblings.
         self.crowded: set[bytes] = set()
         #: The first 8 bytes of the digests of the last key's siblings.
         self.siblings: list[bytes] = []
         self.entries: dict[bytes, Reported] = {}
+        #: A reported base's slot -> the round of the peer's pledge.
+        self.pledges_us: dict[bytes, int] = {}
 
     @property
     def is_amid_siblings(self) -> bool:
         """Whether the next page has to bring all siblings of the last key that the report lacks."""
         return self.partial and bool(self.siblings) and base_slot_of(self.after) not in self.crowded
+
+    def pledge_us(self, base: Header) -> int:
+        """Return the round of the peer's pledge in the generation of `base`, or 0."""
+        round_us = self.pledges_us.get(base.slot, 0)
+        is_same = round_us and generation_of(self.entries[base.slot][0].raw) == generation_of(base.raw)
+        return round_us if is_same else 0
 
     def shows(self, header: Header) -> bool:
         """Return whether the report has the entry of `header`."""
@@ -132,6 +141,22 @@ def without_hearsay(chosen: Iterable[Reported], reports: list[EntryReport], trus
 def doubts_count(slot: bytes, time_us: int, reports: list[EntryReport]) -> int:
     """Return how many reporters may have forgotten an entry of `slot` that is not before `time_us`."""
     return sum(slot not in report.entries and report.floor_of(slot) >= time_us for report in reports)
+
+
+def pledge_for_key(verdict: EntryVerdict, q: int) -> int:
+    """Return the round up to which a checkpoint of the key may be held back, or 0 (§6, checkpoints, rule 13).
+
+    Any q reports include a correct granter, so the q lowest rounds are enough. With fewer than q reports, the node
+    takes a key only after an accepted loss.
+    """
+    base = verdict.chosen[0][0]
+    begun_us = stamp_time(generation_of(base.raw))
+    vouching = [each for each in verdict.reports if not doubts_count(base.slot, begun_us, [each])]
+    rounds_us = sorted(each.pledge_us(base) for each in vouching)
+    if len(rounds_us) < q or not rounds_us[q - 1]:
+        return 0
+    stored_us = max((header.time_us for header, _ in verdict.chosen if is_checkpoint_slot(header.slot)), default=0)
+    return rounds_us[q - 1] if rounds_us[q - 1] > stored_us else 0
 
 
 def _without_void(kind: FieldType, fields: list[Reported]) -> list[Reported]:

@@ -68,6 +68,8 @@ class AuditLoad(Load):
         verifier = client.core.verifier
         digest = configuration.digest
         key = configuration.nodes[node].key
+        if configuration.is_exact(slot):  # Nodes ask this too seldom for a forger to get its chance.
+            yield ask(client, node, partial(m.AskLock, configuration=digest, slot=slot))
         for _ in range(3):
             known = self.cluster.conspiracy.witnessed.get((digest, key, slot), [])
             last = known[-1] if known else None

@@ -14,25 +14,25 @@ from quorumcache.core.model import Header
 from quorumcache.core.node.handlers.exact import rules as exact
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.adoption import is_vouched_lock
-from quorumcache.core.node.upkeep.exact.entries_beside_locks import report_from
 from quorumcache.core.node.upkeep.question import Question
 from quorumcache.core.types.revoked import is_dropped
 
-#: In op_time. Each answer is a whole page of a report, and a slow link needs this long for those of all peers.
+#: In op_time. Each answer may have a large value, and a slow link needs this long for those of all open questions.
 _PATIENCE: Final = 4
 
 
 class OrphanedLock(Question):
-    """Asks all peers for their lock in one slot. It uses its whole time, so that clients cause few downloads."""
+    """Asks all peers for their lock in one slot."""
 
     topic = "lock"
     slots_max = 1
-    open_max = 4
+    open_max = 16
     is_urgent = True
 
     def __init__(self, node: Node, slots: list[bytes]) -> None:
         super().__init__(node, slots)
         self._shown: list[tuple[Header, m.Locked]] = []
+        self._is_adopted = False
 
     @property
     def patience_us(self) -> int:
@@ -40,13 +40,14 @@ class OrphanedLock(Question):
 
     @property
     def may_end(self) -> bool:
-        return False
+        has_too_few_holders = len(self._shown) + len(self.silent) <= self.node.configuration.f
+        return self._is_adopted or has_too_few_holders or super().may_end
 
     def begin(self, request_id: int) -> m.Request:
-        return report_from(request_id, self.node.configuration, self.slots[0])
+        return m.AskLock(request_id, self.node.configuration.digest, self.slots[0])
 
     def take(self, peer: int, reply: m.Reply, now_us: int) -> None:
-        if not isinstance(reply, m.ExactReportReply) or not reply.items or (locked := reply.items[0].locked) is None:
+        if not isinstance(reply, m.LockReply) or (locked := reply.locked) is None:
             return
         node = self.node
         header = verify_lock(node.verifier, node.configuration, locked)
@@ -56,17 +57,18 @@ class OrphanedLock(Question):
         locks = [lock for _, lock in self._shown]
         for header, lock in self._shown:
             if is_vouched_lock(lock, locks, node.configuration.f):
-                _adopt(node, header, lock, now_us)
+                self._is_adopted |= _adopt(node, header, lock, now_us)
 
 
-def _adopt(node: Node, header: Header, lock: m.Locked, now_us: int) -> None:
-    """Store `lock` without granting it, if it is later than the node's own lock and entry."""
+def _adopt(node: Node, header: Header, lock: m.Locked, now_us: int) -> bool:
+    """Store `lock` without granting it, if it is later than the node's own lock and entry. Return whether it was."""
     slot = header.slot
     instances = node.slots.instances
     own = instances.get(slot)
     is_barred = node.slots.frozen or instances.is_silent(slot) or is_dropped(node.configuration, header.raw)
     if is_barred or not exact.replaces_live_entry(node, header, now_us):
-        return
+        return False
     is_later = lock.ballot > max(own.lock_ballot, node.slots.current[slot].ballot)
-    if is_later and instances.make_room(slot, now_us, lock):
+    if is_stored := is_later and instances.make_room(slot, now_us, lock):
         instances.put(slot, own.with_lock(lock))
+    return is_stored
