@@ -64,7 +64,7 @@ def spy_on(owner: type, name: str, unused: set[str], monkeypatch: pytest.MonkeyP
     signature = inspect.signature(method)
     title = f"{owner.__module__.rpartition('.')[2] if owner in BACKENDS else owner.__name__}.{name}"
     deprecated = {"strict"} if issubclass(owner, Handle) else set()
-    options = signature.parameters.keys() - deprecated - {"kwargs"} if owner in WITH_OPTIONS else set()
+    options = signature.parameters.keys() - deprecated - {"kwargs", "_unknown"} if owner in WITH_OPTIONS else set()
     unused.update([title, *(f"{title}({each})" for each in options)])
 
     @functools.wraps(method)
