@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import io
+import warnings
 from typing import Any
 
 import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pytest
+from numpy._core._rational_tests import rational
 
 from quorumcache.driver.values.serializers import serializer_of
 from quorumcache.errors import InvalidValue
@@ -55,6 +57,28 @@ def test_an_array_comes_back_equal_and_can_be_changed(array: np.ndarray) -> None
 def test_what_would_not_come_back_as_the_same_array_is_refused(value: Any) -> None:
     with pytest.raises(InvalidValue):
         NUMPY.dumps(value)
+
+
+@pytest.mark.parametrize("dtype", [rational, [("a", rational)], [("a", np.dtype("i4", metadata={"unit": "m"}), 2)]])
+def test_a_type_that_the_format_cannot_name_is_refused(dtype: Any) -> None:
+    """The types of other packages, such as bfloat16, would come back as raw bytes."""
+    with pytest.raises(InvalidValue, match="would not come back equal"):
+        NUMPY.dumps(np.zeros(1, dtype))
+
+
+def test_storing_an_array_does_not_turn_the_warnings_of_other_threads_into_errors(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    write_array = np.lib.format.write_array
+    during = []
+
+    def note_filters(*args: Any, **kwargs: Any) -> None:
+        during.append(warnings.filters)
+        write_array(*args, **kwargs)
+
+    monkeypatch.setattr(np.lib.format, "write_array", note_filters)
+    NUMPY.dumps(np.zeros(1))
+    assert during[0] is warnings.filters
 
 
 def test_an_array_with_a_pickle_or_a_false_size_is_not_read() -> None:
