@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import warnings
 from typing import Any
 
@@ -121,3 +122,22 @@ def test_few_bytes_that_stand_for_a_huge_table_are_not_read() -> None:
     ):
         with pytest.raises(InvalidValue, match=why):
             ARROW.loads(data)
+
+
+@pytest.mark.parametrize("member", ["numpy_type", "pandas_type"])
+@pytest.mark.parametrize("name", ["U1000000", "S", "Sparse[S1000000]"])
+def test_labels_of_a_type_with_any_width_are_not_read(member: str, name: str) -> None:
+    table = pa.ipc.open_stream(ARROW.dumps(FRAME)).read_all()
+    description = table.schema.pandas_metadata
+    description["column_indexes"][0][member] = name
+    table = table.replace_schema_metadata({**table.schema.metadata, b"pandas": json.dumps(description)})
+    with pytest.raises(InvalidValue, match="labels have the type"):
+        ARROW.loads(stream_of(table))
+
+
+@pytest.mark.parametrize(
+    "labels", [[1, 2], [0.5, 1.5], [b"a", b"b"], pd.date_range("2020", periods=2, tz="UTC"), [["a", "b"], [1, 2]]]
+)
+def test_the_labels_of_columns_keep_their_type(labels: Any) -> None:
+    frame = pd.DataFrame(np.eye(2), columns=labels)
+    assert ARROW.loads(ARROW.dumps(frame)).columns.equals(frame.columns)
