@@ -146,7 +146,9 @@ def check_proof(
 
 def read_proof(data: bytes, trust: Trust | None) -> ProvenWrite:
     """Do `check_proof`. Without `trust`, the result shows only that the proof agrees with itself."""
-    texts, entries = _decoded(data)
+    if not isinstance(data, bytes | bytearray | memoryview):
+        raise InvalidProof(f"a proof is bytes, and this is {data!r:.40}")
+    texts, entries = _decoded(bytes(data))
     chain = [configuration_in(text) for text in texts]
     verifiers = {each.configuration.digest: Verifier(verify, [each.configuration]) for each in chain}
     named = list(dict.fromkeys(entry.certificate.configuration for entry in entries))

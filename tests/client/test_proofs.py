@@ -130,6 +130,17 @@ async def test_a_blocking_function_has_a_proof(team: LocalCluster) -> None:
     assert check_proof(await asyncio.to_thread(prove), cluster=team.signed).value == b"xx"
 
 
+async def test_a_proof_may_be_any_bytes_but_no_proof_is_not_valid(team: LocalCluster) -> None:
+    """Drivers of databases return a memoryview, and `proof` returns None if no result is stored."""
+    cache = await team.client("ada")
+    await cache.set("k", b"v")
+    _, proof = await cache.get("k", with_proof=True)
+    assert check_proof(memoryview(proof), cluster=team.signed).value == b"v"
+    for wrong in (None, "result.proof"):
+        with pytest.raises(InvalidProof, match="a proof is bytes"):
+            check_proof(wrong, cluster=team.signed)
+
+
 async def test_a_large_value_cannot_pass_for_a_tagged_result(team: LocalCluster) -> None:
     with pytest.raises(InvalidValue, match="mark a result with tags"):
         await (await team.client("ada")).set("k", TAGGED + LARGE)
