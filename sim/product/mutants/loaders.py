@@ -9,12 +9,17 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from typing import Any
 
 from quorumcache.client.loaders import get_or_set
 from quorumcache.client.loaders.run import LoaderRun
+from quorumcache.core.client.outcome import Found
 from quorumcache.driver.loaders.loader_limit import LoaderLimit
 from quorumcache.driver.loaders.single_flight import SingleFlight
 from quorumcache.driver.namespace.lease import Lease
+from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.paging import Joined
+from quorumcache.driver.values import envelope
 from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
 
@@ -85,3 +90,20 @@ def _run_shared_across_tokens(patches: Patches) -> None:
 @_add("tags: a miss creates no token", workload="whole", action="tags.load")
 def _token_never_created(patches: Patches) -> None:
     patches.set(get_or_set, "create_tokens", lambda operations, slots, result_s: asyncio.sleep(0))
+
+
+@_add("tags: the pages of a large result lose their label", workload="whole", action="tags.load")
+def _pages_lose_label(patches: Patches) -> None:
+    patches.set(envelope, "out_of_pages", envelope.escape)
+
+
+@_add("tags: a large result counts with any token", workload="whole", action="tags.load")
+def _large_result_ignores_tokens(patches: Patches) -> None:
+    cached_in = get_or_set._cached_in
+
+    def with_own_label(operations: Operations, slot: bytes, outcome: Found, policy: Any, label: bytes) -> Any:
+        if isinstance(outcome.salted, Joined):
+            label = operations.bytes_of(slot, outcome)[: len(label)]
+        return cached_in(operations, slot, outcome, policy, label)
+
+    patches.set(get_or_set, "_cached_in", with_own_label)
