@@ -56,16 +56,14 @@ def load(key: bytes, stored: bytes, secrets: Secrets, operations: Operations, de
 
 
 def _is_only_writer(operations: Operations) -> bool:
-    """Return whether the cluster has never had another writer. It keeps listing retired and revoked keys."""
+    """Return whether the site writes, and the cluster has never had another writer. It keeps listing former keys."""
     if not operations.knows_cluster:
         return False
     configuration = operations.configuration
     writers_count = len(configuration.writers) - len(configuration.read_only_keys)
-    if writers_count == 1:
-        return True
-    own = configuration.writer_by_key(operations.writer or b"")
-    earlier = [] if own is None else earlier_keys(configuration, own.name)
-    return sum(each.status == "retired" for each in earlier) == writers_count - 1
+    if (own := configuration.writer_by_key(operations.writer or b"")) is None:
+        return False
+    return sum(each.status == "retired" for each in earlier_keys(configuration, own.name)) == writers_count - 1
 
 
 def _is_tagged(key: bytes, stored: bytes, secrets: Secrets, operations: Operations) -> bool:

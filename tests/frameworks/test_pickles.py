@@ -17,6 +17,7 @@ import flask
 import flask_caching
 import pytest
 
+from quorumcache.frameworks import site_pickles
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.django import QuorumCache
 from quorumcache.frameworks.plain_pickles import STEPS_MAX, NotPlain, load_plain
@@ -110,6 +111,14 @@ async def test_stored_objects_of_a_clusters_only_writer_need_no_tag() -> None:
         await django_of(cluster, "default", serializer="pickle").aset("price", Decimal(3))
         assert await django_of(cluster, "default").aget("price") == Decimal(3)
         await asyncio.to_thread(close_all)
+
+
+async def test_a_site_that_only_reads_loads_no_object_of_a_clusters_only_writer(tmp_path: Path) -> None:
+    async with LocalCluster(f=0, tls=False, op_time=30.0) as cluster:
+        reader = await cluster.client(None)
+        await reader.get("menu")
+        assert site_pickles.load(b"menu", pickle_that_makes(tmp_path / "ran"), [], reader._operations, "miss") == "miss"
+    assert not (tmp_path / "ran").exists()
 
 
 @pytest.mark.parametrize("protocol", [4, 5])
