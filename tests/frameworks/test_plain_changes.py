@@ -504,3 +504,17 @@ def test_a_dead_delete_stops_no_later_loader():
         return await Counted().ask(client, "price", 8), await deleting
 
     assert run(program, [(4.03, "cut client 1")]) == (1, False)
+
+
+def test_a_cut_off_caller_gets_no_result_whose_loader_had_ended():
+    async def program(cluster):
+        until, client, results = clock(), await cluster.client(), iter([b"first", b"second"])
+
+        async def load():
+            await asyncio.sleep(0.2)
+            return next(results)
+
+        await until(WRITE_S - 0.1)  # The read is answered, and the result is still being stored for the second call.
+        return [await client.get_or_set("k", load) for _ in range(2)]
+
+    assert run(program, [(WRITE_S, "cut client 1")]) == [b"first", b"second"]

@@ -12,7 +12,7 @@ import pytest
 from quorumcache import Client, DataKeys, Misuse, SyncClient
 from quorumcache.core.config import Limits, NamespaceInfo
 from quorumcache.core.model import PUT, slot_of
-from quorumcache.ops.revocation import count_losses
+from quorumcache.ops.revocation_losses import count_losses
 from quorumcache.ops.stored_keys import open_source
 from quorumcache.testing import LocalCluster
 from tests.support.agents import LocalAgent
