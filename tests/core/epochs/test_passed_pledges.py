@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
+from quorumcache.core.model import DELETE
 from quorumcache.core.node.store.fields.checkpoint_state import NEEDLESS_MAX
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.upkeep.recovery import Recovery
@@ -156,6 +157,17 @@ def test_an_invented_pledge_for_the_far_future_ends_with_the_next_checkpoint() -
     Replacement(key, inventing_pledges([key.base], silent=2))
     key.send(key.propose(JOINER, (1, 3)), 1, 2, 3)
     assert key.value(down={LIAR}) == {b"stays"}
+
+
+def test_an_invented_pledge_does_not_block_a_deleted_key_which_gets_no_checkpoint() -> None:
+    key = WastefulKey("set", shards=1)
+    key.client.core.write(key.base, DELETE, b"", 0, token := object())
+    finish(key.client, token)
+    Replacement(key, inventing_pledges([key.base], silent=2))
+    key.cluster.down = {LIAR}
+    client = key.cluster.client()
+    finish(client, fields.put(client, "set", b"again"))
+    assert key.value(down={LIAR}) == {b"again"}
 
 
 def test_a_liar_makes_a_new_node_unsure_of_few_keys_and_the_node_counts_the_others_as_stranded() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from quorumcache.core.model import Entry, Header, stamp_time
+from quorumcache.core.model import DELETE, Entry, Header, stamp_time
 from quorumcache.core.node.upkeep.shard_reports import PeerReport
 from quorumcache.core.types.base import FieldType, base_slot_of, generation_of, rank_of
 from quorumcache.core.types.checkpoints import (
@@ -147,13 +147,13 @@ def pledge_for_key(verdict: EntryVerdict, q: int) -> int:
     """Return the round up to which a checkpoint of the key may be held back, or 0 (§6, checkpoints, rule 13).
 
     Any q reports include a correct granter, so the q lowest rounds are enough. With fewer than q reports, the node
-    takes a key only after an accepted loss.
+    takes a key only after an accepted loss. A deleted key gets no checkpoint that would end a pledge.
     """
     base = verdict.chosen[0][0]
     begun_us = stamp_time(generation_of(base.raw))
     vouching = [each for each in verdict.reports if not doubts_count(base.slot, begun_us, [each])]
     rounds_us = sorted(each.pledge_us(base) for each in vouching)
-    if len(rounds_us) < q or not rounds_us[q - 1]:
+    if base.kind == DELETE or len(rounds_us) < q or not rounds_us[q - 1]:
         return 0
     stored_us = max((header.time_us for header, _ in verdict.chosen if is_checkpoint_slot(header.slot)), default=0)
     return rounds_us[q - 1] if rounds_us[q - 1] > stored_us else 0
