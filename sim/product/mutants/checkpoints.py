@@ -95,7 +95,7 @@ def _pledge_not_passed_on(patches: Patches) -> None:
 
 @_add("6, checkpoints: a node takes any number of pledges from one peer")
 def _lone_pledges_unlimited(patches: Patches) -> None:
-    patches.set(LonePledges, "admit", lambda self, slot, reporters, f, is_needless: True)
+    patches.set(LonePledges, "admit", lambda self, slot, reporters, f: True)
 
 
 @_add("6, siblings: a node drops a hidden sibling at once, and its vector with it")

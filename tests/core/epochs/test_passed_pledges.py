@@ -13,7 +13,7 @@ from quorumcache.core.model import DELETE
 from quorumcache.core.node.store.fields.checkpoint_state import NEEDLESS_MAX
 from quorumcache.core.node.store.journal import Journal
 from quorumcache.core.node.upkeep.recovery import Recovery
-from quorumcache.core.node.upkeep.reported_pledges import LONE_PLEDGES_MAX, LonePledges, take_pledge
+from quorumcache.core.node.upkeep.reported_pledges import LonePledges, take_pledge
 from quorumcache.storage import Identity, SqliteStorage
 from tests.core.node.wasteful_key import WastefulKey
 from tests.support import fields
@@ -182,15 +182,28 @@ def test_a_liar_makes_a_new_node_unsure_of_few_keys_and_the_node_counts_the_othe
     assert (sum(map(slots.is_stranded, quiet)), slots.recovering) == (4, [])
 
 
+def test_a_liar_cannot_strand_a_key_with_waste_by_using_up_the_limit_of_a_correct_peer() -> None:
+    key = WastefulKey("set", shards=1)
+    for number in range(NEEDLESS_MAX):
+        finish(key.client, fields.put(key.client, "set", b"member", key=f"quiet{number}"))
+    key.propose(LIAR, (1,))
+    granter = key.cluster.nodes[1]
+    for slot in granter.slots.keys.keys() - {key.base}:
+        take_pledge(granter, slot, key.cluster.now_us, key.cluster.now_us)
+    Replacement(key, hiding_pledges(LIAR))
+    slots = key.cluster.nodes[JOINER].slots
+    assert [each.is_unsure for each in slots.keys.values()] == [True] * (NEEDLESS_MAX + 1)
+
+
 def test_each_peer_has_a_limit_of_its_own_which_ended_pledges_free() -> None:
     lone = LonePledges()
 
     def admit(number: int, *reporters: int) -> bool:
-        return lone.admit(b"%d" % number, reporters, 1, is_needless=False)
+        return lone.admit(b"%d" % number, reporters, 1)
 
-    assert all(admit(number, LIAR) for number in range(LONE_PLEDGES_MAX))
+    assert all(admit(number, LIAR) for number in range(NEEDLESS_MAX))
     assert [admit(-1, LIAR), admit(-2, 1), admit(-3, LIAR, 1)] == [False, True, True]
-    lone.keep_only({b"%d" % number for number in range(1, LONE_PLEDGES_MAX)})
+    lone.keep_only({b"%d" % number for number in range(1, NEEDLESS_MAX)})
     assert [admit(-4, LIAR), admit(-5, LIAR)] == [True, False]
 
 

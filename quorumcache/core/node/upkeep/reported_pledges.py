@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Container, Sequence
-from typing import Final
 
 from quorumcache.core.model import HASH_BYTES, PUT, Header, encode_header, parse_header, stamp_of
 from quorumcache.core.node.state import NodeState
@@ -16,11 +15,6 @@ from quorumcache.core.node.store.fields.checkpoint_state import NEEDLESS_MAX
 from quorumcache.core.node.store.records import Promise
 from quorumcache.core.types.base import FieldType, checkpoint_slot
 from quorumcache.core.types.checkpoints import is_checkpoint_slot
-
-#: The most open pledges that a node has on the word of one peer. They have no proof, and each makes the node unsure.
-LONE_PLEDGES_MAX: Final = 4096
-#: The pledge of a key without waste or checkpoint counts as this many, because peers grant few checkpoints that end it.
-_NEEDLESS_WEIGHT: Final = LONE_PLEDGES_MAX // NEEDLESS_MAX
 
 
 def is_needless(kind: FieldType, entries: Sequence[Header]) -> bool:
@@ -45,27 +39,28 @@ def take_pledge(node: NodeState, base_slot: bytes, round_us: int, now_us: int) -
 
 
 class LonePledges:
-    """Counts, for each peer, the open pledges that at most f peers have reported."""
+    """Counts, for each peer, the open pledges for needless checkpoints that at most f peers have reported.
+
+    They have no proof, and peers grant only `NEEDLESS_MAX` of the checkpoints that would end them.
+    """
 
     def __init__(self) -> None:
-        #: The slot of a checkpoint -> the peer that is charged for its pledge, and the weight.
-        self._charged: dict[bytes, tuple[int, int]] = {}
-        self._weights = Counter[int]()
+        #: The slot of a checkpoint -> the peer that is charged for its pledge.
+        self._charged: dict[bytes, int] = {}
+        self._counts = Counter[int]()
 
-    def admit(self, slot: bytes, reporters: Collection[int], f: int, *, is_needless: bool) -> bool:
+    def admit(self, slot: bytes, reporters: Collection[int], f: int) -> bool:
         """Return whether the node takes the pledge that `reporters` name for the checkpoint in `slot`, and count it."""
         if len(reporters) > f or slot in self._charged:
             return True
-        peer = min(reporters, key=self._weights.__getitem__)
-        weight = _NEEDLESS_WEIGHT if is_needless else 1
-        if self._weights[peer] + weight > LONE_PLEDGES_MAX:
+        peer = min(reporters, key=self._counts.__getitem__)
+        if self._counts[peer] >= NEEDLESS_MAX:
             return False
-        self._charged[slot] = peer, weight
-        self._weights[peer] += weight
+        self._charged[slot] = peer
+        self._counts[peer] += 1
         return True
 
     def keep_only(self, open_slots: Container[bytes]) -> None:
         """Stop counting the pledges that have ended."""
         for slot in [slot for slot in self._charged if slot not in open_slots]:
-            peer, weight = self._charged.pop(slot)
-            self._weights[peer] -= weight
+            self._counts[self._charged.pop(slot)] -= 1
