@@ -138,7 +138,7 @@ def authors() -> dict[str, Any]:
 
 def protocol_8() -> dict[str, str]:
     """Return the replies that have another form in protocol 8."""
-    forms = {type(each).__name__: (encode_for_8(each), codec.encode(each)) for each in every_message()}
+    forms = {type(each).__name__: (encode_for_8(each, CONFIGURATION), codec.encode(each)) for each in every_message()}
     return {name: old.hex() for name, (old, new) in forms.items() if old != new}
 
 
