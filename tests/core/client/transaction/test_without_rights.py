@@ -54,3 +54,29 @@ def test_old_values_are_read_until_a_value_expires_that_the_transaction_has_read
     read = tx.run(reader, lambda token: reader.core.read(lock_slot("price"), token))
     assert type(read) is (Found if is_readable else Failed)
     assert (tx.value_of(other, "price"), tx.value_of(reader, "price")) == (b"old", b"old")
+
+
+def abandoned(cluster: Cluster) -> None:
+    """Leave the undecided marks of a transaction that has read a key which it does not write."""
+    owner, other = cluster.client(), cluster.client("w2")
+    rate = tx.outcome_of(other, exact.ask(other, exact.put(b"1"), "rate"))
+    tx.outcome_of(other, exact.ask(other, exact.put(b"old"), "price"))
+    tx.begin(owner, {"price": b"new", "total": b"new"}, {lock_slot("rate"): version_of(rate.header)})
+    while tx.marks_in(cluster) < 2:
+        tx.play(owner, 1)
+    cluster.clients.remove(owner)
+    cluster.advance(2 * S)
+
+
+def test_the_error_says_who_can_end_the_transaction() -> None:
+    abandoned(cluster := Cluster(configuration=exact_configuration()))
+    reader = cluster.client(None)
+    read = tx.run(reader, lambda token: reader.core.read(lock_slot("price"), token))
+    assert "read its keys with a client that may write them" in read.detail
+
+
+def test_the_marks_of_protocol_8_stay_readable(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("quorumcache.core.client.exact.draft.claims_for", lambda *_, **__: [])
+        abandoned(cluster := Cluster(configuration=exact_configuration()))
+    assert tx.value_of(cluster.client(None), "price") == b"old"
