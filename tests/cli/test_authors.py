@@ -72,3 +72,15 @@ async def test_a_restore_leaves_out_what_a_revoked_writer_wrote(site: Leak) -> N
         await site.change(amend.revoke_writer, "alice")
         await run_beside("restore", *options, "--overwrite", code=EXIT_OTHER)
         assert await bob.within("exact").get_many(["of alice", "of bob"]) == {"of bob": b"value"}
+
+
+async def test_a_backup_keeps_the_authors_inside_an_unfinished_transaction(site: Leak) -> None:
+    options = (site.place / "backup", "--cluster", site.place, "--key", site.place / "keys/writer-bob.key")
+    async with site.client("alice") as alice, site.client("bob") as bob:
+        await _abandon_transaction(alice.within("exact"), "of bob")
+        await _abandon_transaction(bob.within("exact"), "of alice")
+        await run_beside("backup", *options)
+        await bob.within("exact").delete_many(["of alice", "of bob"])
+        await site.change(amend.revoke_writer, "alice")
+        await run_beside("restore", *options, code=EXIT_OTHER)
+        assert await bob.within("exact").get_many(["of alice", "of bob"]) == {"of bob": b"value"}
