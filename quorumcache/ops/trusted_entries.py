@@ -68,10 +68,10 @@ def key_of(operations: Operations, stored: Stored) -> BackupKey:
 def check_may_list(operations: Operations) -> None:
     """Raise PermissionDenied unless the client may read the whole namespace."""
     rights = operations.configuration.rights_table
-    writer = operations.writer or b""
-    if not rights.may(writer, READ, operations.namespace.encode(), b""):
+    reader = operations.public_key or b""
+    if not rights.may(reader, READ, operations.namespace.encode(), b""):
         raise PermissionDenied(
-            f"keep-data needs the right to read all of {operations.namespace}, which {rights.name_of(writer)} lacks. "
+            f"keep-data needs the right to read all of {operations.namespace}, which {rights.name_of(reader)} lacks. "
             "Give another --key, or choose other namespaces with --namespace"
         )
 

@@ -12,7 +12,9 @@ from quorumcache.cli.exit_codes import EXIT_MISUSE, EXIT_OTHER
 from quorumcache.core.config import amend
 from quorumcache.core.model import slot_of
 from quorumcache.errors import Misuse
+from quorumcache.files.key_files import write_key_file
 from quorumcache.ops.plan_file import Row, create_plan, read_plan
+from quorumcache.wire.keys import SigningKey
 from tests.cli.test_revocation import SPACES, Leak, fill, values
 from tests.support.backups import run_beside
 from tests.support.changing_cluster import live
@@ -99,6 +101,14 @@ async def test_a_key_that_has_changed_or_has_no_row_is_left_alone_and_named(leak
         assert set(re.findall("left alone: (.*)", text)) == {"'stock' in exact", "'k' in counter", "'k-map' in map"}
         assert await bob.within("exact").get("stock") == b"20"
         assert await values(bob, "k") == [b"good"] * 3 + [{"a": b"later"}, 108, [b"good"]]
+
+
+async def test_a_read_only_key_makes_a_plan_in_a_closed_namespace(leak: Leak) -> None:
+    write_key_file(Path("keys/read-only.key"), reader := SigningKey.generate(), role="writer")
+    await leak.change(amend.add_reader, "viewer", reader.public)
+    await leak.change(amend.set_readers, "exact", ["*"])
+    await make_plan(leak)
+    assert '"stock"' in [row["key"] for row in edit({})]
 
 
 async def test_without_a_plan_the_commands_name_the_keys(leak: Leak) -> None:
