@@ -11,6 +11,7 @@ import pytest
 from quorumcache.cli import exit_codes
 from quorumcache.client import Client
 from quorumcache.core.config import NamespaceInfo, amend, to_toml
+from quorumcache.driver.namespace.operations import Operations
 from quorumcache.files.data_keys import read_data_keys
 from quorumcache.ops.backup_file import BACKUP_MAGIC
 from quorumcache.testing import LocalCluster
@@ -97,9 +98,9 @@ async def test_a_restore_keeps_newer_values_and_leaves_out_revoked_and_expired_o
             "restore", file, *options, "--key", place / "keys/writer-bob.key", code=exit_codes.EXIT_DENIED
         )
         assert "revoked" in denied
-        later_us = alice.time_us + 2000 * 10**6
+        left_s = Operations.left_s
         with monkeypatch.context() as patch:
-            patch.setattr("quorumcache.ops.restore.Operations.cluster_us", lambda _: later_us)
+            patch.setattr(Operations, "left_s", lambda self, at_us: left_s(self, at_us and at_us - 2000 * 10**6))
             assert "--trust-writer bob" in await run_beside("restore", file, *options, code=exit_codes.EXIT_OTHER)
         assert await alice.get_many(["lost", "changed", "leaked", "brief"]) == {"lost": b"old", "changed": b"new"}
         mistaken = await run_beside("restore", file, *options, "--trust-writer", "alice", code=exit_codes.EXIT_MISUSE)
