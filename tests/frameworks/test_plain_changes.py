@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 import sim
-from quorumcache import OutcomeUnknown, QuorumCacheError
+from quorumcache import OutcomeUnknown, QuorumCacheError, ReadThrough
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Missed
 from quorumcache.core.model import header_slot, slot_of
@@ -516,5 +516,20 @@ def test_a_cut_off_caller_gets_no_result_whose_loader_had_ended():
 
         await until(WRITE_S - 0.1)  # The read is answered, and the result is still being stored for the second call.
         return [await client.get_or_set("k", load) for _ in range(2)]
+
+    assert run(program, [(WRITE_S, "cut client 1")]) == [b"first", b"second"]
+
+
+def test_a_cut_off_reader_gets_no_row_whose_query_had_ended():
+    async def program(cluster):
+        until, client, rows = clock(), await cluster.client(), iter([b"first", b"second"])
+
+        async def load(key):
+            await asyncio.sleep(0.2)
+            return next(rows)
+
+        async with ReadThrough(client, load, ttl=60) as table:
+            await until(WRITE_S - 0.1)
+            return [await table.get("k") for _ in range(2)]
 
     assert run(program, [(WRITE_S, "cut client 1")]) == [b"first", b"second"]
