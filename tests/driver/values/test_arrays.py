@@ -136,7 +136,17 @@ def test_labels_of_a_type_with_any_width_are_not_read(member: str, name: str) ->
 
 
 @pytest.mark.parametrize(
-    "labels", [[1, 2], [0.5, 1.5], [b"a", b"b"], pd.date_range("2020", periods=2, tz="UTC"), [["a", "b"], [1, 2]]]
+    "labels",
+    [
+        [1, 2],
+        [0.5, 1.5],
+        [1j, 2j],
+        [b"a", b"b"],
+        pd.date_range("2020", periods=2, tz="UTC"),
+        [["a", "b"], [1, 2]],
+        pd.Index(["a", "b"], dtype=pd.ArrowDtype(pa.large_string())),
+        pd.Index([0.5, 1.5], dtype="double[pyarrow]"),
+    ],
 )
 def test_the_labels_of_columns_keep_their_type(labels: Any) -> None:
     frame = pd.DataFrame(np.eye(2), columns=labels)
