@@ -151,8 +151,8 @@ def export(
 ) -> None:
     """Write the Redis keys of a running cluster as commands that redis-cli --pipe loads into Redis or Valkey.
 
-    They replace keys of the same names. Keys are read one after the other, so stop your programs first. Namespaces that
-    not everybody may read need --key. If your gateways have --database or --prefix, give the same here.
+    They replace keys of the same names. Keys are read one after the other, so stop your programs first. If your
+    gateways have --database or --prefix, give the same here.
 
     Example: [bold]quorumcache export --cluster my-cluster | redis-cli --pipe[/bold]
     """
