@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
+from quorumcache.core.node.handlers import conditions
 from quorumcache.core.types.counter import Counter
 from quorumcache.core.types.siblings import Siblings
 from sim.base.patches import Patches
@@ -27,3 +28,8 @@ def _restore_compares_sums(patches: Patches) -> None:
 @_add("backups: a repeated restore writes the siblings again that a program has replaced")
 def _restore_revives_siblings(patches: Patches) -> None:
     patches.wrap(Siblings, "writes_for", lambda writes: lambda self, value, present, own: writes(self, value, (), own))
+
+
+@_add("3b, names 1: nodes grant a restore a name that a program has written")
+def _restore_replaces_name(patches: Patches) -> None:
+    patches.set(conditions, "is_unwritten", lambda slots, header, since_us: True)

@@ -22,9 +22,12 @@ _WRITERS: Final = ("app", "leaked")
 _KEYS: Final = ("a", "b", "c")
 _COUNT: Final = 100
 _SIBLINGS: Final = (b"1", b"2", b"3")
-_ITEMS: Final[dict[str | bytes, bytes]] = {"kept": b"old", "changed": b"old"}
+_ITEMS: Final[dict[str | bytes, bytes]] = {"kept": b"old", "changed": b"old", "removed": b"old"}
 _KILLS: Final = 8
 _AWAITS_MAX: Final = 60
+_RACES: Final = 3
+#: A program that races with a restore begins within so many latencies.
+_LATENCIES_MAX: Final = 16
 
 
 class Restores:
@@ -60,6 +63,12 @@ class Restores:
         for writer in _WRITERS:
             await until_done(stage, "restore", partial(file.restore, cluster, writer))
         await stage.run_in(process, partial(self._check, client))
+        for _ in range(_RACES):
+            await stage.run_in(process, partial(self._delete, client))
+            races = [stage.spawn(stage.run_in(process, partial(self._race, client, key))) for key in _KEYS]
+            await until_done(stage, "restore", partial(file.restore, cluster, self._draw.choice(_WRITERS)))
+            await asyncio.gather(*races)
+            await stage.run_in(process, partial(self._check_races, client))
         stage.clusters.remove(cluster)
         for each in (process, *(node.process for node in cluster.nodes)):
             each.kill()
@@ -84,12 +93,28 @@ class Restores:
             if await client.counter(key).exists():
                 await client.counter(key).add(1)
                 self._counts[key] += 1
-            if await client.map_(key).items() == _ITEMS:
-                await client.map_(key).set("changed", b"new")
-                self._items[key]["changed"] = b"new"
+            if await client.map_(key).exists():
+                await self._change_map(client, key)
             if (seen := await client.siblings(key).read()).values:
                 await client.siblings(key).write(b"merged", seen.context)
                 self._replaced[key].update(seen.values)
+
+    async def _change_map(self, client: Client, key: str) -> None:
+        await client.map_(key).set("changed", b"new")
+        await client.map_(key).remove("removed")
+        self._items[key] = {"kept": b"old", "changed": b"new"}
+
+    async def _race(self, client: Client, key: str) -> None:
+        """Change a map before, while or after a restore creates it."""
+        await asyncio.sleep(self._draw.uniform(0, _LATENCIES_MAX * self._stage.plan.latency_us / 1e6))
+        await self._change_map(client, key)
+
+    async def _check_races(self, client: Client) -> None:
+        for key in _KEYS:
+            items = await client.map_(key).items()
+            # A restore leaves a map alone if it finds the program's.
+            is_right = items in (self._items[key], {"changed": b"new"})
+            self._expect(is_right, f"a restore beside a program has left the map {items}")
 
     async def _check(self, client: Client) -> None:
         counts = await client.counter_values(_KEYS)
