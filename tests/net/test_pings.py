@@ -44,7 +44,7 @@ async def test_a_node_ends_the_session_of_a_silent_client(monkeypatch: pytest.Mo
 
 
 async def test_a_client_ends_the_session_with_a_silent_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def hang(*_: object) -> None:
+    async def hang(*_: object, **__: object) -> None:
         await over.wait()
 
     over = asyncio.Event()

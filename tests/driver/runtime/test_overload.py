@@ -139,7 +139,7 @@ async def test_a_client_in_a_crowd_reports_its_refusals_but_seldom(
 ) -> None:
     reported = []
 
-    async def post(http: object, configuration: Any, nodes: object, signed: bytes, timeout_s: float) -> None:
+    async def post(http: object, configuration: Any, nodes: object, signed: bytes) -> None:
         reported.append(open_testimony(configuration, signed, verify).counts["overloaded"])
 
     monkeypatch.setattr(reporter, "post_testimony", post)
