@@ -131,7 +131,7 @@ def _residents(found: Run, links: Links, spans: list[Span]) -> dict[str, list[st
     for_a_time = {span.node for span in found.spans if isinstance(span, Span) and span.lie}
     residents: dict[str, list[str]] = {place: [] for place in links.graph or ()}
     for process, name in found.graph.nodes(data="name"):
-        if process_name(found, process).startswith(("node", "client")):
+        if process_name(found, process).startswith(("n", "client")):
             states = [_STATES.get(span.kind, "is cut off") for span in spans if span.node == process]
             states += ["lies"] * (process in liars_in(found.plan) - for_a_time)
             place = name if links.graph is None else links.place_of(name)

@@ -36,7 +36,7 @@ def calls_of(thing, **arguments):
             given = [
                 "k" if each.kind is each.VAR_POSITIONAL else (ARGUMENTS | arguments)[each.name]
                 for each in parameters
-                if each.default is each.empty
+                if each.default is each.empty and each.kind is not each.VAR_KEYWORD
             ]
             calls[f"{type(thing).__name__}.{name}"] = partial(method, thing, *given)
     return calls

@@ -35,7 +35,7 @@ OWN_SESSIONS_ONLY = (
     "tests/client/sync/",
     "tests/client/test_bugs_in_core.py",
     "tests/client/test_explain.py",
-    "test_a_new_set_needs_no_read_of_its_own",
+    "test_a_new_shared_set_needs_no_read_of_its_own",
     "test_outcomes_and_durations_count_each_key",
     "test_each_further_engine_of_a_client_verifies_too",
     "test_one_read_of_a_key_at_a_time",
