@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
+from quorumcache.core.model import Header
 from quorumcache.core.node.handlers import conditions
+from quorumcache.core.node.store.slots import Slots
 from quorumcache.ops import rewrite
 from tests.ops.test_restore import Site, site_in
 
@@ -91,3 +93,28 @@ async def test_a_refused_name_without_an_entry_is_written_again(tmp_path: Path) 
             patch.setattr(conditions, "is_unwritten", lambda *given: not next(refusals, False) and is_unwritten(*given))
             await site.run("restore")
         assert (await cart.items(), list(refusals)) == ({"a": b"old"}, [])
+
+
+async def test_refused_names_do_not_pile_up_promises(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While one node refuses, the others promise. A key with too many promises takes no write of a program."""
+    is_unwritten, asked, refused = conditions.is_unwritten, set[bytes](), set[bytes]()
+    counts = []
+
+    def refuse_once(slots: Slots, header: Header, since_us: int) -> bool:
+        if header.slot in asked:
+            refused.discard(header.slot)
+        else:
+            refused.add(header.slot)
+        asked.add(header.slot)
+        counts.append(len(refused))
+        return header.slot not in refused and is_unwritten(slots, header, since_us)
+
+    async with site_in(tmp_path) as site:
+        cart = site.client.map_("k")
+        await cart.set_many(dict.fromkeys(NAMES, b"old"))
+        await site.run("backup")
+        await cart.delete()
+        monkeypatch.setattr(rewrite, "_NAMES_AT_ONCE", 100)
+        monkeypatch.setattr(conditions, "is_unwritten", refuse_once)
+        await site.run("restore")
+        assert (len(await cart.items()), max(counts)) == (len(NAMES), 100)
