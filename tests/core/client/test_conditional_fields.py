@@ -175,3 +175,18 @@ def test_a_liar_cannot_replay_a_field_without_its_condition() -> None:
 def test_a_base_takes_no_condition() -> None:
     _, restorer, _ = with_map()
     assert finish(restorer, restore(restorer, base_slot("map"))) == GAVE_WAY
+
+
+def test_a_conditional_field_waits_for_a_far_node_that_can_outvote_a_conflict() -> None:
+    cluster, restorer, _ = with_map()
+    cluster.nodes[0].slots.shard(NAME).dropped.cover(cluster.now_us)
+    token = restore(restorer)
+    prepares = held(restorer, m.PrepareIf)
+    deliver(restorer, prepares, (0, 1, 2))
+    cluster.clients.append(restorer)
+    cluster.down.add(3)
+    cluster.advance(S)
+    cluster.down.clear()
+    deliver(restorer, prepares, (3,))
+    assert isinstance(finish(restorer, token), Written)
+    assert name_in(cluster) == b"old"
