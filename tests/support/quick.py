@@ -35,7 +35,7 @@ QUICK = {
     "e2e": "demo",  # Four real node processes, one of which lies.
     "examples": "seat_booking",
     "files": "disk secret_file text_file",
-    "frameworks": "plain_changes",
+    "frameworks": "plain_pickles",
     "gateway": "requests",
     "gateway/redis": "connection",
     "gateway/redis/commands": "geo",
