@@ -58,7 +58,7 @@ async def test_a_restore_that_just_fits_the_limits_can_be_repeated(tmp_path):
 
 @pytest.mark.parametrize("is_restore", [True, False])
 async def test_a_run_that_stops_half_way_names_its_deleted_keys(tmp_path, monkeypatch, is_restore):
-    async def fail(*_):
+    async def fail(*_, **__):
         raise Unavailable("the nodes are away")
 
     async with tenants(tmp_path) as site:

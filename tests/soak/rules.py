@@ -36,6 +36,7 @@ MUTANTS_BY_WORDS: Final = {
         "change-passes-forgotten-promise",
         "loader-passes-forgotten-entry",
     ),
+    "*Unwritten* (R)": ("restore-replaces-name",),
     "*No lower stamp*": ("lower-stamp-granted",),
     "*No late entry*": ("late-entry-confirmed",),
     "*Horizon* (R)": ("no-horizon",),
