@@ -35,7 +35,7 @@ _YEAR_9999_S: Final = 253_402_300_799
 
 @dataclass
 class Choices:
-    """What a plan says about the present entries."""
+    """A plan's choices for the present entries."""
 
     #: The headers of the entries and pages to keep.
     kept: set[bytes] = field(default_factory=set)
@@ -154,8 +154,7 @@ class Planner:
 async def _pages(reader: KeyReader, stored: Stored) -> AsyncIterator[Entry]:
     """Yield the pages of an existing key. Raises PagesMissing."""
     if reader.operations.is_exact:
-        seen = stored.seen()
-        for content in filter(None, (seen.content,) if seen.mark is None else (seen.mark.old, seen.mark.new)):
+        for content in stored.seen().contents:
             async for page in reader.pages(stored.slot, content.salted[SALT_BYTES:]):
                 yield page
     else:
