@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from quorumcache.child_python import command_for
 from quorumcache.cli.output import say
 from quorumcache.errors import Misuse
 from quorumcache.net.serving.stopping import STOP_S_MAX
@@ -72,9 +72,7 @@ class Children:
     async def _spawn(self, name: str, arguments: Sequence[str]) -> None:
         with self._log(name).open("ab") as log:
             self._processes[name] = await asyncio.create_subprocess_exec(
-                sys.executable,
-                "-m",
-                "quorumcache.cli",
+                *command_for("quorumcache.cli"),
                 *arguments,
                 "--watch-stdin",
                 stdin=asyncio.subprocess.PIPE,

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from typing import Any, Final, cast
 
+from quorumcache.child_python import command_for
 from quorumcache.errors import QuorumCacheError
 from quorumcache.node import RunningNode
 from quorumcache.telemetry.node_status import NodeStatus
@@ -142,5 +143,5 @@ async def _run_module(module: str) -> asyncio.subprocess.Process:
     if sys.platform == "win32":  # Elsewhere, the node leaves its parent's process group by itself.
         group = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
     return await asyncio.create_subprocess_exec(
-        sys.executable, "-m", module, stdin=pipe, stdout=pipe, limit=PIPE_LINE_BYTES_MAX, **group
+        *command_for(module), stdin=pipe, stdout=pipe, limit=PIPE_LINE_BYTES_MAX, **group
     )

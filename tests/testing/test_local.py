@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -56,6 +57,15 @@ async def test_node_processes_end_with_the_cluster_even_when_paused_or_killed() 
     for pid in pids:
         with pytest.raises(ProcessLookupError):
             os.kill(pid, 0)
+
+
+async def test_node_processes_import_nothing_from_the_working_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "random.py").write_text("raise SystemExit('a file of the user')")
+    monkeypatch.chdir(tmp_path)
+    async with LocalCluster(f=0, processes=True) as cluster:
+        assert (await cluster.status(0))["name"] == "n0"
 
 
 @pytest.mark.filterwarnings("ignore:.*told no lie")  # No client takes part.
