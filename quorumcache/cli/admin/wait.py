@@ -57,21 +57,24 @@ def wait(
 
     told = Disputed()
     left_s = timeout
+    search_s = DEEP_TIMEOUT_S_MIN
     while True:
         if left := run_loop(wait_until_ready(configuration, timeout_s=left_s, on_change=tell)):
             tell(left)
             give_up()
         with progress_line() as show:
             show("looking for keys that need all nodes")
-            fragile = run_loop(keys_with_lone_orphans(configuration, key, timeout_s=DEEP_TIMEOUT_S_MIN))
+            fragile = run_loop(keys_with_lone_orphans(configuration, key, timeout_s=search_s))
         if fragile != told:
             print_disputed(told := fragile)
-        if not fragile.keys:
+        if fragile.is_complete and not fragile.keys:
             break
         if time.monotonic() >= end_s:
             give_up()
         time.sleep(max(0.0, min(REPORT_S_MIN, end_s - time.monotonic())))
         left_s = max(_SURVEY_S, end_s - time.monotonic())
+        if not fragile.is_complete:
+            search_s = max(DEEP_TIMEOUT_S_MIN, min(4 * search_s, left_s))
     for name, count in shards_given_up(run_loop(survey(configuration, timeout_s=_SURVEY_S))).items():
         say(
             f"Warning: {name} could not recover {count} shards, because too few nodes answered. If you restart a node "
