@@ -89,11 +89,11 @@ async def test_keep_data_does_not_make_a_write_behind_value_the_latest(tmp_path,
     store = SqliteStore(tmp_path / "app.db")
     loop = asyncio.get_running_loop()
 
-    async def write_first(*arguments, real=Keeper._rewrite):
+    async def write_first(*arguments, real=Keeper._sign_plain):
         await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(users.set("user", b"new"), loop))
         return await real(*arguments)
 
-    monkeypatch.setattr(Keeper, "_rewrite", write_first)
+    monkeypatch.setattr(Keeper, "_sign_plain", write_first)
     async with tenants(tmp_path) as site:
         async with WriteBehind(site.alice, store, queue=tmp_path / "queue") as users:
             await users.set("user", b"old")

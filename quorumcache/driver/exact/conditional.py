@@ -69,6 +69,17 @@ async def change(operations: Operations, slot: bytes, changed: Changer, if_missi
     return await operations.wait_in_loop(_in_turn(operations.main, slot, plan, look, is_whole=True))
 
 
+async def replace(operations: Operations, slot: bytes, header: bytes, made: Replacement) -> bool:
+    """Replace the value that has `header`. Return False if the slot has another entry, or none."""
+
+    def plan(seen: Outcome) -> _Plan | None:
+        if type(seen) is not Found:
+            operations.check_miss(seen, strict=False)
+        return _Plan(made, None) if type(seen) is Found and seen.header == header else None
+
+    return await operations.wait_in_loop(_in_turn(operations.main, slot, plan, None, is_whole=False))
+
+
 async def delete(
     operations: Operations, slot: bytes, has_value: Callable[[Outcome], bool], beside: Sequence[bytes]
 ) -> tuple[bool, list[Outcome]]:

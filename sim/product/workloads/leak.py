@@ -1,7 +1,7 @@
 """A writer's key leaks. A thief changes some keys, and the administrator follows docs/operate/leaked-key.md.
 
 Checker `leaked-key`: each key has the value and the expiry time that it had when the leak began. A key that the thief
-changed may be missing until the restore.
+changed may be missing until the restore. A plain key that a program writes during `keep-data` has that value.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ _NEW_KEY: Final = "rotated"
 #: Namespace -> the value of its key "kept".
 _PROGRAM_VALUES: Final[dict[str, Any]] = {"default": b"trusted", "maps": {"a": b"1", "b": b"2"}, "counters": 7}
 
+_BUSY_KEYS: Final = [f"busy{number}" for number in range(16)]
+
 
 class _Leak:
     def __init__(self, stage: Stage) -> None:
@@ -52,7 +54,9 @@ class _Leak:
         cluster.start_faults(0.3)
         if self._proof:
             trust = None if self._proof == "backup" else Trust(self._trusted_epoch)
+            writing = stage.spawn(self._in_python("app", self._write_busy_keys))
             await until_done(stage, "keep-data", partial(self._file.keep_data, _NEW_KEY, trust))
+            await writing
         await cluster.change(lambda now: amend.revoke_writer(now, amend.earlier_keys(now, "leaked")[0].name))
         # `keep-data` leaves keys that the thief has deleted, or has left in a transaction, to the restore.
         if restores := not self._proof or self._draw.random() < 0.5:
@@ -74,7 +78,18 @@ class _Leak:
         for space, value in _PROGRAM_VALUES.items():
             problem = "" if found[space] == value else f"Python finds {found[space]} in {space}"
             stage.report.verdict("leaked-key", problem)
+        if self._proof:
+            busy = await self._in_python(_NEW_KEY, lambda client: client.get_many(_BUSY_KEYS))
+            undone = [key for key in _BUSY_KEYS if busy.get(key) != b"newer"]
+            stage.report.verdict("leaked-key", f"the writes of {undone} are undone" if undone else "")
         await check_pages(cluster)
+
+    async def _write_busy_keys(self, client: Client) -> None:
+        """Write each key once, at times that spread over those of `keep-data`."""
+        for number, key in enumerate(_BUSY_KEYS):
+            if await client.get(key) != b"newer":
+                await asyncio.sleep(0.002 * number)
+                await client.set(key, b"newer")
 
     async def _work(self) -> list[Any]:
         """Write the data, make a backup, and end the epoch. Return the collections' values."""
@@ -146,7 +161,7 @@ class _Leak:
 
 
 async def _write_values(client: Client) -> None:
-    await client.set("kept", _PROGRAM_VALUES["default"])
+    await client.set_many({"kept": _PROGRAM_VALUES["default"], **dict.fromkeys(_BUSY_KEYS, b"older")})
     await client.namespace("maps").map_("kept", ttl="1h").set_many(_PROGRAM_VALUES["maps"])
     while not await client.namespace("exact").exists("loaded"):
         await client.namespace("exact").get_or_set("loaded", lambda: b"1", "1h", stale="1h")
