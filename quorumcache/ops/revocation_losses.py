@@ -1,13 +1,13 @@
 """Counts the keys that a revocation will drop.
 
-Nodes drop every entry of a revoked writer. A collection goes with any of its pages. A key with fields loses only that
-writer's part.
+Nodes drop every entry of a revoked writer. A collection or large value goes with any of its pages. A key with fields
+loses only that writer's part.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from dataclasses import dataclass, field, replace
 
 from quorumcache.core.client.outcome import Found
@@ -22,9 +22,9 @@ from quorumcache.core.types.base import FieldEntry
 from quorumcache.core.types.checkpoints import Checkpoint, is_checkpoint
 from quorumcache.core.types.counter import shares_in, writers_of
 from quorumcache.ops.backup_file import NAMED_MAX
-from quorumcache.ops.paged_values import PagesMissing
+from quorumcache.ops.paged_values import PagesMissing, plain_page_slots
 from quorumcache.ops.stored_keys import KeyReader
-from quorumcache.ops.trusted_entries import has_name, is_visible, key_slots
+from quorumcache.ops.trusted_entries import has_name, key_slots
 
 
 @dataclass
@@ -51,7 +51,7 @@ async def count_losses(
     losses = Losses()
     end_s = time.monotonic() + time_s_max
     async for listed in key_slots(reader):
-        slots = [slot for slot in listed if is_visible(operations, slot)]
+        slots = [slot for slot in listed if has_name(operations, slot)]
         for slot, found in zip(slots, await reader.outcomes(slots, full=False), strict=True):
             if time.monotonic() > end_s:
                 return replace(losses, is_complete=False)
@@ -63,9 +63,9 @@ async def count_losses(
                 _count_fields(losses, found.fields or [], writers)
             elif operations.configuration.author_of(found.header) in writers:
                 losses.lost += 1
-            elif operations.is_exact:
+            else:
                 losses.lost += await _has_page_of(reader, found, writers)
-            if losses.lost + losses.shared > before and has_name(operations, slot):
+            if losses.lost + losses.shared > before:
                 losses.named = [*losses.named, slot][:NAMED_MAX]
             losses.examined += 1
         show(f"{operations.namespace}: looked at {losses.examined:,} keys")
@@ -86,12 +86,24 @@ def _count_fields(losses: Losses, fields: list[FieldEntry], writers: Collection[
 
 
 async def _has_page_of(reader: KeyReader, found: Found, writers: Collection[bytes]) -> bool:
-    seen = seen_in(found.header, found.salted)
-    content = seen.content if seen.mark is None else seen.mark.old or seen.mark.new
     try:
-        async for page in reader.pages(header_slot(found.header), content.salted[SALT_BYTES:] if content else b""):
-            if reader.operations.configuration.author_of(page.header) in writers:
+        async for header in _page_headers(reader, found):
+            if reader.operations.configuration.author_of(header) in writers:
                 return True
     except PagesMissing:
-        return False  # A gateway has replaced these pages meanwhile, so their writer does not matter.
+        return False  # A client has replaced these pages meanwhile, so their writer does not matter.
     return False
+
+
+async def _page_headers(reader: KeyReader, found: Found) -> AsyncIterator[bytes]:
+    """Yield the header of each page of a key. Raises PagesMissing."""
+    slot = header_slot(found.header)
+    if reader.operations.is_exact:
+        seen = seen_in(found.header, found.salted)
+        content = seen.content if seen.mark is None else seen.mark.old or seen.mark.new
+        async for page in reader.pages(slot, content.salted[SALT_BYTES:] if content else b""):
+            yield page.header
+    else:
+        async for part in reader.read(plain_page_slots(slot, found.salted[SALT_BYTES:])):
+            for page in part.entries:
+                yield page.header

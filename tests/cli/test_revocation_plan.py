@@ -9,10 +9,12 @@ from pathlib import Path
 import pytest
 
 from quorumcache.cli.exit_codes import EXIT_MISUSE, EXIT_OTHER
+from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import amend
-from quorumcache.core.model import slot_of
+from quorumcache.core.model import PUT, SALT_BYTES, slot_of
 from quorumcache.errors import Misuse
 from quorumcache.files.key_files import write_key_file
+from quorumcache.ops.paged_values import plain_page_slots
 from quorumcache.ops.plan_file import Row, create_plan, read_plan
 from quorumcache.wire.keys import SigningKey
 from tests.cli.test_revocation import SPACES, Leak, fill, values
@@ -117,6 +119,17 @@ async def test_without_a_plan_the_commands_name_the_keys(leak: Leak) -> None:
     text = await leak.keep("--backup", "monday.backup")
     assert "set back to the backup: 'stock' in exact" in text
     assert re.findall("not trusted: (.*)", text) == ["'late' in default", "'late' in exact"]
+
+
+async def test_a_draft_counts_a_large_value_as_one_key_that_goes_with_any_page(leak: Leak) -> None:
+    assert "default: 2 of 2\n" in await leak.admin("revoke-writer", "alice.2", "--out", "old.toml")
+    async with leak.client("bob") as bob, leak.client("new") as new:
+        await bob.set("theirs", LARGE)
+        root = await bob._operations.read(slot := slot_of(b"default", b"theirs"))
+        assert isinstance(root, Found)
+        await new._operations.write(plain_page_slots(slot, root.salted[SALT_BYTES:])[-1], PUT, b"evil", 0)
+    text = await leak.admin("revoke-writer", "alice", "--new-key")
+    assert re.search(r"default: 1 of 3\s+- 'theirs' in default", text)
 
 
 KEYS = [b"007", b"1e5", b"=1+1", b"2027-01-05", b' a;b,\t"c"\r\n', b"\xff\\udcff", "键\u202e😀".encode()]
