@@ -121,6 +121,12 @@ async def test_without_a_plan_the_commands_name_the_keys(leak: Leak) -> None:
     assert re.findall("not trusted: (.*)", text) == ["'late' in default", "'late' in exact"]
 
 
+async def test_keep_data_counts_a_large_value_as_one_key(leak: Leak) -> None:
+    text = await leak.keep("--backup", "monday.backup", "--namespace", "default")
+    assert "default: 1 set back to the backup, 1 not trusted\n" in text
+    assert "the data of alice.2 in 1 keys" in text
+
+
 async def test_a_draft_counts_a_large_value_as_one_key_that_goes_with_any_page(leak: Leak) -> None:
     assert "default: 2 of 2\n" in await leak.admin("revoke-writer", "alice.2", "--out", "old.toml")
     async with leak.client("bob") as bob, leak.client("new") as new:
