@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from quorumcache import check_proof
 from quorumcache.client import Client
 from quorumcache.client.backing import WriteBehind
 from quorumcache.core.proofs.certificate import Verifier
@@ -19,7 +20,7 @@ from quorumcache.files.sealrecord import SealRecord, record_beside
 from quorumcache.node import RunningNode
 from quorumcache.storage import SqliteStorage
 from quorumcache.wire.keys import verify
-from tests.stored import redis_states
+from tests.stored import authored, redis_states
 from tests.support.stores import FakeStore
 
 SAMPLES = sorted((Path(__file__).parents[1] / "stored").glob("*.tar.xz"))
@@ -74,6 +75,9 @@ async def test_a_cluster_goes_on_with_what_an_earlier_version_stored(sample: Pat
             assert await client.set_("online").members() == {"stays"}
         if expected.get("has_redis_states"):
             await redis_states.check(place)
+        if expected.get("has_authors"):
+            await authored.check(place)
+        assert check_proof((place / "key 3.proof").read_bytes(), cluster=place).value == b"333"
         store = FakeStore()
         async with WriteBehind(client, store, queue=place / "queue.db") as behind:
             await behind.flush(10)
