@@ -13,7 +13,8 @@ from typing import Final, NamedTuple
 
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.client.watch.watching import Told
-from quorumcache.core.types.base import base_slot_of
+from quorumcache.core.proofs.prolonging import ENDED_US
+from quorumcache.core.types.base import base_slot_of, generation_of, is_dead
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.driver.runtime.read_listeners import ReadResult
 
@@ -26,6 +27,13 @@ class _Event(NamedTuple):
     at_us: int
     #: From then on, the write is complete or has failed.
     until_us: int
+
+
+def _ends_field(base: Told, field: Told) -> bool:
+    """Return whether the change of a base has deleted or moved the key of `field`, or has begun it again."""
+    if base.header is None or field.header is None:
+        return True
+    return is_dead(base.header, ENDED_US) or generation_of(base.header) > generation_of(field.header)
 
 
 class Repeats:
@@ -56,9 +64,11 @@ class Repeats:
         at_us = now_us()
         for told in changes:
             base = base_slot_of(told.slot)
-            ends_key = base == told.slot and told.is_delete
-            for slot in list(self._by_key.get(base, ())) if ends_key else [told.slot]:
-                self._forget(slot)
+            self._forget(told.slot)
+            fields = list(self._by_key.get(base, {}).values()) if base == told.slot else []
+            for field in fields:
+                if _ends_field(told, field.told):
+                    self._forget(field.told.slot)
             event = self._events[told.slot] = _Event(told, at_us, at_us + 2 * op_time_us)
             self._by_key.setdefault(base, {})[told.slot] = event
         while self._events:
@@ -66,6 +76,11 @@ class Repeats:
             is_needed = oldest.until_us > at_us or slot in self._due_us
             if is_needed and len(self._events) <= SLOTS_MAX:
                 break
+            self._forget(slot)
+
+    def clear(self) -> None:
+        """Let none of the events so far come again."""
+        for slot in list(self._events):
             self._forget(slot)
 
     def hear(self, slot: bytes, result: ReadResult, began_us: int) -> None:

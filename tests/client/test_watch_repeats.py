@@ -14,9 +14,12 @@ from unittest import mock
 import pytest
 
 import sim
+from quorumcache import Gap
+from quorumcache.client import WatchEvent
 from quorumcache.client.repeats import Repeats
 from quorumcache.gateway.redis import Settings, server
 from quorumcache.redis_store.database import DatabaseNames
+from quorumcache.testing import LocalCluster
 from sim.product.world.gateways import Gateway, words
 
 #: The writer, client 2, is far from n2 and n3. n0 shows old values to readers.
@@ -121,6 +124,50 @@ def test_without_faults_no_event_of_a_field_comes_again(namespace: str) -> None:
         return late_counts
 
     assert sim.check(program, [0], faults=0, round_trip_ms=2) == [[0] * 4]
+
+
+def test_no_member_comes_again_after_the_event_of_its_keys_expiry() -> None:
+    async def program(cluster: Any) -> None:
+        reader, writer = [await cluster.client(namespace="sets") for _ in range(2)]
+        async with reader.watch(key="online", expired=True) as watch:
+            await writer.set_("online", ttl=1).add("ada")
+            _, added, ended = [await watch.next(3) for _ in range(3)]
+            assert (added.field, ended.expired) == ("ada", True)
+            assert await reader.set_("online").members() == set()
+            assert await watch.next(10) is None
+
+    sim.check(program, [0], faults=0)
+
+
+def test_no_member_comes_again_after_its_key_has_begun_again() -> None:
+    async def program(cluster: Any) -> None:
+        reader, writer = [await cluster.client(namespace="sets") for _ in range(2)]
+        async with reader.watch(key="online") as watch:
+            await writer.set_("online", ttl=1).add("ada")
+            assert [(await watch.next(3)).field for _ in range(2)] == [None, "ada"]
+            await asyncio.sleep(1.5)
+            assert await reader.set_("online").members() == set()
+            await writer.set_("online").add("bob")
+            assert [(await watch.next(3)).field for _ in range(2)] == [None, "bob"]
+            assert await watch.next(10) is None
+
+    sim.check(program, [0], faults=0)
+
+
+async def test_no_member_comes_again_after_a_gap_that_hides_its_end() -> None:
+    async with LocalCluster(tls=False, writers=["default", "eve"]) as cluster:
+        reader, writer = [await cluster.client(namespace="sets") for _ in range(2)]
+        async with reader.watch(key="online") as watch:
+            await writer.set_("online").add("ada")
+            _, added = [await watch.next(3) for _ in range(2)]
+            assert isinstance(added, WatchEvent)
+            assert added.field == "ada"
+            await cluster._revoke(cluster.writers["eve"].public)
+            await writer.set_("online").delete()
+            assert not await reader.set_("other").exists()  # The reader learns of the new epoch.
+            assert isinstance(await watch.next(3), Gap)
+            assert await reader.set_("online").members() == set()
+            assert await watch.next(10) is None
 
 
 def notified_reads(name: str, command: str) -> Call:
