@@ -2,7 +2,8 @@
 
 A stored value is a pickle and two tags, which `pickle.loads` ignores. One tag is made with the site's secret key, and
 one with its writer's key. Both cover the value's key. Neither the last signer nor the present rights prove who made a
-value: `touch` signs another writer's bytes, and values outlast their writer's rights.
+value: `touch` signs another writer's bytes, a gateway signs those of its callers, and values outlast their writer's
+rights.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ import pickle
 from collections.abc import Sequence
 from typing import Any, Final
 
-from quorumcache.core.config.amend import earlier_keys
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.values.serializers import unpickle
+from quorumcache.errors import Misuse
 from quorumcache.frameworks.plain_pickles import NotPlain, load_plain
 
 Secrets = Sequence[str | bytes]
@@ -29,15 +30,21 @@ _log: Final = logging.getLogger("quorumcache.frameworks")
 
 
 def dump(key: bytes, value: Any, secrets: Secrets, operations: Operations) -> bytes:
-    """Return the bytes to store under `key`. `secrets` has the site's secret key, and then its earlier ones."""
+    """Return the bytes to store under `key`. `secrets` has the site's secret key, and then its earlier ones.
+
+    Raises Misuse if the value needs a tag, and the site has no secret to make one.
+    """
     data = pickle.dumps(value, protocol=5)
+    writers_secret = _writers_secret(operations)
+    if not secrets and not writers_secret:
+        _check_plain(data)
     digest = _digest_of(key, data)
-    return data + _tag(secrets[0] if secrets else b"", digest) + _tag(_writers_secret(operations), digest)
+    return data + _tag(secrets[0] if secrets else b"", digest) + _tag(writers_secret, digest)
 
 
 def load(key: bytes, stored: bytes, secrets: Secrets, operations: Operations, default: Any) -> Any:
     """Return the value stored under `key`, or `default` if it has objects that another writer may have made."""
-    if _is_tagged(key, stored, secrets, operations) or _is_only_writer(operations):
+    if _is_tagged(key, stored, secrets, operations):
         return unpickle(stored)
     try:
         return load_plain(stored)
@@ -55,15 +62,14 @@ def load(key: bytes, stored: bytes, secrets: Secrets, operations: Operations, de
         return default
 
 
-def _is_only_writer(operations: Operations) -> bool:
-    """Return whether the site writes, and the cluster has never had another writer. It keeps listing former keys."""
-    if not operations.knows_cluster:
-        return False
-    configuration = operations.configuration
-    writers_count = len(configuration.writers) - len(configuration.read_only_keys)
-    if (own := configuration.writer_by_key(operations.writer or b"")) is None:
-        return False
-    return sum(each.status == "retired" for each in earlier_keys(configuration, own.name)) == writers_count - 1
+def _check_plain(data: bytes) -> None:
+    try:
+        load_plain(data)
+    except NotPlain as problem:
+        raise Misuse(
+            f"the value is not cached, because it has {problem}, and this process has no secret to sign it with: "
+            "set SECRET_KEY in the site's settings"
+        ) from None
 
 
 def _is_tagged(key: bytes, stored: bytes, secrets: Secrets, operations: Operations) -> bool:
@@ -75,8 +81,9 @@ def _is_tagged(key: bytes, stored: bytes, secrets: Secrets, operations: Operatio
 
 
 def _writers_secret(operations: Operations) -> bytes:
-    key = getattr(operations.engine, "key", None)  # A worker of an agent has none.
-    return b"" if key is None else bytes(key.seed)
+    """A worker of an agent has no key. A read-only key is no secret of the site, because many programs share it."""
+    key = getattr(operations.engine, "key", None)
+    return b"" if key is None or operations.writer is None else bytes(key.seed)
 
 
 def _digest_of(key: bytes, data: bytes | memoryview) -> bytes:

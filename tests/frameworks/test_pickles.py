@@ -12,11 +12,15 @@ import flask
 import flask_caching
 import pytest
 
+from quorumcache import Client, Misuse
+from quorumcache.core.config.amend import add_reader
 from quorumcache.frameworks import site_pickles
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.django import QuorumCache
 from quorumcache.testing import LocalCluster
+from quorumcache.wire.keys import SigningKey
 from tests.frameworks.test_plain_pickles import SESSION, pickle_that_makes
+from tests.support.agents import LocalAgent
 
 
 @pytest.fixture
@@ -31,8 +35,11 @@ def django_of(cluster: LocalCluster, writer: str, **options: Any) -> QuorumCache
 
 
 def flask_of(cluster: LocalCluster, writer: str, **settings: Any) -> Any:
+    return flask_with({"cluster": cluster.signed, "key": cluster.writers[writer]}, **settings)
+
+
+def flask_with(options: dict[str, Any], **settings: Any) -> Any:
     app = flask.Flask(__name__)
-    options = {"cluster": cluster.signed, "key": cluster.writers[writer]}
     config = {"CACHE_TYPE": "quorumcache.frameworks.flask.QuorumCache", "CACHE_OPTIONS": options}
     cache = flask_caching.Cache(app, config=config)
     app.config.update(settings)
@@ -91,16 +98,29 @@ async def test_stored_sessions_and_counters_need_no_tag(cluster: LocalCluster) -
     assert await trusting.aget_many(["visits", "price"]) == {"visits": 42, "price": Decimal(3)}
 
 
-async def test_stored_objects_of_a_clusters_only_writer_need_no_tag() -> None:
+async def test_an_object_that_a_gateway_writes_with_the_only_writers_key_is_a_miss(tmp_path: Path) -> None:
     async with LocalCluster(f=0, tls=False, op_time=30.0) as cluster:
-        await django_of(cluster, "default", serializer="pickle").aset("price", Decimal(3))
-        assert await django_of(cluster, "default").aget("price") == Decimal(3)
+        cache, gateways_client = django_of(cluster, "default"), await cluster.client("default")
+        await gateways_client.set("django::1:menu", pickle_that_makes(tmp_path / "ran"))
+        await cache.aset("price", Decimal(3))
+        assert await cache.aget_many(["menu", "price"]) == {"price": Decimal(3)}
         await asyncio.to_thread(close_all)
-
-
-async def test_a_site_that_only_reads_loads_no_object_of_a_clusters_only_writer(tmp_path: Path) -> None:
-    async with LocalCluster(f=0, tls=False, op_time=30.0) as cluster:
-        reader = await cluster.client(None)
-        await reader.get("menu")
-        assert site_pickles.load(b"menu", pickle_that_makes(tmp_path / "ran"), [], reader._operations, "miss") == "miss"
     assert not (tmp_path / "ran").exists()
+
+
+async def test_a_read_only_key_makes_no_tag_because_many_programs_have_it(cluster: LocalCluster) -> None:
+    key = SigningKey.generate()
+    reader = Client(cluster._sign(add_reader(cluster.configuration, "read-only", key.public)), key=key)._operations
+    stored = site_pickles.dump(b"price", Decimal(3), ["other site"], reader)
+    assert site_pickles.load(b"price", stored, ["other site"], reader, "miss") == Decimal(3)
+    assert site_pickles.load(b"price", stored, ["this site"], reader, "miss") == "miss"
+
+
+async def test_a_worker_without_a_secret_refuses_objects_that_it_could_not_load(cluster: LocalCluster) -> None:
+    agent = await LocalAgent(cluster, "web").start()
+    bare, with_secret = (flask_with({"agent": agent.path}, SECRET_KEY=secret) for secret in (None, "secret"))
+    with pytest.raises(Misuse, match="set SECRET_KEY"):
+        await asyncio.to_thread(bare.set, "price", Decimal(3))
+    for cache, value in ((bare, SESSION), (with_secret, Decimal(3))):
+        await asyncio.to_thread(cache.set, "value", value)
+        assert await asyncio.to_thread(cache.get, "value") == value
