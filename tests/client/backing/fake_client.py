@@ -152,7 +152,8 @@ class FakeOperations:
     is_exact = is_primary = False
     knows_cluster = True
     own_bytes_max = 1 << 20
-    configuration = SimpleNamespace(max_skew_us=10**9, q=3)
+    configuration = SimpleNamespace(max_skew_us=10**9, q=3, rights_table=SimpleNamespace(may=lambda *right: True))
+    writer = b"writer"
     settings = SimpleNamespace(attempts=1)
 
     def __init__(self, client: FakeClient) -> None:
