@@ -4,8 +4,9 @@ from unittest import mock
 
 import pytest
 
-from quorumcache import WriteBehind, WriteThrough
-from quorumcache.client.backing import ReadThrough
+from quorumcache import Unavailable, WriteBehind, WriteThrough
+from quorumcache.client.backing import ReadThrough, order
+from quorumcache.client.backing.copies import CachedRows
 from tests.client.database_workers import Table
 from tests.support.wrong_clock import client_with_wrong_clock
 
@@ -48,6 +49,40 @@ async def test_write_through_loses_no_write_to_the_clock_of_a_new_client(cluster
             await worker.set_many(values)
             assert {key: rows[key].value for key in values} == values == await client.get_many(values)
     await wrong_client.close()
+
+
+@pytest.mark.usefixtures("unconnected")
+async def test_write_behind_replaces_a_saved_row_although_its_clock_is_slow(cluster, client, tmp_path):
+    rows = {}
+    async with WriteThrough(client, Table(rows)) as right:
+        await right.set("k", b"first")
+    slow_client = client_with_wrong_clock(cluster, -3600)
+    async with new_worker(WriteBehind, slow_client, rows, tmp_path / "queue") as slow:
+        with mock.patch.object(CachedRows, "show", side_effect=Unavailable("no quorum")):
+            await slow.set("k", b"second")
+    await slow_client.close()
+    assert rows["k"].value == b"second"
+
+
+@pytest.mark.usefixtures("unconnected")
+async def test_a_fast_clock_does_not_spread_to_the_keys_that_follow_the_outage(cluster, client, tmp_path):
+    rows = {}
+    fast_client = client_with_wrong_clock(cluster, 3600)
+    async with new_worker(WriteBehind, fast_client, rows, tmp_path / "fast") as fast:
+        await fast.set("k", b"unconnected")
+        await fast.set_many({"k": b"connected", "l": b"connected"})
+    await fast_client.close()
+    async with new_worker(WriteBehind, client, rows, tmp_path / "right") as right:
+        await right.set("l", b"last")
+    assert {key: row.value for key, row in rows.items()} == {"k": b"connected", "l": b"last"}
+
+
+def test_the_number_of_keys_with_guessed_versions_is_limited(monkeypatch):
+    monkeypatch.setattr(order, "AHEAD_KEYS_MAX", 10)
+    clock = order.VersionClock()
+    guesses = [clock.next_guess(b"%d" % number, 10**6) for number in range(1000)]
+    assert len(clock._ahead) <= 25
+    assert clock.next_version(b"0", 5) > guesses[0]
 
 
 @pytest.mark.parametrize("ahead_s", [3600, -3600, 0])
