@@ -80,3 +80,28 @@ async def test_a_worker_with_an_old_cluster_file_finds_a_held_lock(cluster: Loca
         await asyncio.to_thread(work, old)
     finally:
         await asyncio.to_thread(close_all)
+
+
+@pytest.mark.parametrize("method", ["delete", "delete_many"])
+@pytest.mark.parametrize("is_connected", [False, True])
+async def test_an_outdated_worker_frees_a_lock(cluster: LocalCluster, method: str, is_connected: bool) -> None:
+    def cache_of(signed: object) -> Any:
+        options = {"cluster": signed, "key": cluster.writers["default"], "namespace": "sessions", "data_keys": KEYS}
+        return QuorumCache("", {"OPTIONS": options})
+
+    def work() -> None:
+        lock = cache_of(cluster.signed).lock("report", timeout=60)
+        assert lock.acquire(blocking=False)
+        getattr(outdated, method)("report" if method == "delete" else ["report"])
+        assert not lock.locked()
+
+    outdated = cache_of(cluster.signed)
+    try:
+        if is_connected:
+            await outdated.aget("menu")
+        await change(
+            cluster, amend.set_namespace(cluster.configuration, "sessions", encryption="client", hide_keys=True)
+        )
+        await asyncio.to_thread(work)
+    finally:
+        await asyncio.to_thread(close_all)
