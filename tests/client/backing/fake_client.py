@@ -158,7 +158,9 @@ class FakeOperations:
 
     def __init__(self, client: FakeClient) -> None:
         self._client = client
-        self.connection = SimpleNamespace(loader_limit=LoaderLimit(OUTAGE_LOADERS_MAX), outages={"default": Outage()})
+        self.connection = SimpleNamespace(
+            loader_limit=LoaderLimit(OUTAGE_LOADERS_MAX), outages={"default": Outage()}, leases={}
+        )
         self.namespace = "default"
         self.main = self
         # A closed engine begins no probe, so this cache never counts as silent.
