@@ -152,12 +152,15 @@ class FakeOperations:
     is_exact = is_primary = False
     knows_cluster = True
     own_bytes_max = 1 << 20
-    configuration = SimpleNamespace(max_skew_us=10**9, q=3)
+    configuration = SimpleNamespace(max_skew_us=10**9, q=3, rights_table=SimpleNamespace(may=lambda *right: True))
+    writer = b"writer"
     settings = SimpleNamespace(attempts=1)
 
     def __init__(self, client: FakeClient) -> None:
         self._client = client
-        self.connection = SimpleNamespace(loader_limit=LoaderLimit(OUTAGE_LOADERS_MAX), outages={"default": Outage()})
+        self.connection = SimpleNamespace(
+            loader_limit=LoaderLimit(OUTAGE_LOADERS_MAX), outages={"default": Outage()}, leases={}
+        )
         self.namespace = "default"
         self.main = self
         # A closed engine begins no probe, so this cache never counts as silent.
