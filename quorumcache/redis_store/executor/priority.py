@@ -65,7 +65,8 @@ class Priority:
         """End the priority that `take` has given."""
         slot = header_slot(taken)
         delete = ChangeSlot(slot, lambda header, salted, now_us: Replacement(DELETE) if header == taken else None)
-        await run_pipeline(self._spaces[slot], [delete])
+        # The batch has answered, so its executor may stop now. A cancelled change would count as a failed operation.
+        await asyncio.shield(run_pipeline(self._spaces[slot], [delete]))
 
     async def close(self) -> None:
         """End any priority that a cancelled batch has left, even if `take` has not returned."""
