@@ -64,9 +64,11 @@ class Repeats:
         at_us = now_us()
         for told in changes:
             base = base_slot_of(told.slot)
+            earlier = self._events.get(base)
+            # A change of the time to live ends no field, and must not cost a look at each of them.
+            may_end = base == told.slot and (earlier is None or _ends_field(told, earlier.told))
             self._forget(told.slot)
-            fields = list(self._by_key.get(base, {}).values()) if base == told.slot else []
-            for field in fields:
+            for field in list(self._by_key.get(base, {}).values()) if may_end else []:
                 if _ends_field(told, field.told):
                     self._forget(field.told.slot)
             event = self._events[told.slot] = _Event(told, at_us, at_us + 2 * op_time_us)

@@ -15,7 +15,7 @@ import pytest
 
 import sim
 from quorumcache import Gap
-from quorumcache.client import WatchEvent
+from quorumcache.client import WatchEvent, repeats
 from quorumcache.client.repeats import Repeats
 from quorumcache.gateway.redis import Settings, server
 from quorumcache.redis_store.database import DatabaseNames
@@ -152,6 +152,22 @@ def test_no_member_comes_again_after_its_key_has_begun_again() -> None:
             assert await watch.next(10) is None
 
     sim.check(program, [0], faults=0)
+
+
+def test_a_time_to_live_does_not_make_the_watch_look_at_each_member() -> None:
+    async def program(cluster: Any) -> None:
+        reader, writer = [await cluster.client(namespace="sets") for _ in range(2)]
+        online = writer.set_("online")
+        async with reader.watch(key="online") as watch:
+            for number in range(30):
+                await online.add(str(number))
+                await online.expire("1h")
+                while await watch.next(0.2) is not None:
+                    pass
+
+    with mock.patch.object(repeats, "_ends_field", wraps=repeats._ends_field) as looks:
+        sim.check(program, [0], faults=0, round_trip_ms=2)
+    assert 0 < looks.call_count <= 60
 
 
 async def test_no_member_comes_again_after_a_gap_that_hides_its_end() -> None:
