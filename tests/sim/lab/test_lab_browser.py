@@ -16,6 +16,7 @@ from selenium.webdriver.support.select import Select
 from selenium.webdriver.support.wait import WebDriverWait
 
 from quorumcache.net.serving.http_server import free_ports
+from tests.repository.test_notebooks import CHECKS
 from tests.support.browser import browser
 
 __all__ = ["browser"]
@@ -122,11 +123,9 @@ def test_a_student_sees_the_failing_run_and_passes_with_the_answer(
     browser.execute_script("arguments[0].scrollIntoView({block: 'center'})", picture := find(browser, PICTURE))
     WebDriverWait(browser, 30).until(lambda _: browser.execute_script(IS_IN_VIEW, picture))
     browser.save_screenshot(tmp_path / "failed.png")
-    browser.execute_script("""
-        const notebook = jupyterapp.shell.currentWidget.model;
-        notebook.cells.get(1).sharedModel.setSource(notebook.getMetadata('exercise').change);
-        jupyterapp.commands.execute('notebook:run-all-cells');
-    """)
+    change = "jupyterapp.shell.currentWidget.model.cells.get(1).sharedModel.setSource(arguments[0])"
+    browser.execute_script(change, CHECKS[name]["exercise"])
+    browser.execute_script("jupyterapp.commands.execute('notebook:run-all-cells')")
     find(browser, "//pre[starts-with(., 'Passed: none of')]")
     browser.save_screenshot(tmp_path / "passed.png")
 
@@ -135,7 +134,7 @@ def test_the_split_graph_and_its_table_fit_one_screen(address: str, browser: web
     open_on_a_laptop(browser, address.format("09_partition.ipynb"))
     browser.set_script_timeout(120)
     browser.execute_script("return jupyterapp.commands.execute('notebook:run-all-cells')")
-    table = find(browser, "//table[contains(., 'after the healing')]")
+    table = find(browser, "//table[contains(., 'Ada, healed')]")
     browser.execute_script("arguments[0].scrollIntoView({block: 'start'})", find(browser, PICTURE))
     browser.save_screenshot(tmp_path / "table.png")
     WebDriverWait(browser, 30).until(lambda _: browser.execute_script(IS_IN_VIEW, table))
