@@ -1,8 +1,8 @@
-# Everything starts from Python 3.11 and make: the first target that needs it creates .venv and installs into it.
+# Everything starts from Python 3.14 and make: the first target that needs it creates .venv and installs into it.
 # With an environment that already has the dependencies: `make check VENV=path/to/it` (nothing is installed then).
 
 VENV ?= .venv
-PYTHON ?= $(shell command -v python3.11 || command -v python3 || echo python3)
+PYTHON ?= $(shell command -v python3.14 || command -v python3 || echo python3)
 PY := $(VENV)/bin/python
 ARGS ?=
 
@@ -154,8 +154,8 @@ INSTALL := $(PY) -m pip install --quiet --disable-pip-version-check -c constrain
 
 # Each stamp is written last, so an installation that was cut short is done again.
 .venv/.runs: pyproject.toml constraints.txt
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
-	  echo "quorumcache needs Python 3.11 or later, and $(PYTHON) is not. Name one: make PYTHON=/path/to/python3.11" >&2; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { \
+	  echo "quorumcache needs Python 3.14 or later, and $(PYTHON) is not. Name one: make PYTHON=/path/to/python3.14" >&2; exit 1; }
 	@echo "Installing into .venv, this once: about half a minute."
 	@$(PYTHON) -m venv .venv
 	@$(INSTALL) --no-compile -e '.[cli,scripts]'

@@ -92,7 +92,7 @@ async def _fails_after(exact: Client, key: str, wait_s: int) -> bool:
     await asyncio.sleep(wait_s)
     try:
         await exact.incr(key)
-    except (Unavailable, OutcomeUnknown):
+    except Unavailable, OutcomeUnknown:
         return True
     return False
 

@@ -38,7 +38,7 @@ async def rate(change: Change, clients: int, seconds: float) -> str:
             try:
                 await change(number, key)
                 done += time.monotonic() <= end_s
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 failed += 1
 
     await asyncio.gather(*map(work, range(clients)))

@@ -1,5 +1,5 @@
 # From the repository's root: docker build --file deploy/Dockerfile --tag quorumcache:0.12.0 .
-FROM python:3.11-slim AS build
+FROM python:3.14-slim AS build
 WORKDIR /source
 COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY quorumcache quorumcache
@@ -9,7 +9,7 @@ COPY docs docs
 RUN python -m venv /opt/quorumcache \
     && /opt/quorumcache/bin/pip install --no-cache-dir --constraint constraints.txt '.[cli,scripts]'
 
-FROM python:3.11-slim
+FROM python:3.14-slim
 RUN useradd --uid 10001 --user-group --no-log-init --home-dir /var/lib/quorumcache --create-home quorumcache \
     && install --directory --owner 10001 --group 10001 --mode 750 /run/quorumcache
 COPY --from=build /opt/quorumcache /opt/quorumcache

@@ -19,7 +19,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       # The newest Python has a job of its own, because the runner lacks micromamba.
       - run: source .ci/redis && make test-nightly PARTS="test-ci likely-seeds notebooks test-lowest"
 

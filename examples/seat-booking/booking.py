@@ -23,5 +23,5 @@ async def insist(way, seats, seat, buyer):
     while True:
         try:
             return await way(seats, seat, buyer)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             await asyncio.sleep(1)

@@ -85,7 +85,7 @@ def _group_id(group: str) -> int:
         return int(group)
     try:
         return grp.getgrnam(group).gr_gid
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise Misuse(f"--group {group[:80]}: this machine has no such group. Give its name or its number") from None
 
 

@@ -166,7 +166,7 @@ def _private_key(path: Path, content: bytes) -> PrivateKeyTypes:
         raise KeyFileError(
             f"{path}: is protected by a passphrase, which quorumcache cannot ask for. Remove it: openssl pkey -in FILE"
         ) from None
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise KeyFileError(f"{path}: holds no private key in PEM that TLS can use.") from None
 
 

@@ -22,7 +22,7 @@ def time_text(time_us: int) -> str:
     """Return a time in UTC. `time_us` is in microseconds since 1970."""
     try:
         time = datetime.datetime.fromtimestamp(time_us / 1_000_000, datetime.UTC)
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return f"{time_us} us after 1970, beyond any calendar"
     return time.strftime("%Y-%m-%d %H:%M:%S.%f UTC")
 

@@ -160,7 +160,7 @@ def _accept(server: socket.socket, turns: deque[socket.socket]) -> None:
     """Hand one connection to the next worker that can take it."""
     try:
         connection, _ = server.accept()
-    except (BlockingIOError, ConnectionError):
+    except BlockingIOError, ConnectionError:
         return  # The client has left already.
     with connection:
         for _ in range(len(turns)):

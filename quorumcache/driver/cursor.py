@@ -70,7 +70,7 @@ def _decode(text: object) -> _Cursor:
     try:
         data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
         cursor = msgspec.msgpack.decode(data, type=_Cursor)
-    except (ValueError, binascii.Error, msgspec.DecodeError):
+    except ValueError, binascii.Error, msgspec.DecodeError:
         raise Misuse(f"the cursor {text[:40]!r} cannot be read: pass the cursor of a page unchanged") from None
     if cursor.version != _VERSION:
         raise Misuse("the cursor is from another version of quorumcache: begin the listing again, without one")

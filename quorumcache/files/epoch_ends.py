@@ -45,6 +45,6 @@ def ended_by_us(cluster_file: Path, epochs: range) -> int | None:
             return round(datetime.fromisoformat(read_text(note, _NOTE_CHARS_MAX).strip()).timestamp() * 1e6)
         except FileNotFoundError:
             continue
-        except (OSError, NotText, ValueError):
+        except OSError, NotText, ValueError:
             raise ConfigurationError(f"{note}: has no readable time. Restore the file, or delete it") from None
     return None

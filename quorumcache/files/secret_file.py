@@ -165,7 +165,7 @@ def _read_descriptor(path: Path, number: int, bytes_max: int) -> bytes:
         if not (stat.S_ISREG(kind) or stat.S_ISFIFO(kind)):
             raise KeyFileError(f"{path}: is neither a file nor a pipe. {_OPEN_IT}")
         os.read(number, 0)  # Fails if the descriptor is write-only. select() would only wait.
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         raise KeyFileError(f"{path}: no descriptor of that number is open for reading. {_OPEN_IT}") from None
     content = b""
     end_s = time.monotonic() + _DESCRIPTOR_S_MAX

@@ -106,7 +106,7 @@ def _lines(record: Path, key: bytes, after: Configuration) -> Iterator[str]:
         file = _file(record, key, after, number)
         try:
             text = file.read_text(encoding="utf-8", errors="replace")
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return
         except OSError as problem:
             raise ConfigurationError(f"{file}: cannot be read, so nothing was signed: {problem.strerror}.") from None

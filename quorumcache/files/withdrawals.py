@@ -56,7 +56,7 @@ def read_withdrawal(file: Path) -> Withdrawal:
         found = Withdrawal(*values)
         if not verify(found.admin, withdrawal_string(found.after, found.draft), found.signature):
             raise ValueError("signature")
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise ConfigurationError(f"{file}: is not a withdrawal, or is damaged. Get it again, or delete it.") from None
     return found
 

@@ -38,7 +38,7 @@ async def page_with_values(client: Client, prefix: bytes, limit: int, cursor: st
         page = await client.scan(prefix, limit, cursor)
         fitting = await _read_fitting(client, page.keys)
         if len(fitting) == len(page.keys):
-            entries = list(filter(None, map(entry_of, page.keys, fitting)))
+            entries = list(filter(None, map(entry_of, page.keys, fitting, strict=False)))
             return {"keys": [entry["key"] for entry in entries], "entries": entries, "cursor": page.cursor}
         limit = len(fitting)  # Only a scan gives the cursor for a shorter page.
 

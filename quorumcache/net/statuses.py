@@ -91,7 +91,7 @@ async def ask_node(http: Http, configuration: Configuration, node: NodeInfo, tim
     round_trip_us = (time.monotonic_ns() - sent_ns) // 1000
     try:
         status: NodeStatus | None = json.loads(body) if code == 200 else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         status = None
     if not isinstance(status, dict):
         return NodeReport(node, None, f"the server at this address is not a node (HTTP {code})", round_trip_us)

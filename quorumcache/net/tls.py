@@ -179,6 +179,6 @@ def _key_in(certificate: bytes | None) -> bytes | None:
         return None
     try:
         key = x509.load_der_x509_certificate(certificate).public_key()
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         return None
     return key.public_bytes_raw() if isinstance(key, Ed25519PublicKey) else None

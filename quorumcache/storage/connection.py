@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from quorumcache.errors import Misuse
 
-#: The first SQLite that can truncate its log. Python 3.11 may be linked with an older one.
+#: The first SQLite that can truncate its log.
 VERSION_MIN: Final = (3, 8, 8)
 
 _creating = threading.Lock()

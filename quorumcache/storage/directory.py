@@ -37,7 +37,7 @@ def boot_id() -> str:
     """Return the id of this boot of the machine, or an empty string if the system has none."""
     try:
         return _BOOT_ID.read_text(encoding="ascii").strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ""
 
 
@@ -85,7 +85,7 @@ class Directory:
             state, durability, boot = marker["state"], marker["durability"], marker["boot"]
         except PermissionError:
             raise  # The node runs as the wrong user. That says nothing about the data.
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return "there is no record of how the node ended"
         self.is_same_boot = bool(boot) and boot == self._boot
         if state == STOPPED or (state == RUNNING and durability == "power"):

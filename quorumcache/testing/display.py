@@ -65,7 +65,7 @@ class HistoryView(NamedTuple):
         """Return the view for a terminal."""
         table = [list(map(_cell, row)) for row in (CALLS_TABLE, *self.rows)]
         widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-        lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in table]
+        lines = ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in table]
         return "\n".join([self._heading(), "", *lines])
 
     def html(self) -> str:

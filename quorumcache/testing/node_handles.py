@@ -133,7 +133,7 @@ class ProcessNode:
                 self._process.stdin.write(json.dumps(command).encode() + b"\n")
                 await self._process.stdin.drain()
                 return await self._process.stdout.readline()
-            except (BrokenPipeError, ConnectionResetError):
+            except BrokenPipeError, ConnectionResetError:
                 return b""
 
 

@@ -159,9 +159,8 @@ def _arrow(ax: Axes, begin: tuple[float, float], end: tuple[float, float], colou
 
 
 def _write(ax: Axes, x: float, y: float, text: str, colour: str, size: float = 13, **looks: Any) -> None:
-    ax.text(
-        x, y, text, color=colour, size=size, parse_math=False, usetex=False, **{"ha": "center", "va": "center"} | looks
-    )
+    looks = {"ha": "center", "va": "center", **looks}
+    ax.text(x, y, text, color=colour, size=size, parse_math=False, usetex=False, **looks)
 
 
 def _quoted(value: str) -> str:

@@ -152,10 +152,7 @@ class Pool:
             self._waiters.wait(self._loop, lambda: not self._busy_count and all(job.done() for job, _ in self._jobs))
 
     def _work(self) -> None:
-        if (create_context := getattr(self._executor, "_create_worker_context", None)) is not None:  # Python 3.14.
-            create_context().initialize()
-        elif self._executor._initializer is not None:
-            self._executor._initializer(*self._executor._initargs)
+        self._executor._create_worker_context().initialize()
         while self._waiters.wait(self._loop, lambda: bool(self._jobs) or self._is_shut) and self._jobs:
             future, job = self._jobs.popleft()
             if self._loop.is_over or not future.set_running_or_notify_cancel():

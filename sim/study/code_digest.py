@@ -181,7 +181,7 @@ def _names_in(code: CodeType) -> Iterator[tuple[str, bool]]:
 def _source_of(code: CodeType) -> str:
     try:
         return ast.unparse(ast.parse(textwrap.dedent(inspect.getsource(code))))
-    except (OSError, SyntaxError):
+    except OSError, SyntaxError:
         return _bytecode_of(code)  # It was typed at a prompt, or is a lambda inside a longer expression.
 
 

@@ -71,7 +71,7 @@ def _is_same(old: Any, new: Any) -> bool:
     try:
         old, new = _number_of(old), _number_of(new)
         return math.isclose(old, new, abs_tol=0.0051) or (math.isnan(old) and math.isnan(new))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
 
 

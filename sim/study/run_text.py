@@ -61,7 +61,7 @@ def run_text(found: Run, lies: LieCount, scenario: str | None = None) -> str:
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
     """Return the lines of a table."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  ".join(map(str.rjust, row, widths)) for row in rows]
+    return ["  ".join(map(str.rjust, row, widths, strict=False)) for row in rows]
 
 
 def figure(value: float, form: str) -> str:

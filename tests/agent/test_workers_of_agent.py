@@ -66,7 +66,7 @@ async def test_workers_lose_no_sibling_and_no_update(agent: LocalAgent) -> None:
             await cache.namespace("exact").incr("count")
 
     workers = [await agent.worker(serializer="json") for _ in range(6)]
-    await asyncio.gather(*map(work, workers, range(6)))
+    await asyncio.gather(*map(work, workers, range(6), strict=False))
     assert await workers[0].siblings("cart", merge=union).value() == list(range(30))
     assert await workers[0].namespace("exact").get("count") == 60
 
@@ -135,7 +135,9 @@ async def test_slow_and_quick_changes_of_a_busy_key_all_get_their_turns(agent: L
     calls += [lambda cache: cache.update("k", lambda count: (count or 0) + 1)] * 2
     workers = [await agent.worker(namespace="exact", serializer="json") for _ in calls]
     counts = [0] * len(calls)
-    await asyncio.gather(*(workers[0].update("k", slowly) for _ in range(3)), *map(repeat, range(5), calls))
+    await asyncio.gather(
+        *(workers[0].update("k", slowly) for _ in range(3)), *map(repeat, range(5), calls, strict=False)
+    )
     assert await workers[0].get("k") == sum(counts) + 3
 
 

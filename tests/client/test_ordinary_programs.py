@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import threading
 import time
 from collections.abc import Callable
@@ -316,20 +315,9 @@ def test_a_watch_that_is_polled_faster_than_a_round_trip_reports_the_change(
     play(program)
 
 
-def eager_task(loop: Any, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
-    """Stand in for `asyncio.eager_task_factory`, which Python 3.11 lacks."""
-    outer, task = asyncio.current_task(loop), asyncio.Task(coroutine, loop=loop, **options)
-    with contextlib.ExitStack() as stack:
-        if outer is not None:
-            asyncio._leave_task(loop, outer)
-            stack.callback(asyncio._enter_task, loop, outer)
-        loop._ready.pop()._run()
-    return task
-
-
 def test_client_and_nodes_work_with_eager_tasks() -> None:
     async def main() -> None:
-        asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", eager_task))
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
         async with LocalCluster(tls=False) as cluster:
             client = await cluster.client(namespace="exact")
             async with client, client.lock("lock", 60, renew=True), client.watch("k") as watch:

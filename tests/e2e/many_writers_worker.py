@@ -31,7 +31,7 @@ async def main(cluster: str, key: str, notes: str, name: str, count: int) -> Non
             note("?", what)
             try:
                 await operation
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 return
             note("!", what)
 

@@ -30,7 +30,7 @@ async def _exercise(cluster: LocalCluster, liars: list[int], rounds: int = 6) ->
     raise AssertionError(f"a liar never lied: {told}")
 
 
-async def _write(client: Client, latest: dict[str, int], numbers: "itertools.count[int]") -> None:
+async def _write(client: Client, latest: dict[str, int], numbers: itertools.count[int]) -> None:
     batch = {key: next(numbers) for key in KEYS}
     await client.set_many({key: str(number).encode() for key, number in batch.items()})
     latest.update(batch)

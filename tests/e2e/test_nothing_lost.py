@@ -52,7 +52,7 @@ async def test_keys_written_once_survive_two_changes_of_nodes(tmp_path: Path) ->
                     key = f"{task}:{number}"
                     try:
                         await (locks.add(key, b"%d" % number) if task == 0 else client.set(key, b"%d" % number))
-                    except (OutcomeUnknown, Unavailable):
+                    except OutcomeUnknown, Unavailable:
                         continue  # The client was told that this write may be lost.
                     written[key] = b"%d" % number
                     await asyncio.sleep(0.03)

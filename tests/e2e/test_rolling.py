@@ -44,7 +44,7 @@ class _Load:
             if number % 10 == 0:
                 try:
                     await client.set_("grows").add(str(number))
-                except (Unavailable, OutcomeUnknown):
+                except Unavailable, OutcomeUnknown:
                     continue
                 self.added.add(str(number))
             await asyncio.sleep(0.002)

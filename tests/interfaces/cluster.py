@@ -105,7 +105,7 @@ class SharedCluster:
         try:
             found = await (asyncio.to_thread(act) if interface in ("blocking", "django") else act())
             found = await found if inspect.isawaitable(found) else found
-        except (InvalidValue, ResponseError, _LoaderFailed):
+        except InvalidValue, ResponseError, _LoaderFailed:
             found = REFUSED
         if call == "load" and arguments[0] and not key.exists():  # A loader's caller may not wait for the write.
             async with asyncio.timeout(30):

@@ -107,7 +107,7 @@ class Load:
             while not end.is_set():
                 try:
                     KINDS[name].write(cache, number := str(next(self._numbers)))
-                except (Unavailable, OutcomeUnknown):
+                except Unavailable, OutcomeUnknown:
                     end.wait(1)  # Nothing was promised.
                 else:
                     self._acknowledged[name].append(number)

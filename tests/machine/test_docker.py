@@ -16,7 +16,7 @@ def test_the_image_builds_and_its_cluster_serves(tmp_path: Path) -> None:
     enter, up, status, certificate, write, stop, down = manual("deployment", "compose up").splitlines()
     enter = f"cd source; {enter}"
     with Guest(docker_disk(), tmp_path) as guest:
-        guest.run("docker import --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' base.tar python:3.11-slim")
+        guest.run("docker import --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' base.tar python:3.14-slim")
         guest.run(f"cd source; {manual('deployment', 'docker build')}")
         guest.run(f"{enter}; {up} {' '.join(SERVICES)}")
         until(lambda: "Serving" in guest.attempt("docker logs quorumcache-gateway-1").stderr, pause_s=20)

@@ -70,7 +70,7 @@ class Soak:
                         begun += 1
                     self._add(waiting.popleft().result(_SEED_S_MAX))
                     tell(page.seeds_count, f"{len(page.failed)} failed")
-        except (BrokenProcessPool, TimeoutError):
+        except BrokenProcessPool, TimeoutError:
             replay = f"python -m tests.soak --seed {first_seed + page.seeds_count} --seeds {len(waiting) + 1} --jobs 1"
             problem = f"a process died, or a seed took over {_SEED_S_MAX:g} s. No further seeds were run"
             self._add(Outcome("unfinished", replay, problem), is_simulated=False)

@@ -57,7 +57,7 @@ def main() -> str:
     try:
         library = ctypes.CDLL(sys.modules["_sqlite3"].__file__)
         library.sqlite3_vfs_find.restype = ctypes.c_void_p
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return "no race"
     vfs = library.sqlite3_vfs_find(None)
     address = ctypes.c_void_p.from_address(vfs + 8 * SET_SYSTEM_CALL_AT).value

@@ -208,7 +208,7 @@ def test_any_bit_flipped_in_an_entry_is_rejected() -> None:
         flipped[bit >> 3] ^= 1 << (bit & 7)
         try:
             verifier.check_entry(codec.decode_whole(bytes(flipped), Entry))
-        except (Unreadable, Malformed):
+        except Unreadable, Malformed:
             continue
         passed.append(bit)
     assert not passed
@@ -225,7 +225,7 @@ def test_a_bit_flipped_in_a_prepare_or_commit_is_rejected_unless_it_is_in_the_id
             flipped[bit >> 3] ^= 1 << (bit & 7)
             try:
                 (changed,) = codec.decode_requests(bytes(flipped))
-            except (Unreadable, ValueError):
+            except Unreadable, ValueError:
                 continue
             reply = alone.node.handle(changed, alone.now_us)
             if not isinstance(reply, m.Reject):

@@ -79,7 +79,7 @@ class LoaderRun:
         """Return the run's result to the caller that began it."""
         try:
             return await self._loads.join(self.call)
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             if not self._is_background and not self._has_loaded:
                 self._give_up()
                 await self._outlast_loader()

@@ -30,7 +30,7 @@ def mount_of(path: str) -> str:
     """Return a text that differs for two clones of a disk which are mounted at the same time."""
     try:
         system = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         system = f"{socket.gethostname()} {uuid.getnode()}"
     return f"{system} {os.stat(path).st_dev}"
 

@@ -311,7 +311,7 @@ class _Executor(ThreadPoolExecutor):
 
         try:
             threading.Thread(target=work, name="quorumcache at exit", daemon=True).start()
-        except RuntimeError:  # Python 3.12 refuses new threads too.
+        except RuntimeError:  # No thread can start.
             work()
         return future
 

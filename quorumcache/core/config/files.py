@@ -154,13 +154,13 @@ def _toml(value: object) -> str:
     return json.dumps(value)
 
 
-def _admin_name(table: "_Table") -> tuple[str, bytes]:
+def _admin_name(table: _Table) -> tuple[str, bytes]:
     pair = table.text("name"), table.data("key")
     table.done()
     return pair
 
 
-def _node(index: int, table: "_Table") -> NodeInfo:
+def _node(index: int, table: _Table) -> NodeInfo:
     node = NodeInfo(
         index=index,
         name=table.text("name"),
@@ -174,7 +174,7 @@ def _node(index: int, table: "_Table") -> NodeInfo:
     return node
 
 
-def _writer(table: "_Table") -> WriterInfo:
+def _writer(table: _Table) -> WriterInfo:
     writer = WriterInfo(
         name=table.text("name"),
         key=table.data("key"),
@@ -186,7 +186,7 @@ def _writer(table: "_Table") -> WriterInfo:
     return writer
 
 
-def _namespace(table: "_Table") -> NamespaceInfo:
+def _namespace(table: _Table) -> NamespaceInfo:
     namespace = NamespaceInfo(
         name=table.text("name"),
         type=table.text("type", "register"),
@@ -204,7 +204,7 @@ def _namespace(table: "_Table") -> NamespaceInfo:
     return namespace
 
 
-def _right(table: "_Table") -> RightInfo:
+def _right(table: _Table) -> RightInfo:
     right = RightInfo(
         writers=tuple(name for name, _ in table.texts("writers", WRITERS_MAX)),
         namespace=table.text("namespace"),
@@ -278,7 +278,7 @@ class _Table:
             found.append((item, self._at(f"{name}[{index}]")))
         return found
 
-    def tables(self, name: str, most: int, default: object = _MISSING) -> list["_Table"]:
+    def tables(self, name: str, most: int, default: object = _MISSING) -> list[_Table]:
         items = self.items(name, most, default)
         return [_Table(item, self._at(f"{name}[{index}]")) for index, item in enumerate(items)]
 

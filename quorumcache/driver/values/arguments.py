@@ -75,7 +75,7 @@ def _seconds_of(duration: object) -> float | None:
     if isinstance(duration, (int, Real, Decimal)):
         try:
             return float(duration)
-        except (OverflowError, ValueError):  # An integer beyond all floats; a signalling NaN.
+        except OverflowError, ValueError:  # An integer beyond all floats; a signalling NaN.
             return None
     if isinstance(duration, timedelta):
         return duration.total_seconds()
@@ -89,7 +89,7 @@ def _numpy_seconds_of(duration: Any) -> float | None:
     """Return the seconds of a `numpy.timedelta64`. It counts as an integer, but of its own unit."""
     try:
         return float(duration / type(duration)(1, "s")) if "[" in duration.dtype.name else None
-    except (TypeError, ValueError, OverflowError):  # Months and years have no fixed length, and arrays no single value.
+    except TypeError, ValueError, OverflowError:  # Months and years have no fixed length, and arrays no single value.
         return None
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import importlib
-import sys
 import typing
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -68,21 +67,13 @@ def _leads_to_pydantic(hint: Any, seen: set[type]) -> bool:
     return any(_leads_to_pydantic(part, seen) for part in parts)
 
 
-def _for_pydantic(hint: Any, outer: tuple[Any, ...] = ()) -> Any:
-    """Return `hint` without its parsers for raw input, which are no constraints on a finished value.
-
-    Also replace each `typing.TypedDict`, which Pydantic refuses on Python 3.11. One within itself stays unchecked.
-    """
+def _for_pydantic(hint: Any) -> Any:
+    """Return `hint` without its parsers for raw input, which are no constraints on a finished value."""
     if typing.get_origin(hint) is Annotated:
-        inner = _for_pydantic(hint.__origin__, outer)
+        inner = _for_pydantic(hint.__origin__)
         marks = [mark for mark in hint.__metadata__ if type(mark).__name__ not in _PARSERS]
         return Annotated[inner, *marks] if marks else inner
-    if sys.version_info < (3, 12) and typing.is_typeddict(hint):
-        if hint in outer:
-            return Any
-        fields = {name: _for_pydantic(part, (*outer, hint)) for name, part in _fields_of(hint).items()}
-        return importlib.import_module("typing_extensions").TypedDict(hint.__name__, fields, total=False)
-    if (parts := tuple(_for_pydantic(part, outer) for part in typing.get_args(hint))) == typing.get_args(hint):
+    if (parts := tuple(_for_pydantic(part) for part in typing.get_args(hint))) == typing.get_args(hint):
         return hint
     origin: Any = typing.Union if isinstance(hint, UnionType) else typing.get_origin(hint)
     return origin[parts if len(parts) > 1 else parts[0]]

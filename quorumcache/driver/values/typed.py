@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import typing
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterable
 from functools import cached_property, partial
 from types import SimpleNamespace, UnionType
@@ -185,7 +186,8 @@ class ResultSerializer:
         function = self._function
         try:
             # The parameters may have types that only a type checker imports.
-            result = SimpleNamespace(__annotations__={"return": _annotations_of(function)["return"]})
+            returned = get_annotations(function, format=Format.FORWARDREF)["return"]
+            result = SimpleNamespace(__annotations__={"return": returned})
             return TypedSerializer(typing.get_type_hints(result, function.__globals__, include_extras=True)["return"])
         except (AttributeError, KeyError, NameError) as error:
             raise Misuse(
@@ -198,14 +200,6 @@ class ResultSerializer:
 
     def loads(self, data: bytes) -> Any:
         return self._typed.loads(data)
-
-
-def _annotations_of(function: Callable[..., Any]) -> dict[str, Any]:
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations
-
-        return get_annotations(function, format=Format.FORWARDREF)
-    return function.__annotations__
 
 
 def reads_as(serializer: Any, stored: bytes, expected: Any) -> bool:

@@ -79,7 +79,7 @@ def marked(whole: bytes, short: bytes) -> bytes:
             pairs = zip(_items(whole), _items(short), strict=True)
             return b"[%b]" % b",".join(marked(bytes(item), bytes(other)) for item, other in pairs)
         members, kept = _members(whole), _members(short)
-    except (ValueError, msgspec.DecodeError):  # A model's own serializer may write anything.
+    except ValueError, msgspec.DecodeError:  # A model's own serializer may write anything.
         return whole
     parts: list[Any] = []
     has_kept = False

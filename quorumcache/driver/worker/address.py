@@ -42,7 +42,7 @@ class AgentAddress(os.PathLike[str]):
         try:
             with self.description_path.open("rb") as file:
                 return msgspec.json.decode(file.read(_DESCRIPTION_BYTES_MAX), type=Description)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             raise Unavailable(
                 f"nothing was sent: no agent has run at {self.path}, because {self.description_path.name} is not "
                 "beside it. Check the path, and start the agent: quorumcache agent --socket PATH"

@@ -65,7 +65,7 @@ def _unpack_limit(text: Any = None, limit: Any = None, offset: Any = 0, *_: Any)
             values.append(unpacker.unpack())
     except msgpack.OutOfData:
         raise ScriptError("Missing bytes in input.") from None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise ScriptError("Bad data format in input.") from None
     return [-1 if unpacker.tell() == len(data) else start + unpacker.tell(), *values]
 

@@ -40,7 +40,7 @@ def number_of(value: Any) -> float:
         raise ScriptError("bad argument (number expected)")
     try:
         return float.fromhex(value.decode()) if type(value) is bytes and b"x" in value.lower() else float(value)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ScriptError("bad argument (number expected, got string)") from None
 
 

@@ -53,7 +53,7 @@ def _begin(question: _Question) -> Future[list[Any]]:
 
     try:
         threading.Thread(target=look_up, name="quorumcache lookup", daemon=True).start()
-    except RuntimeError:  # Python 3.12 starts no thread while the functions of `atexit` run.
+    except RuntimeError:  # No thread can start.
         look_up()
     return fresh
 

@@ -79,7 +79,7 @@ class AcceptQueue:
         for _ in range(min(WAITING_MAX, files_max() // 4) - len(self._waiting)):
             try:
                 connection = listening.accept()[0]
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 break
             except OSError as error:
                 _log.debug("a connection cannot be accepted: %s", error)  # `OpenFiles` reports a shortage.

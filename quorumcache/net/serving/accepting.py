@@ -45,7 +45,7 @@ async def accept_all(listening: socket.socket, take: Callable[[socket.socket], N
             take((await loop.sock_accept(listening))[0])
             for _ in range(_AT_ONCE_MAX):
                 take(listening.accept()[0])
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             pass  # No further client waits, or this one has left.
         except OSError as error:
             _log.debug("a connection cannot be accepted: %s", error)  # `OpenFiles` reports a shortage.

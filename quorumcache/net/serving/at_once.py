@@ -68,7 +68,7 @@ class AtOnce:
             return
         try:
             is_small = len(messages) == 1 and messages[0][0].type is _BINARY and messages[0][1] <= AT_ONCE_BYTES_MAX
-        except (AttributeError, LookupError, TypeError):  # The items have another form, as in aiohttp 4.
+        except AttributeError, LookupError, TypeError:  # The items have another form, as in aiohttp 4.
             is_small = False
             self._is_stopped = True
         if is_small:
@@ -99,5 +99,5 @@ async def _finish(answering: Answering, awaited: asyncio.Future[Any] | None) -> 
 
 
 @types.coroutine
-def _rest_of(answering: Answering) -> Generator[Any, None, None]:
+def _rest_of(answering: Answering) -> Generator[Any]:
     yield from answering

@@ -61,7 +61,7 @@ class HeldAnswers:
                     if number < len(part) and answers.is_long():
                         await answers.pause()
                 await answers.send()
-        except (OSError, aiohttp.ClientError, TimeoutError):
+        except OSError, aiohttp.ClientError, TimeoutError:
             return  # The session has ended. Its own loop handles that.
         finally:
             self._task = None

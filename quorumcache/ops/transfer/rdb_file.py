@@ -130,7 +130,7 @@ def _version_of(file: Path) -> str:
             head = opened.read(512)
             opened.seek(max(0, opened.seek(0, os.SEEK_END) - 49))
             tail = opened.read()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         # An address without its scheme may have a password in it.
         shown = "the source" if "@" in str(file) else file
         raise Misuse(f"{shown}: there is no such file. For a server, write redis://HOST:PORT") from None

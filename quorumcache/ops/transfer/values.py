@@ -130,7 +130,7 @@ def bytes_in(words: Item) -> int:
 async def _describe(server: Server, database: int, keys: Sequence[bytes]) -> list[ServerValue]:
     """Return values that lack their first page and expiry time."""
     # Redis looks at five items by default, and could miss a large one.
-    samples = ("SAMPLES", PAGE_ITEMS) if server.asked_bytes < ASKED_BYTES_MAX else ()
+    samples: Command = ("SAMPLES", PAGE_ITEMS) if server.asked_bytes < ASKED_BYTES_MAX else ()
     questions: list[Command] = [each for key in keys for each in (("TYPE", key), ("MEMORY", "USAGE", key, *samples))]
     replies = await server.ask(database, questions)
     values = []

@@ -90,6 +90,6 @@ class Priority:
                 if isinstance(found, Found) and space.cluster_us() < header_time(found.header) + HOLD_US:
                     gateway, slots = _PRIORITY.decode(found.salted[SALT_BYTES:])
                     yielded.update(slots if gateway != self._id else ())
-        except (msgspec.DecodeError, QuorumCacheError):
+        except msgspec.DecodeError, QuorumCacheError:
             yielded.clear()
         self.yielded = yielded

@@ -55,7 +55,8 @@ class Grade:
         ax.axis("off")
         words: dict[str, Any] = {"va": "center", "size": 13, "parse_math": False}
         headline = textwrap.fill(repr(self), 95, max_lines=2)
-        ax.text(4, 26, headline, **words | {"size": 15}, color=_LOOKS[not self.has_passed][0], weight="bold")
+        large: dict[str, Any] = words | {"size": 15, "weight": "bold"}
+        ax.text(4, 26, headline, **large, color=_LOOKS[not self.has_passed][0])
         ys = {party: _HEAD_HEIGHT + lane_height * (row + 0.5) for row, party in enumerate(self.parties)}
         for party, y in ys.items():
             ax.text(4, y, party, weight="bold", **words)

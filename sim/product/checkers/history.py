@@ -101,7 +101,7 @@ class History:
             return
         if not isinstance(reply, Error) or reply.startswith(model.ERROR_REPLIES):
             replies = reply if as_script or len(commands) > 1 else (reply,)
-            call.replies = tuple(map(model.comparable, call.commands, replies))
+            call.replies = tuple(map(model.comparable, call.commands, replies, strict=False))
             call.end_us = self._stage.world.now_us
             report.result.counts["replies"] += 1
         elif reply.startswith("UNAVAILABLE"):

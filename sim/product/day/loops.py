@@ -16,10 +16,10 @@ T = TypeVar("T")
 class ProgramProcess(Process):
     """The process of one client."""
 
-    #: Whether a new task takes its first step at once, as with `asyncio.eager_task_factory` of Python 3.12.
+    #: Whether a new task takes its first step at once, as with `asyncio.eager_task_factory`.
     is_eager = False
 
-    def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:  # type: ignore[override]
+    def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         task = super().create_task(coro, **options)
         if self.is_eager and asyncio._get_running_loop() is self:
             if (outer := asyncio.current_task()) is not None:

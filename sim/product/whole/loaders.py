@@ -47,7 +47,7 @@ class _Ownership:
         except Abandoned:
             run.expect(False, "a waiter fails because another caller has left")
             raise
-        except (Exception, asyncio.CancelledError, KeyboardInterrupt):
+        except Exception, asyncio.CancelledError, KeyboardInterrupt:
             self._leave()
             raise
         self._leave()

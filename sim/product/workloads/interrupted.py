@@ -95,7 +95,7 @@ async def interrupt(
     Only the nodes `reached` get its commits, or its `locks`.
     """
     stage = cluster.stage
-    lost = (m.Commit, m.CommitAll, *((m.Lock, m.LockAll) if locks else ()))
+    lost: tuple[type[m.Request], ...] = (m.Commit, m.CommitAll, *((m.Lock, m.LockAll) if locks else ()))
     nodes = [_Interrupting(x.machine.key.sign, () if at in reached else lost) for at, x in enumerate(cluster.nodes)]
     for node, behaviour in zip(cluster.nodes, nodes, strict=True):
         node.machine.behaviour = behaviour

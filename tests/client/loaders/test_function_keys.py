@@ -7,7 +7,6 @@ import functools
 import subprocess
 import sys
 from collections.abc import Callable
-from contextlib import nullcontext
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from importlib.machinery import ModuleSpec
@@ -416,7 +415,6 @@ def idle_client() -> SyncClient:
     return SyncClient(cluster.signed, key=cluster.writers["default"])
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from Python 3.14 on")
 def test_a_function_may_name_types_that_only_type_checkers_import(idle_client: SyncClient) -> None:
     text = "def price(session: Session, item: str = 'tea') -> list[int]: ..."
     exec(compile(text, "<shop>", "exec", dont_inherit=True), scope := {"__name__": "shop"})
@@ -442,5 +440,5 @@ def test_a_class_method_invalidates_the_key_that_it_reads(idle_client: SyncClien
 
     assert (Shop.page.key_of("old"), Shop().page.key_of()) == ("page:old", "page:new")
     assert (Shop.own.key_of("old"), Stall.own.key_of(), Stall().own.key_of()) == ("Shop:old", "Stall:new", "Stall:new")
-    with pytest.raises(Misuse, match="below cached") if sys.version_info >= (3, 13) else nullcontext():
-        assert Stall.unknown.key_of("old") == "Stall:old"
+    with pytest.raises(Misuse, match="below cached"):
+        Stall.unknown.key_of("old")

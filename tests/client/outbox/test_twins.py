@@ -66,7 +66,7 @@ async def test_an_add_of_a_twin_counts_or_is_a_dead_letter(
             assert not await later_letters(one, disks[0])
             clone_outbox(*disks)
             race.turns = [str(disks[step in order]) for step in range(4)]
-            await asyncio.gather(*map(add, (one, other), disks, (key, key), amounts))
+            await asyncio.gather(*map(add, (one, other), disks, (key, key), amounts, strict=False))
             buried = [await later_letters(one, disks[0]), await later_letters(other, disks[1])]
             allowed = {100}
             for amount, letters in zip(amounts, buried, strict=True):
@@ -74,7 +74,7 @@ async def test_an_add_of_a_twin_counts_or_is_a_dead_letter(
                 allowed = {total + amount for total in allowed} | (allowed if letters else set())
             assert (value := await one.counter(key).value()) in allowed, order
 
-            await asyncio.gather(*map(add, (one, other), disks, (key, key), (2**42, 2**43)))
+            await asyncio.gather(*map(add, (one, other), disks, (key, key), (2**42, 2**43), strict=False))
             assert await one.counter(key).value() == value + 2**42 + 2**43, order
 
 
@@ -88,7 +88,7 @@ async def test_a_twin_that_closes_early_reports_its_replaced_add(
         assert not await later_letters(one, disks[0])
         clone_outbox(*disks)
         race.turns = list(map(str, disks * 2))
-        assert await asyncio.gather(*map(add, (one, other), disks, "nn", (1, 2**40))) == [[], []]
+        assert await asyncio.gather(*map(add, (one, other), disks, "nn", (1, 2**40), strict=False)) == [[], []]
     assert await client.counter("n").value() == 100 + 2**40
     assert [letter.amount for letter in await client.outbox(disks[0]).dead_letters()] == [1]
 

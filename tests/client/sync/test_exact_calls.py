@@ -175,7 +175,7 @@ def _calls(options: dict[str, Any], is_on_driver: bool) -> list[Callable[[], obj
 def _result_of(call: Callable[[], object]) -> object:
     try:
         return call()
-    except (Unavailable, OutcomeUnknown):
+    except Unavailable, OutcomeUnknown:
         return "outage"
 
 

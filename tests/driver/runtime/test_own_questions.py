@@ -36,7 +36,7 @@ async def test_giving_back_a_priority_is_no_failed_operation(monkeypatch: pytest
             await connection.ask(words(b"HSET", b"m", b"first", b"1"), b":1\r\n")
             await connection.close()
         writers = [await cluster.client() for _ in range(3)]
-        await asyncio.gather(*map(write, writers, "abc"))
+        await asyncio.gather(*map(write, writers, "abc", strict=False))
 
         assert len(await writers[0].map_("m").items()) == 16
         record = await writers[0]._operations.read(gateway.databases[0].hidden_slot(PRIORITY_KEY))

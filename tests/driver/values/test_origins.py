@@ -493,7 +493,7 @@ class Tagged(msgspec.Struct, tag=True, rename="upper", omit_defaults=True, kw_on
 
 
 class Branch(pydantic.BaseModel):
-    children: list["Branch"] = []
+    children: list[Branch] = []
     _parent: Any = None
 
     def model_post_init(self, _context: Any) -> None:

@@ -11,7 +11,7 @@ async def insist(call):
     while True:
         try:
             return await call()
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             await asyncio.sleep(0.5)
 
 

@@ -59,7 +59,7 @@ def _decode(raw: bytes) -> dict[str, _SavedPool]:
         return {}
     try:
         saved = msgspec.msgpack.decode(body, type=dict[str, _SavedPool])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return {}
     return {} if any(len(pool.places) % _PLACE.size for pool in saved.values()) else saved
 

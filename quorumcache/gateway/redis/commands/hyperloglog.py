@@ -16,7 +16,7 @@ def _merged(keys: Keys, names: list[bytes]) -> bytearray:
     stored = (unpack(data) for data in map(keys.string, dict.fromkeys(names)) if data is not None)
     merged = next(stored, bytearray(REGISTERS))
     for registers in stored:
-        merged = bytearray(map(max, merged, registers))
+        merged = bytearray(map(max, merged, registers, strict=False))
     return merged
 
 

@@ -223,7 +223,7 @@ def as_float(word: bytes, error: str = NOT_A_FLOAT, if_infinite: str = _INFINITE
         if not word or len(word) > _FLOAT_BYTES_MAX or word != word.strip() or b"_" in word:
             raise ErrorReply(error)
         number = Decimal(word.decode("ascii"))
-    except (InvalidOperation, UnicodeDecodeError):
+    except InvalidOperation, UnicodeDecodeError:
         raise ErrorReply(error) from None
     if not number.is_finite():
         raise ErrorReply(error if number.is_nan() else if_infinite)

@@ -195,5 +195,5 @@ def _index_in(data: bytes) -> dict[bytes, LibraryEntry]:
 def _decoded(kind: type[_Stored], data: bytes) -> _Stored:
     try:
         return msgspec.msgpack.decode(data, type=kind)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         raise ErrorReply(_UNREADABLE) from None

@@ -113,7 +113,7 @@ class LuaProcess:
         """Return the worker's next message. Raises WorkerLost."""
         try:
             report: Command | Done | Failed = messages.decode_report(self._frames.take())
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise self._ended() from None
         except (ValueError, TypeError, RecursionError, msgspec.DecodeError) as problem:
             raise WorkerLost(f"the Lua worker sent an invalid message ({problem})") from None
@@ -125,7 +125,7 @@ class LuaProcess:
             return
         if self.interruption:
             raise WorkerLost(self.interruption)
-        if max(map(operator.sub, self._used_s(), self._began_s)) > self._seconds:
+        if max(map(operator.sub, self._used_s(), self._began_s, strict=False)) > self._seconds:
             raise OutOfTime(f"the script ran for more than {self._seconds * 1000:.0f} ms")
         if self._silent_s > self._seconds + PATIENCE_S:
             raise OutOfTime(f"the Lua worker did not answer for {self._silent_s:.0f} s")

@@ -107,7 +107,7 @@ class ExactRepair:
         self._shared.clear()
         named_us = self._fences_us[peer]
         own_us = of_shards(self._node, self._instances, list(named_us), now_us)
-        self._round_fences_us = dict(zip(named_us, map(min, named_us.values(), own_us), strict=True))
+        self._round_fences_us = dict(zip(named_us, map(min, named_us.values(), own_us, strict=False), strict=True))
         # If not all slots can wait at once, the next round continues after the last one that could.
         for slot in sorted(self._instances.doubtful, key=lambda slot: (slot <= self._last_doubtful, slot)):
             if not self._node.suspects.add("dispute", slot):

@@ -96,7 +96,7 @@ class GatewayDirectory:
     def _others_in(self, stored: bytes | None) -> _Entries:
         try:
             entries = msgspec.msgpack.decode(stored, type=_Entries) if stored else {}
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             return {}  # Another writer has damaged the key. The gateways' next renewals repair it.
         now_us = self._client.time_us
         return {name: entry for name, entry in entries.items() if name != self._own_id and entry[0] > now_us}
