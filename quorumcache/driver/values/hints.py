@@ -7,7 +7,7 @@ import importlib
 import typing
 from collections.abc import Callable, Iterator
 from functools import partial
-from types import GenericAlias, UnionType
+from types import GenericAlias
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -50,7 +50,7 @@ class TypeHints:
             return partial(msgspec.convert, type=hint) if "msgspec" in libraries else None
         if libraries.isdisjoint(("pydantic", "annotated_types")):
             return None
-        items = GenericAlias(list, _for_pydantic(hint))
+        items = GenericAlias(list, _for_pydantic(hint, {}))
         adapter = importlib.import_module("pydantic").TypeAdapter(items, config={"arbitrary_types_allowed": True})
         return lambda value: adapter.validate_python([value])
 
@@ -67,16 +67,29 @@ def _leads_to_pydantic(hint: Any, seen: set[type]) -> bool:
     return any(_leads_to_pydantic(part, seen) for part in parts)
 
 
-def _for_pydantic(hint: Any) -> Any:
+def _for_pydantic(hint: Any, copies: dict[Any, Any]) -> Any:
     """Return `hint` without its parsers for raw input, which are no constraints on a finished value."""
+    if isinstance(hint, typing.TypeAliasType) or (isinstance(hint, type) and hasattr(hint, "__required_keys__")):
+        type Copy = _copy_of(hint, copies)  # type: ignore[valid-type]  # Lazy, because `hint` may contain itself.
+        return copies.setdefault(hint, Copy)
+    if typing.get_origin(hint) in (typing.Required, typing.NotRequired):
+        return _for_pydantic(typing.get_args(hint)[0], copies)
     if typing.get_origin(hint) is Annotated:
-        inner = _for_pydantic(hint.__origin__)
+        inner = _for_pydantic(hint.__origin__, copies)
         marks = [mark for mark in hint.__metadata__ if type(mark).__name__ not in _PARSERS]
         return Annotated[inner, *marks] if marks else inner
-    if (parts := tuple(_for_pydantic(part) for part in typing.get_args(hint))) == typing.get_args(hint):
+    if (parts := tuple(_for_pydantic(part, copies) for part in typing.get_args(hint))) == typing.get_args(hint):
         return hint
-    origin: Any = typing.Union if isinstance(hint, UnionType) else typing.get_origin(hint)
+    origin: Any = typing.get_origin(hint)
     return origin[parts if len(parts) > 1 else parts[0]]
+
+
+def _copy_of(hint: Any, copies: dict[Any, Any]) -> Any:
+    """Do `_for_pydantic` for an alias or a TypedDict."""
+    if isinstance(hint, typing.TypeAliasType):
+        return _for_pydantic(hint.__value__, copies)
+    fields = {name: _for_pydantic(part, copies) for name, part in _fields_of(hint).items()}
+    return typing.TypedDict(hint.__name__, fields, total=False)  # type: ignore[operator]
 
 
 def _is_dict(kind: type) -> bool:

@@ -7,7 +7,7 @@ import typing
 from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterable
 from functools import cached_property, partial
-from types import SimpleNamespace, UnionType
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import msgspec
@@ -31,7 +31,7 @@ from quorumcache.errors import InvalidValue, Misuse
 
 def is_type(thing: object) -> bool:
     """Return whether `thing` is a class, or an expression such as `list[Product]`."""
-    return isinstance(thing, type | UnionType | typing.NewType) or typing.get_origin(thing) is not None
+    return isinstance(thing, type | typing.NewType | typing.TypeAliasType) or typing.get_origin(thing) is not None
 
 
 class TypedSerializer:

@@ -303,6 +303,38 @@ def test_a_standard_typed_dict_may_have_constraints_of_pydantic() -> None:
         serializer.dumps([{"n": 0}])
 
 
+Tags = Annotated[list[str], pydantic.BeforeValidator(lambda text: text.split(",")), pydantic.Field(max_length=2)]
+type AliasOfTags = Tags
+
+
+@pytest.mark.parametrize("make", [typing.TypedDict, TypedDict])
+@pytest.mark.parametrize("tags", [Tags, AliasOfTags, typing.NotRequired[Tags]])
+def test_a_typed_dict_is_checked_without_its_parsers_for_raw_input(make: Any, tags: Any) -> None:
+    serializer = serializer_of(make("Post", {"tags": tags}))
+    assert serializer.loads(serializer.dumps({"tags": ["a"]})) == {"tags": ["a"]}
+    with pytest.raises(InvalidValue):
+        serializer.dumps({"tags": ["a", "b", "c"]})
+
+
+class Thread(typing.TypedDict):
+    tags: Tags
+    replies: list[Thread]
+
+
+def test_a_typed_dict_within_itself_is_checked_at_any_depth() -> None:
+    serializer, thread = serializer_of(Thread), {"tags": [], "replies": [{"tags": ["a"], "replies": []}]}
+    assert serializer.loads(serializer.dumps(thread)) == thread
+    with pytest.raises(InvalidValue):
+        serializer.dumps({"tags": [], "replies": [{"tags": ["a", "b", "c"], "replies": []}]})
+
+
+def test_the_alias_of_a_type_statement_is_a_serializer() -> None:
+    serializer = serializer_of(AliasOfTags)
+    assert serializer.loads(serializer.dumps(["a"])) == ["a"]
+    with pytest.raises(InvalidValue):
+        serializer.dumps(["a", "b", "c"])
+
+
 @pytest.mark.parametrize(
     ("layer", "stored"), [("named", b'[{"data":"YQ=="}]'), ("struct", b'{"inner":{"data":"YQ=="}}')]
 )
