@@ -180,7 +180,12 @@ def start_for_anyio(loop: ProgramLoop, thread: Any) -> None:
 
     It ends after one job. Otherwise AnyIO would give the thread of a killed `sim.process` the jobs of others.
     """
-    thread.queue.task_done = thread.stop
+    if hasattr(thread, "stop"):  # Before AnyIO 4.17, each event loop has its own threads.
+        thread.queue.task_done = thread.stop
+    else:
+        thread.pool.workers.discard(thread)
+        thread.pool = type(thread.pool)()
+        thread.queue.task_done = lambda: thread.queue.put_nowait(None)
     start_thread(loop, thread.run)
 
 

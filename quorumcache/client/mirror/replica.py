@@ -53,7 +53,9 @@ class Replica:
             self._next_sync = asyncio.create_task(self._sync_in_turn(), name="syncing a mirror")
             # The callers get the error, unless all of them have left.
             self._next_sync.add_done_callback(lambda task: task.cancelled() or task.exception())
-        await asyncio.shield(self._next_sync)
+        syncing = self._next_sync
+        await asyncio.wait([syncing])
+        syncing.result()
 
     def close(self) -> None:
         """End the follower. Any thread may call this."""

@@ -165,7 +165,9 @@ class SharedCall(Generic[V]):
         """Return the call's answer, or raise its error. If the last caller is cancelled, the call is cancelled too."""
         self.waiting += 1
         try:
-            return await asyncio.shield(self._future)
+            if not self._future.done():  # `asyncio.shield` would log an error that comes after a caller has left.
+                await asyncio.wait([self._future])
+            return self._future.result()
         finally:
             self.waiting -= 1
             if not self.is_wanted and not self._future.done():

@@ -181,7 +181,8 @@ class Program:
                     ended.set_exception(error if isinstance(error, Exception) else TimeoutError("interrupted"))
 
             ended, thread = self.process.create_future(), self.process.start_thread(in_thread)
-            await asyncio.shield(ended)
+            await asyncio.wait([ended])
+            ended.result()
 
         async def watched(stop: Callable[[], object]) -> None:
             self._stoppers[work] = stop
