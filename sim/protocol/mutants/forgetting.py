@@ -7,11 +7,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
+from quorumcache.core.client.exact.timely_votes import TimelyVotes
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.transaction import commit
 from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.handlers.reports import time_at
+from quorumcache.core.node.store.exact.holds import Holds
 from quorumcache.core.node.store.exact.instances import Instances
 from quorumcache.core.node.store.exact.isolation import Isolation
 from quorumcache.core.node.store.memory import Memory
@@ -140,6 +142,9 @@ def _evicted_keeps_promises(patches: Patches) -> None:
 @add("18, rule 1: a deletion overwrites an expired value")
 def _expired_value_not_deleted(patches: Patches) -> None:
     patches.set(commit, "may_revive", lambda header: False)
+    # Rules 1 and 2 of the expiry in §17 guard against the same revival.
+    patches.set(Holds, "added_to", lambda self, instance, header, now_us: instance)
+    patches.set(TimelyVotes, "is_late", lambda self, time_us: False)
 
 
 @add("9, former keys 6: a view without the key confirms no orphan")

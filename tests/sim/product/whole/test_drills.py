@@ -10,6 +10,8 @@ from sim.product.runner import run_seed
 CALM = {"duels_count": 1, "admin_command": "nothing", "node_fault": "correct", "node_fault_s": 0, "long_chance": 0}
 PLAIN = {"shape": "four", "mode": "quorum", "ack": 1, "ballast_kib": 0, "link_mbit": 0, "focus": "plain"}
 PLAIN |= {"lasting_fault": "none"}
+#: In this seed, the full node has keys below its floor that it could fetch again.
+SEEDS = {"full-primary": 1}
 CASES = {
     "full-primary": {"drill": "absence", "mode": "primary", "ballast_kib": 2048},
     "missed-deletions": {"drill": "absence", "mode": "primary", "ack": 2},
@@ -28,7 +30,7 @@ CASES = {
 
 @pytest.mark.parametrize("case", CASES)
 def test_a_cluster_bears_its_drill_and_rests(case: str) -> None:
-    result = run_seed(0, "whole", **CALM | PLAIN | CASES[case])
+    result = run_seed(SEEDS.get(case, 0), "whole", **CALM | PLAIN | CASES[case])
     assert not result.violations, result.replay
     assert result.verdicts >= {"drill", "rest"}
 
