@@ -150,9 +150,8 @@ async def test_a_slow_start_does_not_use_up_the_wait_for_the_last_node(monkeypat
     open_session = Link._open
 
     async def late(link: Link) -> object:
-        session = await open_session(link)
         await asyncio.sleep(node_connection.STRAGGLERS_WAIT_S + 0.1 * (link.node.index == 3))
-        return session
+        return await open_session(link)
 
     async with LocalCluster(tls=False) as cluster:
         monkeypatch.setattr(Link, "_open", late)
