@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from quorumcache.client import Client, Gap, Mirror, WatchEvent
 from quorumcache.client.collections.any_type import handle_of
-from quorumcache.errors import Unavailable
+from quorumcache.errors import DeadlineExceeded, Unavailable
 from sim.product.whole.feeds import FeedCopy
 from sim.product.whole.program import Program
 from sim.product.whole.records import COLLECTIONS, KEY_START, VALUES, Records
@@ -51,8 +51,14 @@ class EventCopy:
             await asyncio.sleep(_GLANCE_S)
 
     async def _read_all(self) -> None:
-        self.values = await read_keys(self._client, [name async for name in self._client.keys(self._prefix)])
+        try:
+            self.values = await self._listed(self._client)
+        except DeadlineExceeded:  # A short `call_timeout` may never be enough for all keys.
+            self.values = await self._listed(self._client.namespace(call_timeout=_CATCHING_UP_S))
         self.begun.set()
+
+    async def _listed(self, client: Client[Any]) -> dict[Any, Any]:
+        return await read_keys(client, [name async for name in client.keys(self._prefix)])
 
     async def _apply(self, event: WatchEvent[Any]) -> None:
         self.events_count += 1
