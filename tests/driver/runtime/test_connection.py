@@ -125,9 +125,13 @@ async def test_a_blocking_client_that_is_dropped_ends_its_thread_and_says_so(dis
     pause = threading.Barrier(2, timeout=60)
     clients[0]._twin._engine.loop.call_soon_threadsafe(lambda: (pause.wait(), pause.wait()))
     pause.wait()
-    with pytest.warns(ResourceWarning, match="dropped while it was connected"):
+
+    def drop() -> None:
         clients.clear()
         gc.collect()
+
+    with pytest.warns(ResourceWarning, match="dropped while it was connected"):
+        drop()
     pause.wait()
     await _drop(clients, lambda: not _threads())
 
