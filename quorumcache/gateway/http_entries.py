@@ -1,4 +1,4 @@
-"""Describes a key with its value in JSON, for the events of a feed and for a listing with values."""
+"""Describes a key with its value in JSON. The events of a feed and listings with values use this form."""
 
 from __future__ import annotations
 

@@ -48,8 +48,9 @@ def replaced_functions() -> Iterator[None]:
             if (real := getattr(owner, name, None)) is not None:
                 replacements[id(real)] = _switch(real, simulated)
                 patches.set(owner, name, replacements[id(real)])
-        if (pool := getattr(backend := sys.modules.get("anyio._backends._asyncio"), "_threadpool", None)) is not None:
-            patches.set(backend, "_threadpool", type(pool)())  # Its idle threads are real ones.
+        anyio_backend = sys.modules.get("anyio._backends._asyncio")
+        if (pool := getattr(anyio_backend, "_threadpool", None)) is not None:
+            patches.set(anyio_backend, "_threadpool", type(pool)())  # The old pool's idle threads are real ones.
         for module_name, module in list(sys.modules.items()):
             if type(module) is ModuleType and is_users(module_name):
                 for name, value in list(vars(module).items()):

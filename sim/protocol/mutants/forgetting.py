@@ -7,13 +7,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorumcache.core import messages as m
-from quorumcache.core.client.exact.timely_votes import TimelyVotes
 from quorumcache.core.client.exact.write import ExactWrite
 from quorumcache.core.client.fields.full_read import FullKeyRead
 from quorumcache.core.client.transaction import commit
 from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.handlers.reports import time_at
-from quorumcache.core.node.store.exact.holds import Holds
 from quorumcache.core.node.store.exact.instances import Instances
 from quorumcache.core.node.store.exact.isolation import Isolation
 from quorumcache.core.node.store.memory import Memory
@@ -26,6 +24,7 @@ from quorumcache.core.node.upkeep.leftovers import Leftovers
 from quorumcache.core.node.upkeep.recovery import Recovery
 from quorumcache.core.node.upkeep.stranded_keys import StrandedKeys
 from sim.base.patches import Patches
+from sim.protocol.mutants import histories
 from sim.protocol.mutants.base import add
 from sim.protocol.mutants.nodes import commit_rules
 
@@ -143,8 +142,8 @@ def _evicted_keeps_promises(patches: Patches) -> None:
 def _expired_value_not_deleted(patches: Patches) -> None:
     patches.set(commit, "may_revive", lambda header: False)
     # Rules 1 and 2 of the expiry in §17 guard against the same revival.
-    patches.set(Holds, "added_to", lambda self, instance, header, now_us: instance)
-    patches.set(TimelyVotes, "is_late", lambda self, time_us: False)
+    histories._vote_without_hold(patches)
+    histories._late_votes_count(patches)
 
 
 @add("9, former keys 6: a view without the key confirms no orphan")
