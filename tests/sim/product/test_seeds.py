@@ -10,7 +10,7 @@ import pytest
 
 from quorumcache.driver.runtime import engine
 from sim.base.patches import Patches
-from sim.product.__main__ import main
+from sim.product.command import main
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.runner import run_seed
 from sim.product.workloads import WITHOUT_FAULTS, WORKLOADS
@@ -146,3 +146,10 @@ def test_a_recovered_node_is_not_blocked_by_a_second_lock_of_its_entry() -> None
 @pytest.mark.thorough
 def test_a_paused_gateways_commit_does_not_block_a_page_that_was_freed_meanwhile() -> None:
     assert not run_seed(27333493, "strings").violations
+
+
+@pytest.mark.thorough
+def test_the_command_runs_seeds_in_several_processes(pytestconfig: pytest.Config) -> None:
+    command = [sys.executable, "-m", "sim.product", "seeds", "--workload", "recipes", "--count", "2", "--jobs", "2"]
+    ended = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True, check=False)
+    assert (ended.returncode, "2 seeds, 0 failed" in ended.stdout) == (0, True), ended.stdout + ended.stderr

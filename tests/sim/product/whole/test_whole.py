@@ -21,7 +21,7 @@ from quorumcache.client.sync import handles
 from quorumcache.client.sync.loaders import SyncCachedFunction
 from quorumcache.frameworks import django, flask
 from quorumcache.frameworks.backend import Backend
-from sim.product.__main__ import main
+from sim.product.command import main
 from sim.product.plan import FOCUSES, plan_of
 from sim.product.runner import run_seed
 from sim.product.whole.action_run import MISSING, has

@@ -7,9 +7,9 @@ import pytest
 
 from sim.base.clock import START_US, World
 from sim.machines.processor import FiniteProcess
-from sim.product.__main__ import _parser, main
 from sim.product.checkers import overload
 from sim.product.checkers.overload import Call
+from sim.product.command import _parser, main
 from sim.product.plan import CROWD_CALLS
 from sim.product.report import Result
 from sim.product.runner import run_seed
