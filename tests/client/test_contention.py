@@ -61,6 +61,31 @@ def test_quick_transactions_do_not_pass_the_queue(fault: str) -> None:
     assert not served.failed_count
 
 
+@pytest.mark.parametrize("call", [lambda cache: cache.get("a"), transact], ids=["get", "transact"])
+def test_a_newcomer_finds_the_gap_between_the_marks_of_quick_transactions(call: Call) -> None:
+    async def program(cluster: Any) -> list[int]:
+        caches = await connect(cluster, 12)
+        passed_counts: list[int] = []
+        count = 0
+
+        async def work(cache: Client) -> None:
+            nonlocal count
+            while len(passed_counts) < len(caches[2:]):
+                await transact(cache)
+                count += 1
+
+        working = asyncio.gather(*map(work, caches[:2]))
+        for cache in caches[2:]:
+            await asyncio.sleep(0.013)
+            before = count
+            await call(cache)
+            passed_counts.append(count - before)
+        await working
+        return passed_counts
+
+    assert max(simulate(program, round_trip_ms=0.4)) <= 6  # Two for each of the read, the commit and the queue.
+
+
 def test_a_lone_client_that_dies_in_its_function_blocks_nothing() -> None:
     async def program(cluster: Any) -> float:
         (other,) = await connect(cluster, 1)
