@@ -52,7 +52,8 @@ class TypeHints:
             return None
         items = GenericAlias(list, _for_pydantic(hint, {}))
         adapter = importlib.import_module("pydantic").TypeAdapter(items, config={"arbitrary_types_allowed": True})
-        return lambda value: adapter.validate_python([value])
+        # msgspec has built the value, so the keys of a TypedDict are its names, not Pydantic's aliases.
+        return lambda value: adapter.validate_python([value], by_alias=False, by_name=True)
 
 
 def _leads_to_pydantic(hint: Any, seen: set[type]) -> bool:

@@ -328,6 +328,17 @@ def test_a_typed_dict_within_itself_is_checked_at_any_depth() -> None:
         serializer.dumps({"tags": [], "replies": [{"tags": ["a", "b", "c"], "replies": []}]})
 
 
+@pytest.mark.filterwarnings("ignore::pydantic.warnings.UnsupportedFieldAttributeWarning")
+@pytest.mark.parametrize("option", ["alias", "validation_alias"])
+def test_a_field_of_a_typed_dict_keeps_its_constraint_beside_an_alias(option: str) -> None:
+    serializer = serializer_of(TypedDict("Item", {"n": Annotated[int, pydantic.Field(gt=0, **{option: "N"})]}))
+    assert serializer.loads(serializer.dumps({"n": 1})) == {"n": 1}
+    with pytest.raises(InvalidValue):
+        serializer.dumps({"n": 0})
+    with pytest.raises(InvalidValue):
+        serializer.loads(b'{"n":0}')
+
+
 def test_the_alias_of_a_type_statement_is_a_serializer() -> None:
     serializer = serializer_of(AliasOfTags)
     assert serializer.loads(serializer.dumps(["a"])) == ["a"]
