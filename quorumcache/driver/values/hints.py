@@ -70,9 +70,11 @@ def _leads_to_pydantic(hint: Any, seen: set[type]) -> bool:
 
 def _for_pydantic(hint: Any, copies: dict[Any, Any]) -> Any:
     """Return `hint` without its parsers for raw input, which are no constraints on a finished value."""
-    if isinstance(hint, typing.TypeAliasType) or (isinstance(hint, type) and hasattr(hint, "__required_keys__")):
-        type Copy = _copy_of(hint, copies)  # type: ignore[valid-type]  # Lazy, because `hint` may contain itself.
+    if isinstance(hint, typing.TypeAliasType):  # Its copy is lazy, because it may contain itself.
+        type Copy = _for_pydantic(hint.__value__, copies)  # type: ignore[valid-type]
         return copies.setdefault(hint, Copy)
+    if isinstance(hint, type) and hasattr(hint, "__required_keys__"):
+        return copies.get(hint) or _copy_of(hint, copies)
     if typing.get_origin(hint) in (typing.Required, typing.NotRequired):
         return _for_pydantic(typing.get_args(hint)[0], copies)
     if typing.get_origin(hint) is Annotated:
@@ -86,11 +88,10 @@ def _for_pydantic(hint: Any, copies: dict[Any, Any]) -> Any:
 
 
 def _copy_of(hint: Any, copies: dict[Any, Any]) -> Any:
-    """Do `_for_pydantic` for an alias or a TypedDict."""
-    if isinstance(hint, typing.TypeAliasType):
-        return _for_pydantic(hint.__value__, copies)
-    fields = {name: _for_pydantic(part, copies) for name, part in _fields_of(hint).items()}
-    return typing.TypedDict(hint.__name__, fields, total=False)  # type: ignore[operator]
+    """Do `_for_pydantic` for a TypedDict. The copy gets its fields late, because they may contain it."""
+    copy = copies[hint] = typing.TypedDict(hint.__name__, {}, total=False)  # type: ignore[operator]
+    copy.__annotations__ = {name: _for_pydantic(part, copies) for name, part in _fields_of(hint).items()}
+    return copy
 
 
 def _is_dict(kind: type) -> bool:

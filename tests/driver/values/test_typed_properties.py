@@ -339,6 +339,13 @@ def test_a_field_of_a_typed_dict_keeps_its_constraint_beside_an_alias(option: st
         serializer.loads(b'{"n":0}')
 
 
+def test_a_typed_dict_may_be_strict() -> None:
+    serializer = serializer_of(Annotated[TypedDict("Post", {"tags": Tags}), pydantic.Strict()])
+    assert serializer.loads(serializer.dumps({"tags": ["a"]})) == {"tags": ["a"]}
+    with pytest.raises(InvalidValue):
+        serializer.dumps({"tags": ["a", "b", "c"]})
+
+
 def test_the_alias_of_a_type_statement_is_a_serializer() -> None:
     serializer = serializer_of(AliasOfTags)
     assert serializer.loads(serializer.dumps(["a"])) == ["a"]
