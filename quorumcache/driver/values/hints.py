@@ -15,6 +15,8 @@ import msgspec
 from quorumcache.driver.values.sameness import field_names, has_full_equality, places_in
 
 _PARSERS: Final = ("BeforeValidator", "WrapValidator", "PlainValidator", "Json", "EncodedBytes", "EncodedStr")
+_PARSER_MODES: Final = ("before", "wrap", "plain")
+_CONFIG: Final = "__pydantic_config__"
 
 
 class TypeHints:
@@ -91,7 +93,19 @@ def _copy_of(hint: Any, copies: dict[Any, Any]) -> Any:
     """Do `_for_pydantic` for a TypedDict. The copy gets its fields late, because they may contain it."""
     copy = copies[hint] = typing.TypedDict(hint.__name__, {}, total=False)  # type: ignore[operator]
     copy.__annotations__ = {name: _for_pydantic(part, copies) for name, part in _fields_of(hint).items()}
+    for name, member in _members_of(hint).items():
+        if getattr(getattr(member, "decorator_info", None), "mode", None) not in _PARSER_MODES:
+            setattr(copy, name, member)
     return copy
+
+
+def _members_of(kind: Any) -> dict[str, Any]:
+    """Return Pydantic's configuration and the methods of a TypedDict. Pydantic also uses those of its bases."""
+    members: dict[str, Any] = {}
+    for base in reversed(getattr(kind, "__orig_bases__", ())):
+        if hasattr(base := typing.get_origin(base) or base, "__required_keys__"):
+            members |= _members_of(base)
+    return members | {name: each for name, each in vars(kind).items() if name == _CONFIG or not name.startswith("__")}
 
 
 def _is_dict(kind: type) -> bool:

@@ -346,6 +346,42 @@ def test_a_typed_dict_may_be_strict() -> None:
         serializer.dumps({"tags": ["a", "b", "c"]})
 
 
+@pydantic.with_config(str_max_length=3)
+class Booking(typing.TypedDict):
+    name: str
+    first: Annotated[int, pydantic.Field(gt=0)]
+    last: int
+
+    @pydantic.field_validator("first", mode="before")
+    @classmethod
+    def parse(cls, text: str) -> int:
+        return int(text.strip())
+
+    @pydantic.field_validator("name")
+    @classmethod
+    def check_name(cls, name: str) -> str:
+        assert name.islower()
+        return name
+
+    @pydantic.model_validator(mode="after")
+    def check_order(self) -> Booking:
+        assert self["first"] <= self["last"]
+        return self
+
+
+class GroupBooking(Booking):
+    pass
+
+
+@pytest.mark.parametrize("kind", [Booking, GroupBooking])
+@pytest.mark.parametrize("wrong", [{"name": "anna"}, {"name": "ANN"}, {"last": 1}])
+def test_a_typed_dict_keeps_its_configuration_and_validators(kind: type, wrong: dict[str, Any]) -> None:
+    serializer, booking = serializer_of(kind), {"name": "ann", "first": 2, "last": 3}
+    assert serializer.loads(serializer.dumps(booking)) == booking
+    with pytest.raises(InvalidValue):
+        serializer.dumps(booking | wrong)
+
+
 def test_the_alias_of_a_type_statement_is_a_serializer() -> None:
     serializer = serializer_of(AliasOfTags)
     assert serializer.loads(serializer.dumps(["a"])) == ["a"]
