@@ -239,3 +239,13 @@ async def test_the_none_of_a_clients_loader_is_a_miss_for_django(cluster: LocalC
     await (await cluster.client()).get_or_set("django::1:key", partial(asyncio.sleep, 0), 60)
     assert await asyncio.to_thread(cache.get_or_set, "key", lambda: 1) == 1
     assert await cache.aget_or_set("key", lambda: 1) == 1
+
+
+async def test_a_new_worker_deletes_an_empty_list_of_keys_during_an_outage(cluster: LocalCluster) -> None:
+    for node in range(4):
+        await cluster.kill(node)
+    cache = django.QuorumCache("", {"OPTIONS": options_of(cluster)})
+    await asyncio.to_thread(cache.delete_many, [])
+    await cache.adelete_many([])
+    with pytest.raises(Unavailable):
+        await cache.adelete_many(["key"])
