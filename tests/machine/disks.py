@@ -29,7 +29,7 @@ def systemd_disk() -> Path:
     return _disk(
         "systemd",
         "cp -r wheels stage/\n"
-        "env -i PATH=/usr/sbin:/usr/bin chroot stage sh -e <<'END'\n"
+        "env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin chroot stage sh -e <<'END'\n"
         f"cd /root/source\n{manual('deployment', 'useradd')}END",
     )
 
