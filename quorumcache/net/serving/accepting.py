@@ -20,6 +20,16 @@ _AT_ONCE_MAX: Final = 64
 _log: Final = logging.getLogger("quorumcache.server")
 
 
+async def close_server(server: asyncio.Server) -> None:
+    """Stop listening. Open connections stay."""
+    if isinstance(loop := asyncio.get_running_loop(), asyncio.SelectorEventLoop):
+        # asyncio leaks a socket that it accepted just before the server closes. So stop accepting first.
+        for listening in server.sockets:
+            loop.remove_reader(listening.fileno())
+        await asyncio.sleep(0)
+    server.close()
+
+
 def keep_alive(link: Any) -> None:
     """Turn on TCP keepalive for the socket `link`. Do nothing for None, or for a Unix socket."""
     if link is None or link.family not in (socket.AF_INET, socket.AF_INET6):

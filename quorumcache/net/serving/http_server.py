@@ -20,7 +20,7 @@ from aiohttp.http_exceptions import BadStatusLine, InvalidURLError, LineTooLong
 
 from quorumcache.net import tls
 from quorumcache.net.serving import accept_queue
-from quorumcache.net.serving.accepting import keep_alive
+from quorumcache.net.serving.accepting import close_server, keep_alive
 from quorumcache.net.serving.open_files import OpenFiles, descriptor_of, is_spare
 from quorumcache.net.serving.paced_writes import PacedWrites
 from quorumcache.net.serving.slow_clients import SlowPeers
@@ -429,7 +429,7 @@ class Listener:
         if isinstance(server, accept_queue.AcceptQueue):
             await server.stop()
         elif server is not None:
-            await _close(server)
+            await close_server(server)
         if self._accepts is not None:
             self._accepts.stop()
 
@@ -440,15 +440,6 @@ class Listener:
         if runner is not None:
             await self.stop_accepting()
             await runner.cleanup()
-
-
-async def _close(server: asyncio.Server) -> None:
-    if isinstance(loop := asyncio.get_running_loop(), asyncio.SelectorEventLoop):
-        # asyncio leaks a socket that it accepted just before the server closes. So stop accepting first.
-        for listening in server.sockets:
-            loop.remove_reader(listening.fileno())
-        await asyncio.sleep(0)
-    server.close()
 
 
 def free_ports(count: int) -> list[int]:
