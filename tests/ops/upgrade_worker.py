@@ -26,9 +26,9 @@ def main(cluster: str, name: str) -> None:
         exact, epoch = client.within("exact"), client.configuration.epoch
         try:
             assert exact.incr(name) == number
-            if number % 10 == 0:  # Old nodes take only 32 of these in one request.
+            if number % 10 == 0:
                 exact.set_many({f"{name} together {i}": b"v" for i in range(70)})
-                with exact.transaction() as transaction:  # Marks of protocol 8 name no authors.
+                with exact.transaction() as transaction:
                     transaction.set(f"{name} from", b"%d" % -number)
                     transaction.set(f"{name} to", b"%d" % number)
         except quorumcache.OutcomeUnknown:

@@ -35,7 +35,6 @@ from quorumcache.files.key_files import write_key_file
 from quorumcache.files.proof import PROOF_FORMAT, read_proof
 from quorumcache.wire import codec, handshake
 from quorumcache.wire.frame import Sealer
-from quorumcache.wire.protocol_8 import encode as encode_for_8
 from sim.product.world.former_keys import FormerKeys
 from tests.support.batches import Draft
 from tests.support.cluster import START_US, configuration_of, key_of
@@ -134,12 +133,6 @@ def authors() -> dict[str, Any]:
         "mark": {"header": header.hex(), "salted": salted.hex()},
         "metadata_after": [with_claims(successor_of(header), each).hex() for each in claims],
     }
-
-
-def protocol_8() -> dict[str, str]:
-    """Return the replies that have another form in protocol 8."""
-    forms = {type(each).__name__: (encode_for_8(each, CONFIGURATION), codec.encode(each)) for each in every_message()}
-    return {name: old.hex() for name, (old, new) in forms.items() if old != new}
 
 
 def equivocation() -> Equivocation:
@@ -320,7 +313,7 @@ def test_only_the_valid_proof_of_the_vectors_passes() -> None:
             read_proof(bytes.fromhex(proof), None)
 
 
-@pytest.mark.parametrize("vectors", [model, certificate, ballots, authors, protocol_8, messages, frame, files])
+@pytest.mark.parametrize("vectors", [model, certificate, ballots, authors, messages, frame, files])
 def test_vectors(vectors: Any, request: pytest.FixtureRequest) -> None:
     """§2: the canonical encoding has not changed."""
     path = VECTORS / f"{vectors.__name__}.json"

@@ -19,7 +19,7 @@ from quorumcache.net.dialing.node_socket import NodeSocket, note_response
 from quorumcache.net.dialing.reachability import quorum_margin
 from quorumcache.net.dialing.resolver import Resolver
 from quorumcache.version import PROTOCOL_MIN
-from quorumcache.wire import codec, protocol_8
+from quorumcache.wire import codec
 from quorumcache.wire.keys import SigningKey
 
 #: The connection pool that several links share.
@@ -120,7 +120,7 @@ class Peers:
     """Sessions with the given nodes, as an async context manager. Replies go to `on_reply(node, reply)`.
 
     `key` is the key that this side proves, or None. `Link` describes `is_wanted`. Nodes and tools use these sessions
-    during an upgrade too, so nodes of `PROTOCOL_MIN` get only the requests that they know.
+    during an upgrade too, so they accept nodes of `PROTOCOL_MIN`.
     """
 
     def __init__(
@@ -181,13 +181,7 @@ class Peers:
 
     def send(self, outbox: Iterable[tuple[tuple[int, ...], Request]]) -> None:
         """Send requests to nodes."""
-        send_all(self.links, ((self._able(nodes, request), request) for nodes, request in outbox))
-
-    def _able(self, nodes: tuple[int, ...], request: Request) -> tuple[int, ...]:
-        """Leave out the nodes that do not know `request`, because they would end the session."""
-        if not isinstance(request, protocol_8.UNKNOWN_REQUESTS):
-            return nodes
-        return tuple(node for node in nodes if node in self.links and self.links[node].node_protocol > PROTOCOL_MIN)
+        send_all(self.links, outbox)
 
     async def up(self, count: int, *, wait_s_max: float) -> int:
         """Wait until `count` sessions are open, for `wait_s_max` seconds at most. Return how many are open."""

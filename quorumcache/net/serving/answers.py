@@ -71,7 +71,6 @@ class Answers:
     __slots__ = (
         "_began_ns",
         "_channel",
-        "_encode",
         "_group",
         "_handled",
         "_handler",
@@ -95,7 +94,6 @@ class Answers:
         channel: h.Channel,
         send_bytes: Callable[[bytes], Awaitable[None]],
         wrap: Callable[[bytes], Awaitable[bytes | None]] | None,
-        encode: Callable[[Reply], bytes],
         may_hold: Callable[[Request, Reply], bool] = lambda request, reply: False,
         group: GroupCommit | None = None,
     ) -> None:
@@ -105,7 +103,6 @@ class Answers:
         self._channel = channel
         self._send_bytes = send_bytes
         self._wrap = wrap
-        self._encode = encode
         self._may_hold = may_hold
         self._group = group
         self._parts: list[bytes] = []
@@ -145,7 +142,7 @@ class Answers:
             parts.append(b"")
             self._size += PROOF_BYTES_MAX
         elif type(reply) not in MAY_WAIT or not self._may_hold(request, reply):
-            part = self._encode(reply)
+            part = codec.encode(reply)
             parts.append(part)
             self._size += len(part)
 
@@ -176,7 +173,7 @@ class Answers:
         client = self._channel.client
         self._handler.sign()
         for place, reply in self._unsigned:
-            parts[place] = self._encode(reply)
+            parts[place] = codec.encode(reply)
         if self._late:
             parts = self._completed(parts, self._late)
         self._scheduler.used(client, time.perf_counter_ns() - self._began_ns)
@@ -216,7 +213,7 @@ class Answers:
             for place, request in late:
                 reply = self._handler.handle(request, self._channel.client)
                 if reply is not None and not self._handler.lacking(request):
-                    parts[place] = self._encode(reply)
+                    parts[place] = codec.encode(reply)
         # If a value cannot be loaded, the node does not answer the request.
         return [part for part in parts if part]
 
@@ -232,7 +229,7 @@ class Answers:
                     late.append((len(parts), request))
                     parts.append(b"")
                 elif reply is not None:
-                    parts.append(self._encode(reply))
+                    parts.append(codec.encode(reply))
             if late:
                 parts = self._completed(parts, late)
             stored = self._handler.stored()

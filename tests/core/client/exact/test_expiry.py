@@ -25,7 +25,6 @@ from quorumcache.core.cross_check import PASSED, cross_check
 from quorumcache.core.model import PUT, digest_of, header_expires_at
 from quorumcache.core.node.store.exact.isolation import Isolation
 from quorumcache.core.node.upkeep.exact.reported_holds import LONE_HOLDS_MAX, ReportedHolds
-from quorumcache.wire import codec, protocol_8
 from tests.core import transactions as tx
 from tests.support import exact
 from tests.support.cluster import Client, Cluster, configuration_of
@@ -394,17 +393,6 @@ def test_a_node_that_holds_an_expired_key_passes_the_check_of_its_peers() -> Non
     with pytest.raises(StopIteration) as end:
         steps.send(cluster.answer(0, steps.send(reply)))
     assert end.value.value == PASSED
-
-
-def test_a_node_that_holds_an_expired_key_passes_the_check_of_protocol_8() -> None:
-    cluster = Skewed()
-    entry = change(cluster.client("w3"), exact.put(b"login", S))
-    abandon(cluster, touch, 1)
-    cluster.wait(2 * S)
-    reply = cluster.answer(0, m.Read(1, cluster.configuration.digest, [lock_slot()], 0, 1))
-    assert reply.digests == cluster.nodes[0].key
-    expected = m.ReadReply(1, reply.clock_us, digest_of(entry.header), [entry.header, entry.salted])
-    assert protocol_8.encode(reply, cluster.configuration) == codec.encode(expected)
 
 
 def test_a_liar_can_give_a_recovering_node_only_a_limited_number_of_holds() -> None:
