@@ -20,6 +20,7 @@ from quorumcache.driver.runtime.reporter import figure_name
 from quorumcache.ops.durability import Loss, Survival, loss_of, survival_of
 from quorumcache.ops.survey import NodeReport, number_of, record_of, table_of
 from quorumcache.telemetry.node_status import NodeStatus, RecordField, StatusField
+from quorumcache.version import BRIDGE_VERSION, PROTOCOL_MIN
 from quorumcache.wire.keys import verify
 
 #: In mode primary, a node lags if forwarded writes have waited at least this long for it.
@@ -40,6 +41,7 @@ Kind = Literal[
     "lies",
     "accused",
     "down",
+    "outdated",
     "left",
     "sealed",
     "configuration",
@@ -74,6 +76,7 @@ REMEDIES: Final[dict[Kind, str]] = {
     "lies": f"Replace it: {_REPLACE}",
     "accused": f"Replace it: {_REPLACE}",
     "down": "Start it. If its machine is gone: quorumcache admin replace-node {name} NEW_PUBLIC_KEY",
+    "outdated": f"Install version {BRIDGE_VERSION} on all nodes and clients first: see docs/operate/upgrade.md.",
     "left": "Update your cluster file: quorumcache admin fetch",
     "sealed": "Start the nodes that are not running, so that the change can end.",
     "configuration": (
@@ -113,6 +116,7 @@ REMEDIES: Final[dict[Kind, str]] = {
 }
 #: The words that show a kind of problem as a node's state. A kind that is not listed is shown by its name.
 _STATES: Final[dict[Kind, str]] = {
+    "outdated": "too old",
     "left": "has left the cluster",
     "sealed": "ended its epoch, waits for others",
     "configuration": "another configuration",
@@ -303,6 +307,7 @@ def judge(
 
 
 def _mute_nodes(configuration: Configuration, reports: Sequence[NodeReport]) -> Iterator[Problem]:
+    reports = [report for report in reports if not _is_outdated(report)]  # Newer nodes refuse their sessions.
     mute = _by_peers(configuration, reports, "peer_checks", "unanswered", MUTE_CHECKS_MIN)
     # A node that refuses its peers' connections gets no checks. Only the unanswered pings reveal it.
     settled = [report for report in reports if number_of(report.status or {}, "uptime_s") >= MUTE_PINGS_MIN]
@@ -370,12 +375,18 @@ def _verified(
     return tuple(board.current(now_us).values())
 
 
+def _is_outdated(report: NodeReport) -> bool:
+    return 0 < number_of(report.status or {}, "protocol") < PROTOCOL_MIN
+
+
 def _own_problems(configuration: Configuration, report: NodeReport) -> Iterator[Problem]:
     name = report.node.name
     status = report.status
     if status is None:
         yield Problem(name, "down", report.problem)
         return
+    if _is_outdated(report):
+        yield Problem(name, "outdated", "its version is too old to work with this one")
     if status.get("has_left") is True:
         yield Problem(name, "left", "it is not a member of the next epoch")
     elif status.get("sealed_for"):
