@@ -1,7 +1,5 @@
 """Runs the measurement behind a figure of the manual: `python -m bench NAME [OPTIONS]`. Without a name, list them."""
 
-from __future__ import annotations
-
 import ast
 import runpy
 import sys

@@ -6,8 +6,6 @@
 With --tasks, that many tasks move money between the accounts in transactions, without a pause.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

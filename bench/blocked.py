@@ -3,8 +3,6 @@
 Real clients and nodes run on virtual time with the default timers, and other writes keep the shards busy.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

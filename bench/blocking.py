@@ -7,8 +7,6 @@ processor time of a call, in the client and the nodes together. Needs Linux, git
     python -m bench blocking [--before COMMIT] [--threads 1 16] [--rounds 7] [--seconds S] [--no-tls] [--json PATH]
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The kinds of calls that `python -m bench overload` makes, and cheap clients for the two gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """Starts a cluster of node processes on this machine for the benchmarks, and prints and stores their results."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

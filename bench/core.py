@@ -9,8 +9,6 @@ For the first batch size, it also counts message bytes, hashes, signatures and v
     python -m bench core [--batches 512,64,1] [--f 1] [--nodes N] [--no-teams] [--signatures real|fake] [--rounds N]
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

@@ -9,8 +9,6 @@ of objects that are requested once, and mean number of requests for an object. T
 2020, and their table of March 2020.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

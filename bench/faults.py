@@ -12,8 +12,6 @@ A second table compares a lying nearest node with a dead one, on virtual time. `
     python -m bench faults [FAULT ...] [--rounds 3] [--seconds S] [--no-peers] [--virtual] [--json PATH]
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

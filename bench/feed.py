@@ -7,8 +7,6 @@ those of the gateway or of etcd. etcd is measured if it is on the PATH: one memb
     python -m bench feed [--no-tls] [--json PATH]
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import shutil

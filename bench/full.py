@@ -12,8 +12,6 @@
     python -m bench full memory [--rate N] [--seconds S]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -1,7 +1,5 @@
 """Starts a gateway and a Redis server, and runs redis-benchmark against either."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import io

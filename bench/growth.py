@@ -6,8 +6,6 @@ real node handles in one step. A recovering peer asks for all checksums, and for
     python -m bench growth [--keys N]
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable

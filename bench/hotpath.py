@@ -8,8 +8,6 @@ signatures, verifications and hashes alone.
                             [--json PATH]
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import sys

@@ -6,8 +6,6 @@ The clusters run side by side, each with four node processes and the default tim
     python -m bench lasting TRACE [--gateway] [--mib N] [--rate N] [--batch N] [--requests N] [--stories NAME ...]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -6,8 +6,6 @@ its connections share. All rows take about 40 minutes. They mostly wait, so seve
     python -m bench links [--only ROW,ROW] [--peers-python PATH] [--json PATH]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

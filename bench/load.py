@@ -4,8 +4,6 @@ In a closed loop, each client waits for its call before it makes the next. In an
 times, whatever happens to earlier calls. A duration counts from the due time, so a late generator hides no wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

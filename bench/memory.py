@@ -15,8 +15,6 @@ Three options measure something else:
     python -m bench memory --churn MIB | --states N | --parts
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil

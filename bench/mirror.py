@@ -6,8 +6,6 @@ directions, as Linux counts it. It is the mean over one `refresh` of 60 s.
     python -m bench mirror [--no-tls] [--json PATH]
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

@@ -3,8 +3,6 @@
 Real clients run on virtual time, so the result does not depend on the machine. `python -m bench faults` prints it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

@@ -4,8 +4,6 @@ The nodes use SQLite with the durability power. For etcd and Redis, only the way
 This needs etcd and redis-server on the PATH, and the package aetcd, unless you pass `--no-peers`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

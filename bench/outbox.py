@@ -6,8 +6,6 @@ processor time of the client and the servers, with the delivery. Needs Linux and
     python -m bench outbox [--adds 1000000] [--counters 1000] [--rounds 5] [--seconds S] [--no-tls] [--json PATH]
 """
 
-from __future__ import annotations
-
 import resource
 import tempfile
 import time

@@ -17,8 +17,6 @@ for its call. Then it offers each multiple of the capacity without a pause, and 
     gen. cpu    The generators' share of the processor time of all these processes. It includes the client library.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 import math

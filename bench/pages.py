@@ -7,8 +7,6 @@ inside and outside a scope. Needs Django and redis-server.
     python -m bench pages [--rounds 15] [--only WORD] [--distance-ms MS] [--storage KIND] [--no-tls] [--json PATH]
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import defaultdict

@@ -8,8 +8,6 @@ Only quorumcache tolerates lying nodes, and it runs twice: in memory like Redis,
 like etcd.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib.util

@@ -6,8 +6,6 @@ docs/internals/decisions/0028-rendezvous-placement.md explains the columns.
 Each result is the mean of C clusters with different keys.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

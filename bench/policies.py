@@ -5,8 +5,6 @@ memory is not stored. S3-FIFO and W-TinyLFU follow their papers. The last functi
 policy.
 """
 
-from __future__ import annotations
-
 import heapq
 from array import array
 from collections import OrderedDict

@@ -12,8 +12,6 @@ The two sides of a ratio take turns, and the median of all rounds counts. Needs 
     python -m bench ratios [--only client,gateway,nodes] [--nodes 10 100] [--rounds 5] [--json PATH]
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -7,8 +7,6 @@ by the round trip to a quorum. Needs redis-py, and rq for the row `rq`.
     python -m bench regions [--only ROW,ROW] [--distances 20 20 80 150] [--repeats 3] [--no-tls] [--json PATH]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import importlib.util

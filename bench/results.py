@@ -5,8 +5,6 @@ The function has a tag, and the serializer "numpy". Each figure is the median ti
     python -m bench results [--no-tls] [--json PATH]
 """
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import sys

@@ -7,8 +7,6 @@ the machine.
     python -m bench sizing [--reference] [--storage sqlite] [--passes 3] [--seconds 1] [--rows 9]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

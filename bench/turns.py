@@ -4,8 +4,6 @@ Real clients run on virtual time, so the result does not depend on the machine. 
 prints it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 import warnings

@@ -4,8 +4,6 @@ It records one round of real calls, and gives that round to the judge again and 
 fresh member, and another set gains and loses one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import time

@@ -5,8 +5,6 @@ Each row has the median of several rounds, each with a new client.
     python -m bench verify [--no-tls] [--json PATH]
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -4,8 +4,6 @@ Exit status 0 if no input made a target fail. Each input that did is in a file `
 run a target with only that input, use `--run FILE`. The corpora are kept, so that the next run continues from them.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Outputs hold no paths, progress or clock times, so a file changes only with its results. Real processes always differ.
 """
 
-from __future__ import annotations
-
 import base64
 import io
 import re

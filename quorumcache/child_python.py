@@ -1,7 +1,5 @@
 """Builds the command with which a child process runs a module of this package."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -4,8 +4,6 @@ pytest loads this module through an entry point, before `conftest.py`. So it imp
 The word PYTEST_DONT_REWRITE allows the plugin to import it first.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib import import_module

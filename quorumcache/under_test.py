@@ -1,7 +1,5 @@
 """The names by which clients learn that a test or a simulation runs. early_clients.py and `sim` set them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: Set under a test, also for its subprocesses: the directory of the test's cluster, or `NO_CLUSTER`.

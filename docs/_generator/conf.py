@@ -4,8 +4,6 @@ MyST reads CommonMark, as GitHub does, so lists keep their numbers and links kee
 the repository's root. A link that leaves docs/ thus leads to a page, such as the changelog, or downloads its file.
 """
 
-from __future__ import annotations
-
 import re
 from html import escape
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Draws the README's picture of the vote from a run of the simulator: `python -m docs._generator.vote`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 from unittest.mock import patch

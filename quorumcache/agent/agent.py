@@ -1,7 +1,5 @@
 """The life of an agent. It opens no socket itself, so the simulator runs the same class."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """The answers that wait for a worker's socket. Many readers of one large value share one copy of it."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """An agent's socket, and the files beside it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

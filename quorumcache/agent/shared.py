@@ -1,7 +1,5 @@
 """The state that the connections of an agent share: its engine, and the news for all workers."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from typing import Final

@@ -3,8 +3,6 @@
 The core lets any change with a condition use its client's turn. So the agent keeps a worker out of another one's.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from msgspec.structs import replace

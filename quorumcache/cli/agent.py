@@ -1,7 +1,5 @@
 """`quorumcache agent`: one client for all worker processes of this machine."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Annotated, Any

@@ -1,6 +1,6 @@
 """`quorumcache audit`: collects proofs of misbehaviour from the nodes of a cluster, and looks for more."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated

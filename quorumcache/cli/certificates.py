@@ -1,7 +1,5 @@
 """Reads the files of --tls-cert and --tls-key, and follows their renewals."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

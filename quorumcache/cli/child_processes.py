@@ -4,8 +4,6 @@ Each child's standard input is a pipe from this process. The child ends when the
 process, even if it is killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

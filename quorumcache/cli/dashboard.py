@@ -1,6 +1,6 @@
 """`quorumcache dashboard`: shows the state of a cluster in a browser."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from typing import TYPE_CHECKING, Annotated
 

@@ -1,7 +1,5 @@
 """`quorumcache demo`: shows a cluster with a lying node under load, and checks every read."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

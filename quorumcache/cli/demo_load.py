@@ -4,8 +4,6 @@ Three writers and five readers use four nodes, and one of these nodes lies. This
 `quorumcache --help` imports, so that the help text appears fast.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """The first part of the demo: two writers collide while a node lies, and both changes stay."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

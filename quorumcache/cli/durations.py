@@ -1,7 +1,5 @@
 """Options that take a duration: a bare number, or text such as `10m` as in Python."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 

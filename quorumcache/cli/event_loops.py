@@ -1,7 +1,5 @@
 """Runs event loops for commands, and ends long-running commands in an orderly way on SIGINT and SIGTERM."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

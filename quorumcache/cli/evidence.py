@@ -1,6 +1,6 @@
 """`quorumcache evidence`: checks an evidence file without any node, and says who is convicted and why."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from enum import StrEnum
 from pathlib import Path

@@ -3,8 +3,6 @@
 docs/reference/limits.md lists the exit codes of all commands.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache import errors

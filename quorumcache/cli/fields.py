@@ -1,7 +1,5 @@
 """The work of `get` and `set` on counters, sets, maps and siblings."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from quorumcache.cli.output import shown

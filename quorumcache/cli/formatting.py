@@ -1,7 +1,5 @@
 """Formats bytes, times, numbers and commands for people."""
 
-from __future__ import annotations
-
 import datetime
 import shlex
 from pathlib import Path

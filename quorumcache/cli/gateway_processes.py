@@ -4,8 +4,6 @@ With SO_REUSEPORT the system would do that. But it works only for TCP, and would
 port without an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import multiprocessing

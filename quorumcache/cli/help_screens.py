@@ -4,8 +4,6 @@ Typer's own layout leaves about 20 columns for a description, and keeps the line
 has no groups of commands. Neither has a setting for that.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from enum import Enum

@@ -1,7 +1,5 @@
 """The steps of `quorumcache import`, and the words for their results."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

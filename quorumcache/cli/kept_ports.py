@@ -1,7 +1,5 @@
 """The ports of the servers that `up` starts. They stay the same, because users put them into settings and bookmarks."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`quorumcache keygen`: writes one new key to a file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

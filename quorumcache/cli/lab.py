@@ -1,7 +1,5 @@
 """`quorumcache lab`: copies the notebooks out of the package, and starts JupyterLab."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The log options of the commands that run as services."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,6 +1,6 @@
 """`quorumcache outbox`: shows an outbox, and repeats or drops its dead letters."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import base64
 import json

@@ -4,7 +4,7 @@ Keys, values, drafts and the answers of nodes come from other people. A terminal
 must not obey it. So control codes become visible escapes, and nothing becomes an emoji or a style.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import re
 import sys

@@ -1,7 +1,5 @@
 """Shows what a long command is doing, on standard error."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator

@@ -1,6 +1,6 @@
 """Chooses the key for commands and servers that only read."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -1,6 +1,6 @@
 """`quorumcache replay FILE`: replays a trace against a cluster, and prints the hit ratio and the latencies."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """The life of a server's process: its signals, and the time limit of its stop."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

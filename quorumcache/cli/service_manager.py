@@ -1,7 +1,5 @@
 """Tells systemd that a service has started, as sd_notify(3) describes."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

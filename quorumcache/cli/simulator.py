@@ -1,7 +1,5 @@
 """`quorumcache sim ...`: runs the commands of `python -m sim`."""
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from importlib.machinery import PathFinder

@@ -1,6 +1,6 @@
 """`quorumcache supervise`: runs ops/supervisor.py, and logs its decisions."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import asyncio
 import contextlib

@@ -1,6 +1,6 @@
 """`quorumcache import` and `export`: their options, and the gateway through which they reach the cluster."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import contextlib
 import os

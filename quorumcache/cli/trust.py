@@ -1,6 +1,6 @@
 """The options that say from which cluster a proof, an evidence file or a backup has to come."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypeAlias

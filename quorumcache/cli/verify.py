@@ -1,6 +1,6 @@
 """`quorumcache verify`: checks a portable proof without any node, and says what it proves."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated

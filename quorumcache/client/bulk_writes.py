@@ -3,9 +3,8 @@
 Otherwise a loop that retries the failed keys would drop the batch, if an error came before the first key was sent.
 """
 
-from __future__ import annotations
-
 import inspect
+from annotationlib import Format
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import wraps
 from types import TracebackType
@@ -22,7 +21,7 @@ def bulk_write(method: Method) -> Method:
 
     Its first parameter has the keys: a mapping, an iterable, or `*names`.
     """
-    parameter = list(inspect.signature(method).parameters.values())[1]
+    parameter = list(inspect.signature(method, annotation_format=Format.FORWARDREF).parameters.values())[1]
     is_variadic = parameter.kind is parameter.VAR_POSITIONAL
 
     def keys_in(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...]]:

@@ -1,7 +1,5 @@
 """Makes the connection of a client from its arguments: to the nodes, or to an agent."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

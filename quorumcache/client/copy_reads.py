@@ -1,7 +1,5 @@
 """The reads of a near cache without staleness. They go through copies that nodes confirm (§4, copies)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`cached(client, ...)`, the decorator for both the asynchronous and the blocking client."""
 
-from __future__ import annotations
-
 from typing import Unpack, overload
 
 from quorumcache.client.client import Client

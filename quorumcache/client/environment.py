@@ -3,8 +3,6 @@
 At the start and the end of a test, such a client starts afresh: quorumcache/testing/redirect.py connects it again.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

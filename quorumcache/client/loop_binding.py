@@ -6,8 +6,6 @@ while its earlier loop still runs in this process. The functions here drop the o
 its parent's connections. docs/reference/api.md has the rule for users.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import weakref

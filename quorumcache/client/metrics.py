@@ -1,6 +1,6 @@
 """A client's metrics for Prometheus. docs/reference/metrics.md lists them."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import contextlib
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The types by which a type checker knows a client's options and values."""
 
-from __future__ import annotations
-
 import os
 from typing import TypedDict
 

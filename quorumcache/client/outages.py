@@ -5,8 +5,6 @@ does. So no request of the site has to find out when they are back. In doubt, th
 keys, because a liar may be honest about keys without a value.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

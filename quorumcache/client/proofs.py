@@ -1,7 +1,5 @@
 """Reads a value with all that its portable proof needs: its certified entries, and their signed configurations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorumcache.client.large_values.layout import layout_of

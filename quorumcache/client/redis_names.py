@@ -1,7 +1,5 @@
 """Tells a user who calls a method of redis-py, or of another library, on a client what to write instead."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final, NoReturn
 

@@ -4,8 +4,6 @@ A watch may report a write that is not complete yet. Beside a lying node, a read
 value. A program that reads at each event would keep that value for ever, unless the event comes again.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """The cluster and the directory of the running test, and a connection for clients that have no cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Mapping

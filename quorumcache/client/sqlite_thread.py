@@ -4,8 +4,6 @@ Unlike a `ThreadPoolExecutor`, it works in `atexit`. A fork waits for the runnin
 otherwise inherit a held mutex of SQLite.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

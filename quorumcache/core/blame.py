@@ -3,8 +3,6 @@
 Each node names a writer in its refusal. A client shows that name only if more than f nodes agree on it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Final

@@ -4,8 +4,6 @@ An answer that differs from the other nodes' answers shows nothing, because a co
 only if it sends an entry that nobody certified, signs what it must not, or contradicts itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Final

@@ -7,8 +7,6 @@ A leaf is the hash of a write's header, whose bytes begin with 0x00. An inner no
 root hashes 0x03, the number of leaves (u32) and the top node. A level's odd last node moves up unhashed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from hashlib import blake2b

@@ -5,8 +5,6 @@ functions here give these sizes, and choose among the nodes' numbers in a way th
 build the bitmaps with which a node says which writes of a batch it approves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 

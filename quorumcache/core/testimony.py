@@ -3,8 +3,6 @@
 A signature shows who made a claim, and not that the claim is true. docs/reference/node-states.md says when it counts.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Collection, Iterable
 from typing import Annotated, Final

@@ -1,7 +1,5 @@
 """Finds the events between two examinations, such as a node that is lost or back, and keeps the latest ones."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Turns examinations into the dashboard's figures, and keeps those of the last hour."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Renders the dashboard's page from page.html. Jinja escapes every value, so a node's text stays text."""
 
-from __future__ import annotations
-
 import shlex
 import statistics
 import time

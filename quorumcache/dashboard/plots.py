@@ -1,7 +1,5 @@
 """Computes the dashboard's plots as SVG paths."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Examines a cluster regularly, and serves the dashboard on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

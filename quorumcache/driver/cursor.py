@@ -3,8 +3,6 @@
 A cursor is printable text with a listing's position, configuration, namespace and prefix. Nodes keep no state for it.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Sequence

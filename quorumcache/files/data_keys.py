@@ -6,8 +6,6 @@ so it cannot be passed off as the value of another key or another write. No secr
 In this module's names, "seal" means encrypt and "open" means decrypt. They have nothing to do with an epoch's seal.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Writes files so that they survive a loss of power, and locks them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

@@ -4,8 +4,6 @@ It shows that a writer or a node signed two statements that contradict each othe
 encoding, so changing any bit makes the file invalid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Creates a private file that appears whole or not at all, and replaces no other one."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

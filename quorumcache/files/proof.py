@@ -7,8 +7,6 @@ Format 1 has one entry. Format 2 has the root of a large value, and then its pag
 its pages, so each page counts as the work of its own signer.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Collection, Sequence

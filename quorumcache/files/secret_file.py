@@ -4,8 +4,6 @@ No error shows a secret. Error trackers also collect the local variables of each
 that read or parse a secret return the problem as text, and a caller that never had the secret raises the error.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

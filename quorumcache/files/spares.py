@@ -4,8 +4,6 @@ A signed plan has several successors of one epoch, and nodes must only ever see 
 and `choose` releases one successor of each epoch. Decision 0050 has the reasons.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from pathlib import Path

@@ -3,8 +3,6 @@
 Anybody can create a cluster with any names, so signatures alone say nothing about who wrote a value.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from pathlib import Path

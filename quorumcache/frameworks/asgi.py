@@ -3,8 +3,6 @@
 app.add_middleware(ScopeMiddleware, cache=cache)
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, MutableMapping
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ Such a pickle runs no code. The limits keep it from taking much time, memory or 
 compares or prints its value.
 """
 
-from __future__ import annotations
-
 import pickle
 import pickletools
 from itertools import islice, pairwise

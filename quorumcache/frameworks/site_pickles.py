@@ -6,8 +6,6 @@ value: `touch` signs another writer's bytes, a gateway signs those of its caller
 rights.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import logging

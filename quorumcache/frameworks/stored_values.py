@@ -1,7 +1,5 @@
 """Shows an entry to an atomic change of a backend, in a plain or an exact namespace."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorumcache.core.client.exact.draft import Replacement

@@ -1,7 +1,5 @@
 """The order in which the keys of a feed have changed. All callers share it, and each keeps only its position."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Container, Iterator
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """Answers HTTP requests for counters, sets, maps and siblings. Names and values in JSON are percent-encoded."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any, Final
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Serves a gateway's `/metrics`, `/healthz` and `/readyz` on a port of their own, which gives no access to keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from aiohttp import web

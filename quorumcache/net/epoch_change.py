@@ -5,8 +5,6 @@ faster: it asks all nodes at once, passes their seals on, and reports the progre
 any time.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import time

@@ -1,7 +1,5 @@
 """The exception handler for the event loops of nodes and commands."""
 
-from __future__ import annotations
-
 import asyncio
 from traceback import walk_tb
 from typing import Any

@@ -4,8 +4,6 @@ aiohttp can do both by itself. But a peer that sends many pings would then keep 
 heartbeat schedules a callback for every message, which adds about a tenth to the cost of a single read.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

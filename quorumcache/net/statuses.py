@@ -4,8 +4,6 @@ Over TLS, the answer is known to come from the node. Its content is only the nod
 base no decision on it that needs proof.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

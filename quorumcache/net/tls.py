@@ -7,8 +7,6 @@ Names and dates in the certificate do not count. So clients need no exact clock,
 configuration names it. wire/handshake.py describes what sessions add to TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import os

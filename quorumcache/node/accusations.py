@@ -1,7 +1,5 @@
 """A node's part in accusations: it testifies, keeps the others' testimonies, and logs which peers are accused."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

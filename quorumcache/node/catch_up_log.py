@@ -1,7 +1,5 @@
 """Logs the progress of a node that takes long to recover, or to catch up after it was away."""
 
-from __future__ import annotations
-
 import logging
 import time
 from typing import Final

@@ -4,8 +4,6 @@ A running node's time never goes back, because its timers rely on that. So it st
 corrected. A new start ends that, but must not let the node contradict a promise or vote (§16).
 """
 
-from __future__ import annotations
-
 import time
 
 from quorumcache.core.model import stamp_time

@@ -1,6 +1,6 @@
 """Keeps a node's proofs of other nodes' and writers' misbehaviour over its restarts (§16)."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import logging
 from typing import TYPE_CHECKING

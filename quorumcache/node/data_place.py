@@ -1,7 +1,5 @@
 """Notes where a node keeps its database, and warns if a start does not find it."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

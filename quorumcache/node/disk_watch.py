@@ -1,7 +1,5 @@
 """Logs that a node's disk hangs or is slow. A thread does that, because the event loop may be waiting for the disk."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ If more than f nodes of a group lacked their entries at the same time, data was 
 from the statuses. The protocol does not depend on it.
 """
 
-from __future__ import annotations
-
 from msgspec import structs
 
 from quorumcache.core.node.lifecycle import Lifecycle

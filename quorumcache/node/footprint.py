@@ -1,7 +1,5 @@
 """Compares the memory that a node's process may need with the limit of its cgroup."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath

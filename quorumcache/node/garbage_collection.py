@@ -4,8 +4,6 @@ The collector looks for reference cycles. Entries and requests form none, so its
 sessions would wait for them.
 """
 
-from __future__ import annotations
-
 import gc
 from typing import Final
 

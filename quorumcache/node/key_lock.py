@@ -1,7 +1,5 @@
 """Keeps two processes from running as the same node. Each would sign without knowing the other's promises."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Iterator

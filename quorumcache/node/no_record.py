@@ -1,7 +1,5 @@
 """Replaces the lasting record of a node's key (files/sealrecord.py) if the node runs without one."""
 
-from __future__ import annotations
-
 from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.proofs.evidence import Proof
 from quorumcache.core.proofs.seals import Step

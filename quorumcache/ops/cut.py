@@ -14,8 +14,6 @@ follows reads all its slots again.
 Only a read shows which transaction a mark belongs to. A mark that no read has met counts as part of every transaction.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, Self

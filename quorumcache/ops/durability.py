@@ -3,8 +3,6 @@
 A group refills up to f nodes that have lost their entries. So both questions are about more than f nodes of a group.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass

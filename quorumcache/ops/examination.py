@@ -1,7 +1,5 @@
 """Collects all that is known about a running cluster, and has health.py judge it. `quorumcache status` prints this."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Collection, Sequence

@@ -4,8 +4,6 @@ A client's watch hides marks, and reports a write at some later time. A backup n
 has heard of all writes so far.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -3,8 +3,6 @@
 A group tolerates f failed nodes, whatever is wrong with them. So all kinds of problems are counted together.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import statistics

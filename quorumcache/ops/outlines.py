@@ -4,8 +4,6 @@ A node's *outline* of a small key has all its entries. If q nodes show the same 
 round of a client's read (§6). The caller reads each other key alone: a large one, or one that is changing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

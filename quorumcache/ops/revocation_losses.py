@@ -4,8 +4,6 @@ Nodes drop every entry of a revoked writer. A collection or large value goes wit
 loses only that writer's part.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Callable, Collection
 from dataclasses import dataclass, field, replace

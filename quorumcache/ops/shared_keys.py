@@ -3,8 +3,6 @@
 It does no IO. The resulting entries only say what to write: their certificates may not fit them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 The files have no names, so nothing stays behind if the process dies.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from collections.abc import Iterable, Iterator

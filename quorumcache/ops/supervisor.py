@@ -3,8 +3,6 @@
 `decide` has the rules and does no IO. `Supervisor` asks the cluster, and carries the decision out.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Decides which entries of a leaked key are older than the leak. It writes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import dataclass
 from typing import Literal

@@ -3,8 +3,6 @@
 Matching takes one step for each byte of the text, whatever the pattern.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.model import KEY_BYTES_MAX

@@ -3,8 +3,6 @@
 The value has four bytes for the type, then a MessagePack array: the fields and values in turn, or the members.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Opens the SQLite files of nodes, write-behind queues and `SqliteStore`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -4,8 +4,6 @@ The rows stay in the usual tables and totals, so nothing is copied. At its next 
 it does not serve. If it serves a shard again while such rows are left, a *limit* tells them from the shard's new rows.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

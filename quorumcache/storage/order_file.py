@@ -1,7 +1,5 @@
 """The file with a node's order of eviction (core/node/store/order.py). It is only a hint, so it is not synced."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from pathlib import Path

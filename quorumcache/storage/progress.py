@@ -7,8 +7,6 @@ The note is a lower bound. It is written after the transactions are durable, and
 leave it old or unreadable, but never ahead of an intact database.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets

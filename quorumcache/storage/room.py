@@ -4,8 +4,6 @@ Even a deletion needs room in the log. The log only shrinks after its pages were
 needs room too. So a database on a completely full disk cannot free anything.
 """
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import sys

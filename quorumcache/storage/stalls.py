@@ -1,7 +1,5 @@
 """Notices calls to the disk that do not return, and syncs that are slow. Any thread may use this."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections import deque

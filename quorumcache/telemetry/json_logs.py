@@ -1,7 +1,5 @@
 """Formats log records as JSON, one object a line."""
 
-from __future__ import annotations
-
 import json
 import logging
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 Labels come only from the protocol and the signed configuration, so no client can add a series.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

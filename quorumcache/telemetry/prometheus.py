@@ -3,7 +3,7 @@
 The library is imported at its first use, so that processes which nobody scrapes start faster.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from collections.abc import Iterable, Mapping
 from itertools import accumulate

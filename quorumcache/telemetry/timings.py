@@ -3,8 +3,6 @@
 The histograms of prometheus-client take locks, and cannot count a whole batch in one call. So the hot path counts here.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -4,8 +4,6 @@ A behaviour sees each request and the honest reply, and may send any bytes inste
 but no other node's or writer's.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

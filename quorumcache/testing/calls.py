@@ -1,7 +1,5 @@
 """Workloads as timed calls. The simulator and `LocalCluster.play` take the same ones."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

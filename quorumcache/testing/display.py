@@ -1,7 +1,5 @@
 """Shows faults and a history in a terminal or a notebook's cell, without pandas."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from html import escape
 from typing import Any, Final, NamedTuple

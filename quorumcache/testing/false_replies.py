@@ -1,7 +1,5 @@
 """Puts false entries into replies, for keys of every type. The lies in behaviours.py choose the entries."""
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Callable
 from copy import copy

@@ -1,7 +1,5 @@
 """The liar of `quorumcache up --liar`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core import messages as m

@@ -3,8 +3,6 @@
 No method takes more than `WRITES_MAX` steps for each register that it is asked about, on average.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, OrderedDict
 from itertools import islice

@@ -1,7 +1,5 @@
 """Delays the frames of a lying node. The node goes on answering meanwhile, so the delays do not add up."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Makes the clients of a local cluster, names them in its network and history, and closes them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Injects faults into the nodes and the network of a local cluster, and notes them in its history."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Sequence

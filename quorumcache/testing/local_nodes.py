@@ -1,7 +1,5 @@
 """Starts and stops the nodes of a local cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

@@ -1,7 +1,5 @@
 """Tries a user's merge rule on sample values."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from copy import deepcopy
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Controls one running node of a local cluster, in this process or in a process of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -5,8 +5,6 @@ The async fixtures need pytest-asyncio. The plugin warns if a lying node of any 
 The word PYTEST_DONT_REWRITE allows an import of this module before pytest loads it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator

@@ -4,8 +4,6 @@ Modules keep clients, cached functions and handles over many tests, so these obj
 end of a test, each such client starts afresh with `Connection.restart`, much as it does after a fork.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Reads the argument `rights` of `LocalCluster` and `sim.check`, and adds what it needs to their configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeAlias

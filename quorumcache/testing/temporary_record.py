@@ -1,7 +1,5 @@
 """The record of a node's key in a `LocalCluster`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from quorumcache.files.sealrecord import SealRecord

@@ -1,7 +1,5 @@
 """The warning about a lie that had no effect."""
 
-from __future__ import annotations
-
 import warnings
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Makes random workloads from published figures of production caches, for the demonstration and for tests."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ unknown types, extra or missing fields, wrong types, and lengths above their lim
 encoding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, Any, Final, TypeVar
 

@@ -10,8 +10,6 @@ connection. Without TLS, both sides derive one key for each direction from the s
 the frames (wire/frame.py), but they encrypt nothing: only TLS keeps a session secret.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Annotated, Final, TypeVar

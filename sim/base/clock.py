@@ -3,11 +3,9 @@
 Times are true microseconds, as integers. No simulated process can read true time: each has a clock that is off.
 """
 
-from __future__ import annotations
-
 import heapq
-import random
 from collections.abc import Callable
+from random import Random
 from typing import Any, Final
 
 #: True time starts here, on a day in 2023.
@@ -31,12 +29,12 @@ class World:
         self._heap: list[tuple[int, int, Action, Any, Any]] = []
         self._number = 0
 
-    def random(self, name: str) -> random.Random:
+    def random(self, name: str) -> Random:
         """Return the random number generator called `name`. Generators with different names are independent.
 
         The seed is a string, so Python's hash seed has no influence.
         """
-        return random.Random(f"{self.seed} {name}")
+        return Random(f"{self.seed} {name}")
 
     def at(self, time_us: int, action: Action, first: Any = None, second: Any = None) -> None:
         """Call `action(first, second)` at `time_us`. Actions of the same time run in the order of these calls."""

@@ -1,7 +1,5 @@
 """The time that each piece of work takes in the run of a program."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from numbers import Real

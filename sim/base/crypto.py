@@ -4,8 +4,6 @@ In both suites, only the owner of a key object can sign with the key. A fake sig
 computes. Both suites have the same public keys, so a run takes the same course with either.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Final, Protocol

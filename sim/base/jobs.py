@@ -1,7 +1,5 @@
 """The parts that the commands of both simulators share: the argument for a seed, and work in several processes."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections import deque

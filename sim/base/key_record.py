@@ -1,7 +1,5 @@
 """The record beside a simulated node's key (§9). It survives crashes and the loss of all other data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorumcache.core.config import Configuration, SignedConfiguration

@@ -3,8 +3,6 @@
 The network of messages (network.py) and that of a program's connections (sim/programs/routes.py) both read it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from itertools import cycle, pairwise

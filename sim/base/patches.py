@@ -1,7 +1,5 @@
 """Replaces parts of the product for one run, and puts them back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -3,8 +3,6 @@
 A command that ends before the first line is due prints nothing.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

@@ -1,7 +1,5 @@
 """Checks a simulated node after each event that has changed it: its invariants, and that its disk has followed."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.node import invariants

@@ -1,7 +1,5 @@
 """A user's networkx graph of places, checked and frozen so that it fits into the settings of a run."""
 
-from __future__ import annotations
-
 import math
 import re
 import warnings

@@ -1,7 +1,5 @@
 """The kinds of keys in the lab: how a writer changes each one, how the reader reads it, and which results are right."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterable
 from typing import ClassVar, Final, NamedTuple

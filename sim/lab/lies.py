@@ -1,7 +1,5 @@
 """The lies of real nodes in a few words, for the controls and the picture."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.testing.behaviours import BEHAVIOURS

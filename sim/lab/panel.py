@@ -1,7 +1,5 @@
 """The controls of a lab, as widgets of a notebook."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """A peak of load on slow nodes, with and without the clients' control of load (§14b)."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Draws a lab: writers, nodes and the reader, with each node's answer on its arrow."""
 
-from __future__ import annotations
-
 import io
 import textwrap
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Listens to the reader during one read, and says what each node answered and how that counted."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from contextlib import suppress

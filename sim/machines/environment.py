@@ -4,8 +4,6 @@ It patches simulated versions of these, and fast fake signatures, into the modul
 library and the test runner keep the real ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

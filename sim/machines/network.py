@@ -5,8 +5,6 @@ connection keeps the order of its messages, as TCP does. It may stall for any ti
 back all messages between some processes until it ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter, deque

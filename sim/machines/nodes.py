@@ -6,8 +6,6 @@ the state that survives a crash, and `NodeProgram` is one process on it. A lying
 `quorumcache.testing`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -5,8 +5,6 @@ clock. A run needs many loops on one clock, of which any may stop while the othe
 scheduling to one shared event queue, that of `World`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

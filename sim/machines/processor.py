@@ -5,8 +5,6 @@ of its work, and the next callback waits for that long. The constants are the CP
 of signatures are measured, so a simulated run does not predict real throughput.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Final, Literal

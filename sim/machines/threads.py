@@ -1,7 +1,5 @@
 """The threads of a simulated program. Each runs only while the simulation waits for it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The command line: `python -m sim.product seeds|run|mutants`. The exit status is 1 if a promise was broken."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

@@ -8,8 +8,6 @@ for one of its `VOCABULARY`. A template may begin with marks:
 - `8`: Redis 7.0 lacks the command or answers differently, so it is compared with Redis 8 only.
 """
 
-from __future__ import annotations
-
 import re
 from random import Random
 

@@ -1,7 +1,5 @@
 """Finds a seed that catches a mutant. It skips the seeds whose settings do not suit the mutant's aim."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The result of one run: its events, its violations, and the checkers that gave a verdict."""
 
-from __future__ import annotations
-
 import traceback
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Runs one seed."""
 
-from __future__ import annotations
-
 import gc
 import logging
 from collections.abc import Awaitable, Callable

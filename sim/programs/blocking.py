@@ -4,8 +4,6 @@ A `SyncClient` uses the program's loop in place of its own thread. All its calls
 needs real sockets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import UserDict, defaultdict, deque

@@ -3,8 +3,6 @@
 The real run gives the CPU time of a load, and the simulated one counts its frames, signatures, keys and bytes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

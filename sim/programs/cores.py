@@ -1,7 +1,5 @@
 """Lets the callbacks of nodes and clients take time, and wait for a free core."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter, defaultdict, deque

@@ -1,7 +1,5 @@
 """Chooses the faults of a run: from a timeline, or aimed at the calls that the program made without faults."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Only nodes, pings and a client's cleaning have such timers. Messages and all other timers keep their times.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import abstractmethod
 from collections.abc import Callable

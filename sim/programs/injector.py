@@ -1,7 +1,5 @@
 """Follows the calls of a program's clients, and begins and heals faults: planned ones, and those of `inject`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ belongs to the client that its task has called last. In the same way, a callback
 led to it, and dies with that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Finds the user's own lines in stacks, tracebacks and waiting tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -3,8 +3,6 @@
 A connection loses nothing, as with TCP. So a lost message comes again later, and one without a route waits for a route.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Gives a user's program virtual clocks and seeded random numbers, and refuses its sockets, processes and threads."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import importlib.util

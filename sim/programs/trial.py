@@ -1,7 +1,5 @@
 """Runs a program once, with given faults, and says how it ended."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import traceback

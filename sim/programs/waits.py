@@ -3,8 +3,6 @@
 Python builds each event, condition, semaphore, barrier, queue and future from plain locks.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import sys

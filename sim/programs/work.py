@@ -1,7 +1,5 @@
 """Says which work of nodes and clients pays which of the `Costs`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs many seeds on one or several processes. Results come in the order of the seeds."""
 
-from __future__ import annotations
-
 import traceback
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Runs one seed and returns everything that happened, as plain lists. Tables and plots are made from these."""
 
-from __future__ import annotations
-
 import threading
 import time
 from bisect import bisect_left

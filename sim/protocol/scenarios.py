@@ -4,8 +4,6 @@ A scenario has a `story` (a short description) and any settings of `SimConfig`. 
 Each script is a scenario too.
 """
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 from typing import Final

@@ -4,8 +4,6 @@ The smaller run has fewer faults, operations, lies and features, but the same ch
 Zeller & Hildebrandt, IEEE TSE 2002).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 

@@ -3,8 +3,6 @@
 Normal runs then need not record these details. The second run has the same digest as the first.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple

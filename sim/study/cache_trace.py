@@ -1,7 +1,5 @@
 """A trace of cache requests as a workload. `quorumcache replay` reads the same files."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from hashlib import blake2b

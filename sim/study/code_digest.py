@@ -1,7 +1,5 @@
 """Digests of the code that decides a run: the simulator with the core, and the user's own functions and classes."""
 
-from __future__ import annotations
-
 import ast
 import dis
 import inspect

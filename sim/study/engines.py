@@ -3,8 +3,6 @@
 The second one is imported only when it is needed, because it loads the whole client.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from sim.protocol import call_costs, results, tracing

@@ -1,6 +1,6 @@
 """The public functions that draw tables. They import matplotlib only when they are called."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from typing import TYPE_CHECKING, Any, Protocol
 

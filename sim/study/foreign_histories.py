@@ -4,8 +4,6 @@ Both forms have each operation as a small transaction: what it read, and what it
 protocol does not promise, so that a correct run passes. docs/internals/histories.md describes them.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 from collections import Counter, defaultdict

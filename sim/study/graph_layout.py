@@ -1,7 +1,5 @@
 """Gives the places of a large graph positions at which their boxes do not cover each other."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import combinations
 from typing import Any, Final

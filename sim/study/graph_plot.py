@@ -1,6 +1,6 @@
 """Draws the network of a run as a graph, with the cuts and liars of one moment."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import textwrap
 from collections.abc import Mapping

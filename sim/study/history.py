@@ -3,8 +3,6 @@
 docs/internals/histories.md describes the format: change both together.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from os import PathLike

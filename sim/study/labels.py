@@ -1,7 +1,5 @@
 """The words and units that an axis shows for a column of a sweep."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

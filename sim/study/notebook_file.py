@@ -3,8 +3,6 @@
 A spawned worker first runs the main module's file. A script guards its sweep against that, but a notebook does not.
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The settings that `sim.run` and `sim.sweep` take as keywords, with their types."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

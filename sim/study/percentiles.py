@@ -1,7 +1,5 @@
 """Percentiles that exist only if there are enough samples. The 99th percentile of 60 samples is only the slowest."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Final

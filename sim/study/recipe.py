@@ -3,8 +3,6 @@
 A recipe never contains code, and never makes a reader import anything. It names the user's functions by their digests.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import shlex

@@ -1,6 +1,6 @@
 """Repeats the runs of a saved table, history or report, and says whether they come out the same."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import argparse
 import json

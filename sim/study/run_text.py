@@ -1,7 +1,5 @@
 """The text that `sim run` prints: the cluster, the workload, the faults, the results and the promises."""
 
-from __future__ import annotations
-
 import math
 import re
 import textwrap

@@ -1,6 +1,6 @@
 """Saves tables as CSV or Parquet, reads them back, and finds the recipes in tables, histories and reports."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import csv
 import html

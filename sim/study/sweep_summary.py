@@ -1,6 +1,6 @@
 """The summary that `sim sweep` prints and draws: the means of each combination of settings."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path

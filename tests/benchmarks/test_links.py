@@ -1,7 +1,5 @@
 """The benchmark of slow links has a true bandwidth, and can drive its nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """The benchmark of overload counts calls truthfully, and each of its calls works. All times here are virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

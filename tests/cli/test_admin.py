@@ -1,7 +1,5 @@
 """`quorumcache admin` drafts, shows and signs changes of the configuration without a running cluster (§9)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

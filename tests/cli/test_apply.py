@@ -1,7 +1,5 @@
 """`quorumcache admin apply` waits until the old nodes may be stopped, and can be repeated if it was interrupted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace

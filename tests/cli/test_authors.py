@@ -1,7 +1,5 @@
 """Everything that names or judges the writer of an exact value goes by its author, and not by who stored it last."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache import InvalidProof, check_proof

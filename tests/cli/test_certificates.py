@@ -1,7 +1,5 @@
 """The gateway follows the renewals of its certificate, as certbot and Kubernetes deliver them."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import ssl

@@ -1,7 +1,5 @@
 """A node's log says how many requests it has denied since the last message, and which writer most of them concern."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.cli.node import more_denied

@@ -1,7 +1,5 @@
 """The gateway treats its password and TLS key like signing keys: they have the same sources, and are never shown."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

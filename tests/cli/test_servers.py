@@ -1,7 +1,5 @@
 """One list of duties for all five servers, as real processes (docs/reference/servers.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

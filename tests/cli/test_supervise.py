@@ -1,7 +1,5 @@
 """Administrators sign a plan of spares, and the supervisor follows it. Each epoch gets only one successor."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

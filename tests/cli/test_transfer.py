@@ -1,7 +1,5 @@
 """`quorumcache import` and `export` as a user runs them."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import stat

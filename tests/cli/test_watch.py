@@ -1,7 +1,5 @@
 """`quorumcache watch` prints changes of a running cluster until it is interrupted."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

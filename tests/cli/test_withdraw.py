@@ -1,7 +1,5 @@
 """`quorumcache admin withdraw` helps if administrators have signed different drafts (decision 0027)."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from dataclasses import replace

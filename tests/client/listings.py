@@ -1,7 +1,5 @@
 """Listings of whole clusters, page by page, and the lies that a node may tell in a listing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """`touch` succeeds while others keep writing its key."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """§17, turns: each of many writers of one exact key is served. Real clients and nodes, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """A near cache without staleness returns what its client would (§4, copies)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Rules for places where two features of the client meet."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 Readers repeat examples, so each runs a second time on the data of the first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re

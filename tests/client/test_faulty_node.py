@@ -1,7 +1,5 @@
 """One faulty node at most doubles the time of ordinary programs. All runs on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import time

@@ -4,8 +4,6 @@ The nodes and coordinators of the core are real, and so are the client's pages a
 The client fills a page from one or more parts. A part is one scan of one group.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The end of a locked block, if an outage or a revocation meets it."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A mirror equals the cluster, or it is stale, or it raises."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

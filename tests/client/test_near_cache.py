@@ -1,7 +1,5 @@
 """Near caches: values are never older than the caller allows, and the caller sees its own writes at once."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from types import SimpleNamespace

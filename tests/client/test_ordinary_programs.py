@@ -1,7 +1,5 @@
 """On a healthy cluster, slow code, many tasks, distance and cancellation break no call. All runs on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """Proofs of values and results of any size, and whom their reader trusts (docs/python/proofs.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Watches over real sockets, with a lying node, as applications use them (docs/python/watching.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """A copy that follows a watch ends up with what the writers wrote. All tests run on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

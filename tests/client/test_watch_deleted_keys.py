@@ -1,7 +1,5 @@
 """A key that is deleted before the watch has read its value does not hold up the watch."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Beside a liar, a read after an event may show the previous value. The event then comes again."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

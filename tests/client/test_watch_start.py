@@ -1,7 +1,5 @@
 """The start of a watch waits for a correct far node, so that one liar cannot cause a gap."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

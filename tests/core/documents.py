@@ -1,7 +1,5 @@
 """A valid configuration as a document, and keys for it."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Any
 

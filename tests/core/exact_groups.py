@@ -1,7 +1,5 @@
 """Changes the group of an exact namespace, without sockets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorumcache.core.config import Configuration

@@ -1,7 +1,5 @@
 """Cheap signatures for tests of configurations and seals."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 from quorumcache.core.config import Configuration, SignedConfiguration

@@ -1,7 +1,5 @@
 """§4, blocked keys: the error of a blocked write names a writer, if more than f nodes agree on it."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

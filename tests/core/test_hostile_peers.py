@@ -3,8 +3,6 @@
 The tests send random messages that the codec accepts, and run random schedules with liars among the nodes.
 """
 
-from __future__ import annotations
-
 import random
 
 import msgspec

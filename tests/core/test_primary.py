@@ -3,8 +3,6 @@
 In the end all nodes hold the same entries, and each entry is signed by its writer.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

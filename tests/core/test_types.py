@@ -1,7 +1,5 @@
 """Types (§6): entries can be merged in any order and repeatedly, and nodes refuse malformed fields."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Helpers for tests of transactions without sockets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorumcache.core import messages as m

@@ -5,8 +5,6 @@ scenario holds back. Nodes A, B and C are correct. Node Z lies when the scenario
 start. An entry reads `k="value"@+1s/w1`: key, value, stamp time, writer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from quorumcache.core import messages as m

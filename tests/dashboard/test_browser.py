@@ -1,7 +1,5 @@
 """The dashboard in Chromium, with a lying, a slow and a dead node. Screenshots go to the test's temporary directory."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

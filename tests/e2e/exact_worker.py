@@ -14,8 +14,6 @@ marks are:
 - `leave`: the lock was given back
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

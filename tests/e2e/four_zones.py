@@ -1,7 +1,5 @@
 """Eight nodes on disk in four zones behind a proxy. Only the commands of the manual start and change them."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

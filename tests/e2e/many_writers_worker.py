@@ -5,8 +5,6 @@ The marks are `?` for a change that began and `!` for one that was acknowledged.
 Run as: `python -m tests.e2e.many_writers_worker CLUSTER KEY NOTES NAME COUNT`
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """A cluster of `quorumcache node` processes, and the commands that change it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -3,8 +3,6 @@
 A recovery begins only `settling_us` after a node's start. A fixed number of polls may end earlier on a fast machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any, Final

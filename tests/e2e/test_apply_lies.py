@@ -1,7 +1,5 @@
 """Decision 0022: a program that moves a cluster to its next epoch believes seals, and not a node's word."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -6,8 +6,6 @@ The attackers are strangers, writers and nodes. After the attack, each test uses
 are lowered, because the real ones would only take longer to reach.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Reads of a cluster that is busy only with these reads: all are answered, and none needs a full read."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes are added, removed and replaced under load, with the default times. `-s` prints the longest calls."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """§9, a client 6: no request is sent in an epoch whose namespace has another format than it was encoded for."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 With `pytest -m slow -s`, the test prints each command, and the bytes of an idle minute.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """§9: one epoch encrypts a namespace. Its entries go, and everything else stays."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace

@@ -4,8 +4,6 @@ Strangers try to end an epoch. Hoarded certificates appear after a revocation. A
 is used without its record.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil

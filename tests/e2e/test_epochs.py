@@ -4,8 +4,6 @@ For the single rules, see `tests/core/node/lifecycle/test_membership.py`. For th
 `test_epochs_of_processes.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

@@ -3,8 +3,6 @@
 The test prints how long operations waited.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """§16 on real sockets: an audit names exactly the guilty parties, and its files convict them offline."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -4,8 +4,6 @@ One node lies. Nodes and clients are killed and come back. With QUORUMCACHE_FULL
 full size, which takes long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

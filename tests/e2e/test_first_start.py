@@ -3,8 +3,6 @@
 At any later start it may have forgotten something, whatever happened to its storage.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A full cluster keeps its keys in use through restarts, and says truly when the next node may stop."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from typing import Any

@@ -3,8 +3,6 @@
 This holds for any storage.
 """
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

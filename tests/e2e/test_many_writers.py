@@ -3,8 +3,6 @@
 One node lies, and nodes and clients are killed and come back. No removed element comes back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

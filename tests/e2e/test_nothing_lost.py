@@ -3,8 +3,6 @@
 Other tests write the same keys again and again, which would repair a loss. Here each key is written once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The keys and values of an encrypted namespace appear in the clear only where the program asks for them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Iterator

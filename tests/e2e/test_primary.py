@@ -4,8 +4,6 @@ This mode promises less than the others. A read returns a value that a writer si
 nothing fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node with storage ends a recovery only with all that its peers have reported (§7)."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from typing import Any

@@ -1,7 +1,5 @@
 """§9: removing a namespace drops its own entries, and no others."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

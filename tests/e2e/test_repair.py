@@ -1,7 +1,5 @@
 """A node that was away is complete again within seconds. Until then, `status --deep` names it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Rights and limits on real sockets: on every path to a node, and in the HTTP API."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 

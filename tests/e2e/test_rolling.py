@@ -3,8 +3,6 @@
 The nodes keep their data in memory, or in SQLite and are killed at random moments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Namespaces whose values clients encrypt: the bytes that nodes keep, and writers without the data keys."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 A key can also come from an environment variable or a file descriptor. Then it needs no file.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import signal

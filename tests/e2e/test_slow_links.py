@@ -1,7 +1,5 @@
 """Clients work over slow links, and lose nothing on fast ones (§14b). All times are virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

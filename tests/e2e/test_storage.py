@@ -4,8 +4,6 @@ No acknowledged write is lost, and no grant is forgotten (§3, all requests). A 
 refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import resource

@@ -1,7 +1,5 @@
 """Runs the commands of docs/start/tutorial.md in one shell, and compares their output with the page."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Nodes with more values in storage than in memory: they behave as if all values were in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from typing import Any

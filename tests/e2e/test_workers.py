@@ -4,8 +4,6 @@ gunicorn, uWSGI and Celery.
 The module uses its objects when it is imported. So a server that forks after the import copies open sessions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

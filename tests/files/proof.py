@@ -1,7 +1,5 @@
 """A portable proof of one write."""
 
-from __future__ import annotations
-
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.core.model import Entry

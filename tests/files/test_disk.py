@@ -1,7 +1,5 @@
 """Files survive a power cut on every system, also on macOS, where a plain sync is not enough."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Anyone can check an evidence file, and a changed or invalid file is refused (§16)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node durably records each epoch that it seals before it signs the seal (decision 0016, 5 and 7)."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

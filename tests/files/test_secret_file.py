@@ -1,7 +1,5 @@
 """Secrets can come from files, environment variables and descriptors, and never appear in errors or tracebacks."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 It signs another one only after the first can never be completed.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Another writer cannot run code in a site (docs/reference/frameworks.md, "Values of other writers")."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from decimal import Decimal

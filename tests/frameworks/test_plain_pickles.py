@@ -1,7 +1,5 @@
 """Plain data of other writers loads within bounds, and runs no code."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import random

@@ -1,7 +1,5 @@
 """Scopes in the backends, and the middlewares of Django, Flask and ASGI (docs/python/scopes.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator

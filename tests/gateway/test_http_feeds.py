@@ -1,7 +1,5 @@
 """A caller who follows a feed of server-sent events has a right copy, or is told that it is stale."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tracemalloc

@@ -3,8 +3,6 @@
 See docs/reference/http.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

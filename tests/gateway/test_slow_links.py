@@ -1,7 +1,5 @@
 """The HTTP gateway's time limits are for clients that make no progress."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The meaning of each call, in plain Python. It imports nothing of the product."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Any

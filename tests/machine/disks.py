@@ -1,7 +1,5 @@
 """Puts the checkout into the systems that `build` has made, and returns their disks."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A machine in QEMU with one emulated processor. It reaches nothing outside, except the ports that a test forwards."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

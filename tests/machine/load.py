@@ -1,7 +1,5 @@
 """Writes numbered values of every type, notes the acknowledged ones, and finds those that a cluster has lost."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ A model has to pass a complete search. Without a rule, it has to break the prope
 This script needs only the standard library, Spin and gcc.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

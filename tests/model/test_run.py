@@ -1,7 +1,5 @@
 """The runner of the Spin models accepts only a complete search, and tries each switch of each model."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

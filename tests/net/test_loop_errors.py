@@ -1,7 +1,5 @@
 """The handler of an event loop's errors ignores only uvloop's reports about closed TLS connections."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """TLS on real sockets: a client talks only to a node with the right key, so an attacker in between learns nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import datetime

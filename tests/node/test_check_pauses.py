@@ -1,7 +1,5 @@
 """The pause between two checks of a peer follows the link's usual speed (§16). All times are virtual."""
 
-from __future__ import annotations
-
 import asyncio
 
 from quorumcache.testing import LocalCluster

@@ -1,7 +1,5 @@
 """A node copes with old copies of its data, a full disk, a twin, and too few file descriptors, and reports them."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -3,8 +3,6 @@
 The simulators' disks refuse no group, so the mutants of that rule are here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Nodes catch up over slow links, and their checks of peers take a small share (§7, §8, §16). All times are virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

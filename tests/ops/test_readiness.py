@@ -3,8 +3,6 @@
 A node is ready if it has recovered, votes, accepts writes, and its clients have connected again.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A restore without --overwrite replaces no name of a map or set that a program has set or removed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The supervisor replaces only dead or convicted nodes, one at a time, and within its plan."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Four node processes, of which one keeps changing its lie, and a gateway process. `make test-programs` uses them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs the programs in tests/programs/ with the libraries that `make test-programs` installs."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -3,8 +3,6 @@
 `pytest -s` shows the lost and doubled jobs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """A queue loses no acknowledged job and hands none out twice, while a node and a gateway get SIGKILL."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import Counter

@@ -1,7 +1,5 @@
 """The worker of each queue outlives an outage and another program's bulk load, and runs each job once."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The documents match the code: links have targets, examples compile, and names and limits are the same."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

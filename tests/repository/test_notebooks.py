@@ -3,8 +3,6 @@
 `make notebooks` executes the notebooks, and asserts what their text claims. notebooks.toml has these assertions.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

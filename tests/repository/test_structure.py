@@ -1,8 +1,8 @@
 """Rules for the source as a whole, beyond the order of folders that import-linter checks."""
 
-from __future__ import annotations
-
 import ast
+import importlib
+import inspect
 from pathlib import Path
 
 import grimp
@@ -34,3 +34,15 @@ def test_only_the_owner_changes_floors() -> None:
                 if owner.endswith("floors") or (name in of_shard and owner not in ("", "self")):
                     writers.add(path.name)
     assert writers == {"floors.py"}
+
+
+def test_each_signature_can_be_inspected() -> None:
+    """Annotations are evaluated when a tool asks for them. Names from `if TYPE_CHECKING` do not exist then."""
+    for name in grimp.build_graph(*PACKAGES, cache_dir=None).modules:
+        if name.endswith("__main__"):
+            continue
+        module = importlib.import_module(name)
+        for part in [each for each in vars(module).values() if getattr(each, "__module__", None) == name]:
+            members = vars(part).values() if isinstance(part, type) else [part]
+            for function in filter(inspect.isfunction, members):
+                assert isinstance(inspect.signature(function), inspect.Signature)

@@ -3,8 +3,6 @@
 It tries each listed seed, and searches only if that one misses. The exit status is 1 if a search finds nothing.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tomllib

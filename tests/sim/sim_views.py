@@ -1,7 +1,5 @@
 """Hand-written histories for tests of checkers."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -3,8 +3,6 @@
 The runs have no faults, and the time limits of a real cluster.
 """
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

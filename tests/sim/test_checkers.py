@@ -1,7 +1,5 @@
 """Each checker accepts a correct history and rejects one that violates its property."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """§7, first start: a node may start for the first time long after the others."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """A long run saves memory: it checks and forgets old operations, and makes its random plan one part at a time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Seeds catch the mutants. A seed counts only if it passes without the mutant."""
 
-from __future__ import annotations
-
 import inspect
 from functools import partial
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A run's tables, plots and history file agree with its plain data."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The simulator covers anti-entropy, values on disk and rolling restarts, and finds violations there."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core.model import slot_of

@@ -4,8 +4,6 @@ A way is a function of core/node that changes `Slots.current`, or calls a way. T
 no list can get outdated. A seed takes a way only if an entry really changes during the call.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import pkgutil

@@ -3,8 +3,6 @@
 Exit status: 0 if all runs passed, 1 if one failed, 2 for bad options, 130 if it was stopped before a failure.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import multiprocessing

@@ -4,8 +4,6 @@ SlipCover removes the probe of a line after its first hit, so a measured run is 
 see the modules while they are imported, so this file imports nothing from `quorumcache` or `sim`.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from itertools import groupby
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The page that a soak ends in: what ran, what was covered, and what failed."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final

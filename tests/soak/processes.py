@@ -1,7 +1,5 @@
 """Kills real nodes with SIGKILL while clients write, and checks the clients' history."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Pairs the rules that the specification marks with (R) with the mutants that break them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final, NamedTuple
 

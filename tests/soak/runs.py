@@ -1,7 +1,5 @@
 """Runs one seed, or one round with real processes, and returns what the page needs to know about it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

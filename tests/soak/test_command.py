@@ -1,7 +1,5 @@
 """`make soak` and `make coverage` report what ran, what was covered, and each failure."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The start of a process that runs seeds. It must not import the core, because `lines.start` has to come first."""
 
-from __future__ import annotations
-
 import gc
 import signal
 

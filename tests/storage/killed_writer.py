@@ -3,8 +3,6 @@
 A *frame* is here the changes that one frame of requests causes. Storage writes them in one transaction.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from multiprocessing.connection import Connection

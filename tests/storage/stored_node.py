@@ -1,7 +1,5 @@
 """A node with SQLite storage that tests can kill and load again."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The tests only count Python objects, which are the same on every machine. `bench
 process, with the overhead of the allocator and of SQLite's page cache.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import tempfile

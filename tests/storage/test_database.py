@@ -1,7 +1,5 @@
 """SQLite files are private and keep their locks, and an old version of SQLite is refused."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import stat

@@ -1,7 +1,5 @@
 """Storage distrusts a database that lacks acknowledged writes, and never one that only went through a crash (§7)."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """SQLite keeps holds, the claims of authors, and the time until which a mark is undecided."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path

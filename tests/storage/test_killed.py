@@ -1,7 +1,5 @@
 """A node that is killed while it writes loses nothing that was stored (§3, all requests)."""
 
-from __future__ import annotations
-
 import os
 import random
 import time

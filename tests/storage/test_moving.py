@@ -1,7 +1,5 @@
 """A node's storage moves to the next epoch in one transaction, or at the next start (§9; decision 0022)."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sqlite3

@@ -1,7 +1,5 @@
 """SQLite storage returns everything that was written, or makes the node start empty (§3 and §7)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

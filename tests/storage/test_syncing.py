@@ -1,7 +1,5 @@
 """§3: A read shows nothing that a power cut can take back, and waits for no other key."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import closing

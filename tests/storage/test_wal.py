@@ -3,8 +3,6 @@
 The log is SQLite's write-ahead log. A *frame* is here one page in that log, with its header.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Iterator

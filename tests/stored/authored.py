@@ -1,7 +1,5 @@
 """Stores the forms that show who made a value, or on which condition, and checks them in a later version."""
 
-from __future__ import annotations
-
 from datetime import date
 from pathlib import Path
 

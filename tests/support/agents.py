@@ -1,7 +1,5 @@
 """Agents in the test's event loop, and a way to run the client's tests through them."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from contextlib import AsyncExitStack

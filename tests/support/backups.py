@@ -1,7 +1,5 @@
 """Helpers for tests of backups and revocations."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

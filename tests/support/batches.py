@@ -3,8 +3,6 @@
 `Draft` holds the headers of one batch and makes messages from them. No network and no client are involved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorumcache.core import merkle

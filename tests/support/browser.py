@@ -1,7 +1,5 @@
 """A Chromium that reaches only this machine, and screenshots of its page."""
 
-from __future__ import annotations
-
 import base64
 import shutil
 from collections.abc import Iterator

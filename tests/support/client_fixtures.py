@@ -4,8 +4,6 @@ Most clusters run without TLS, because its handshakes take longer than a typical
 and the tests of connections in tests/driver/runtime/ use TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """Runs the `quorumcache` command inside the test's process."""
 
-from __future__ import annotations
-
 from typer.testing import CliRunner
 
 from quorumcache.cli.app import app

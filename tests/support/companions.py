@@ -1,7 +1,5 @@
 """Reports threads and processes to the virtual clock, which must not jump while they work."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

@@ -3,8 +3,6 @@
 For tests that talk to a single node or lie to a client. For honest clients and nodes, see tests/support/cluster.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorumcache.core import merkle

@@ -1,7 +1,5 @@
 """A cluster whose nodes are reached only through proxies that a test can cut or slow down."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ Each lone short call of a `Client` then goes to another thread, and through a `D
 does. The test's event loop stands in for the client's own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine

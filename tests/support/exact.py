@@ -1,7 +1,5 @@
 """Helpers for tests of compare-and-set: a cluster with an exact namespace, common changes, and hand-made proposals."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

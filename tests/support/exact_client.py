@@ -1,7 +1,5 @@
 """A cluster with an exact namespace, for tests of the client."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

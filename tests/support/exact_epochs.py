@@ -1,7 +1,5 @@
 """Runs compare-and-set while epochs change, without sockets."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """Helpers for tests of keys with fields: a configuration with one namespace of each type, and operations on fields."""
 
-from __future__ import annotations
-
 from quorumcache.core.client.outcome import Found, Missed, Outcome
 from quorumcache.core.config import Configuration, NamespaceInfo
 from quorumcache.core.model import DELETE, PUT, slot_of

@@ -1,7 +1,5 @@
 """Starts processes as copies of one that has imported the package already. Importing takes longer than most tests."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """A cluster whose nodes do their upkeep when the test lets time pass."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core.node.state import NodeLimits

@@ -1,7 +1,5 @@
 """Says in one line which tests a run left out. With `--require-redis`, a test that lacks Redis fails instead."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any
 

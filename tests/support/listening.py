@@ -1,7 +1,5 @@
 """A server that stands in for a node, and can close while others connect to it."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable

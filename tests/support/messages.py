@@ -3,8 +3,6 @@
 Most messages are nonsense, but they use slots, stamps, configurations and nodes that exist.
 """
 
-from __future__ import annotations
-
 import msgspec
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Reads the pages that Prometheus and probes read, and the queries in deploy/."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

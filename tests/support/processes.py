@@ -1,7 +1,5 @@
 """Finds child processes, and waits for their end."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from pathlib import Path

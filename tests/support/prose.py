@@ -5,8 +5,6 @@
 It finds names of source files that do not exist. `make check` runs it on all files.
 """
 
-from __future__ import annotations
-
 import ast
 import io
 import json

@@ -3,8 +3,6 @@
 A quick file needs no extras except `cli`, `scripts` and `test`. Its `thorough` tests belong to the rest.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

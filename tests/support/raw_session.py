@@ -1,7 +1,5 @@
 """Sessions with one node, opened by hand, so that a test controls each step of a client."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 

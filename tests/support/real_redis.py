@@ -3,8 +3,6 @@
 The server is `redis-server` on the PATH, or the program in the environment variable REDIS_SERVER.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

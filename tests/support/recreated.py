@@ -1,7 +1,5 @@
 """A cluster whose namespace is removed, and added again with another format."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

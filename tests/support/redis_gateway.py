@@ -1,7 +1,5 @@
 """Redis gateways for tests, and connections that send plain bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

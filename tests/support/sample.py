@@ -4,8 +4,6 @@ The sample has each case that runs on a blocking driver or behind an agent, and 
 Outside tests/sim, it also has the first case of each test function. It has no other test with the mark `nightly`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from zlib import crc32
 

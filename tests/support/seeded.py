@@ -4,8 +4,6 @@ Each calling function has a stream of its own, so background work does not shift
 Other processes use the system's random bytes.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sys

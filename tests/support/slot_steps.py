@@ -1,7 +1,5 @@
 """Random operations on a node's slots, for tests of the journal and of storage."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from hypothesis import strategies as st

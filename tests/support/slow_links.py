@@ -1,7 +1,5 @@
 """Puts the clients or nodes of a `LocalCluster` behind the proxy of the benchmarks, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Steps that tests of clients share: read a value, run an operation to its end, raise a floor, lie about a floor."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """Checks for `make check` that only the engine uses the client's core."""
 
-from __future__ import annotations
-
 import ast
 import sys
 from pathlib import Path

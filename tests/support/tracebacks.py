@@ -1,7 +1,5 @@
 """Shows what an error tracker records of an error."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 

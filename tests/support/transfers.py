@@ -1,7 +1,5 @@
 """Helpers for tests of import and export: sample keys, and a second way to read a server, with redis-py."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs a user's program as a process of its own, beside the files of a cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

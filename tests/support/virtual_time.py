@@ -7,8 +7,6 @@ the job of an executor, it only counts the time in which the loop really waits.
 sim/product/ has a loop of its own, without sockets, because it must pause and kill many loops on one clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import sys

@@ -5,8 +5,6 @@ cleaning up may hang as well, and a blocked C call never sees it. If the watchdo
 reports the test as crashed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import faulthandler
 import gc

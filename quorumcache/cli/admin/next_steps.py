@@ -1,6 +1,6 @@
 """Spells out the command that an administrator runs next, so that it runs as it is printed."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import os
 import shlex

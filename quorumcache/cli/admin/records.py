@@ -1,7 +1,5 @@
 """Finds the directory that records what an administrator's key has signed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated, TypeAlias
 

@@ -1,7 +1,5 @@
 """The commands of `quorumcache admin` that change settings of the whole cluster, or draft an edited file."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated

@@ -1,6 +1,6 @@
 """`quorumcache admin sign-spares`: makes and signs the plan that `quorumcache supervise` follows."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import os
 import re

@@ -1,7 +1,5 @@
 """`quorumcache admin wait`: returns when the next node may be stopped."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NoReturn
 
 import typer

@@ -4,7 +4,7 @@ They need this if they signed different drafts, so that none gets enough signatu
 rules.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import shlex
 import string

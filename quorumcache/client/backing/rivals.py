@@ -1,7 +1,5 @@
 """Finds the later writes of other processes, so that a write-behind process neither hides nor removes them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 The classes are the first two characters of the codes in https://www.postgresql.org/docs/current/errcodes-appendix.html.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.errors import ChangesFailed, InvalidValue, QuorumCacheError, StoreFailed

@@ -3,8 +3,6 @@
 Each class runs its asynchronous counterpart in the client's loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import inspect

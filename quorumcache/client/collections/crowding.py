@@ -4,8 +4,6 @@ Writers do not coordinate. Each looks at the key by chance, so that few of them 
 are merged without the large ones, so the cost of a write follows its own size and not that of the whole value.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Container, Iterable, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Lists and deletes keys by their prefix. For maps and sets, the moved keys follow after the others (location.py)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """The deprecated argument `strict` of the reads of counters, sets, maps and siblings."""
 
-from __future__ import annotations
-
 import functools
 import warnings
 from collections.abc import Callable, Coroutine

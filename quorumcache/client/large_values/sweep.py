@@ -8,8 +8,6 @@ Until the root arrives, a slow writer looks like a crashed one. So a writer has 
 root. The sweep spares the pages for that time, plus a margin for delays and clock differences.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

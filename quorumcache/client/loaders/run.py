@@ -5,8 +5,6 @@ leaves, the run is abandoned, and the caller stays until the loader has ended. O
 A loader in a thread cannot be stopped. Its run goes on as a late run, and stores its result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """The keys and values that a mirror holds, with their bound and their expiry."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

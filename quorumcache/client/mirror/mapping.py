@@ -1,7 +1,5 @@
 """`Mirror`, the read-only mapping that programs use."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView

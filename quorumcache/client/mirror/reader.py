@@ -1,7 +1,5 @@
 """Reads the keys of a mirror in batches, whatever their type."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable

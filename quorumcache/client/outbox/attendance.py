@@ -3,8 +3,6 @@
 A courier that has run for a while sets the time of the file `attended`. A process looks at it with its first change.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

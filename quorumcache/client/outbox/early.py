@@ -1,7 +1,5 @@
 """Changes of a worker whose agent has not started. Their namespace is `EARLY`, and any name that the client has."""
 
-from __future__ import annotations
-
 from quorumcache.client.outbox.changes import EARLY, Target
 from quorumcache.core.config import Configuration
 

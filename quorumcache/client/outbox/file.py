@@ -1,7 +1,5 @@
 """The directory of an outbox: one SQLite file for all processes of a host, and two locks."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

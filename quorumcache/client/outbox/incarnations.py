@@ -8,8 +8,6 @@ So the file takes another random name after a reboot, or if it is opened on anot
 one name is an *incarnation*, and each incarnation has its own field (docs/internals/outbox.md).
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -4,8 +4,6 @@ SQLite does that with POSIX locks. A process loses these when it closes any desc
 The next process to leave then deletes the log that this one still writes. Locks of an open file description stay.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 import sys

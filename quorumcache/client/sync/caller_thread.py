@@ -3,8 +3,6 @@
 So the loader can use objects of its thread, such as database connections, and can call the client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

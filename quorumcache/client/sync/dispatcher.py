@@ -4,8 +4,6 @@ A call that is alone runs on the blocking driver, if that is open. All other cal
 those of several threads in one batch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import math

@@ -1,7 +1,5 @@
 """Lets a forked process deliver the outboxes of its parent, without being called first."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

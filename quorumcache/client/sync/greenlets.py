@@ -5,8 +5,6 @@ Django would refuse their queries, and they could start no loop of their own. A 
 would go on in the child and read from the parent's sockets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import selectors

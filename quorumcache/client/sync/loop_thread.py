@@ -1,8 +1,6 @@
 """An event loop in a separate thread, for callers in other threads. When the loop ends, waiting callers get an
 error."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

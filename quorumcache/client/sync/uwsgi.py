@@ -4,8 +4,6 @@ uWSGI forks without taking Python's global lock. If another thread has that lock
 ever: https://github.com/unbit/uwsgi/issues/2387. The timers of an idle client would take it many times a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import sys

@@ -1,7 +1,5 @@
 """Cluster time: a client's clock, shifted to the median of the nodes' clocks (§4, write 1)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.quorum import median_of

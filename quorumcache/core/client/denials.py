@@ -3,8 +3,6 @@
 The client never sends such an operation, so no node would tell it that its configuration is outdated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

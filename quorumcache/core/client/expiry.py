@@ -1,7 +1,5 @@
 """A time to live counts from the write, so it becomes a time only when the write's header is made."""
 
-from __future__ import annotations
-
 import msgspec
 
 

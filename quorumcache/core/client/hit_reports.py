@@ -4,8 +4,6 @@ A fast read asks only 2f+1 of a key's 3f+1 nodes. The others (the *reserve*) wou
 it. So the client tells those nodes in batches which keys it has read (§4, read 1h).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

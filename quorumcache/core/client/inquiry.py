@@ -1,7 +1,5 @@
 """Runs a cross-check (core/cross_check.py) of a node that was outvoted in a fast read. No caller waits for it."""
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.operation import Operation

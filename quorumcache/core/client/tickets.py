@@ -1,7 +1,5 @@
 """A client's tickets for the queues at the nodes, and its memory of slots that others wait for (§17, "Turns")."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ for claims that name the header's signer, or that the replaced entry has too. So
 writer's name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 A namespace loses its entries if it gets another format: by encryption, or because it is removed and added again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 No setting may be dropped silently. So the repair gives up if any other text looks like a setting.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

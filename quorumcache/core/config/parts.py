@@ -1,7 +1,5 @@
 """The parts of a configuration, as plain data: nodes, writers, namespaces, rights and limits."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, fields
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The bounds of a configuration, and the checks of its parts. Every `Configuration` runs them when it is created."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address, IPv6Address

@@ -3,8 +3,6 @@
 The plan stands for a tree of configurations. Each one replaces one node of its predecessor by the next spare.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from functools import cached_property

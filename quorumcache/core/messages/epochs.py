@@ -4,8 +4,6 @@ Anybody may send a configuration, so its signatures are checked before it is par
 has the node's side, and core/epoch_search.py the client's.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from hashlib import blake2b

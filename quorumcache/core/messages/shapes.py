@@ -1,7 +1,5 @@
 """The bounded types of the fields of messages, and the base classes of requests and replies."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Verifies the signed parts of messages, for clients and nodes alike."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorumcache.core import merkle

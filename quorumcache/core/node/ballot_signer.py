@@ -1,7 +1,5 @@
 """Signs a node's votes and grants, several of them with one signature (§17)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorumcache.core.messages import BallotReply

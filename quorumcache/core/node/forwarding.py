@@ -1,7 +1,5 @@
 """Mode primary: passes the entries that a node took from clients on to the rest of their group (§10)."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol

@@ -4,8 +4,6 @@ The driver offers each reply of `MAY_WAIT` to `hold`. It calls `due` if `has_new
 the returned requests as if they had just arrived.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 from typing import Final, Generic, TypeVar

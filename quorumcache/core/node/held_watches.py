@@ -4,8 +4,6 @@ The driver calls `due` after entries were stored, and from time to time. It answ
 just arrived, which checks the client's rights again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Final, Generic, TypeVar
 

@@ -4,8 +4,6 @@ A single message is signed directly, in 64 bytes. Several messages are the leave
 Each then gets a *proof*: the signature and its path in the tree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final

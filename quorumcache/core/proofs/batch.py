@@ -1,7 +1,5 @@
 """A verified certificate in the form in which a node keeps it: one string, and one object that many batches share."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -5,8 +5,6 @@ node; and a node's signed answer that contradicts its earlier one. Anybody who k
 verdict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Annotated, Final, NamedTuple

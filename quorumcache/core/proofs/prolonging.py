@@ -4,8 +4,6 @@ The change needs q votes from before the expiry. A certain miss needs q answers 
 vote. Each node goes by its own clock, and the two quorums share a correct node. So only one of the two can happen.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.model import header_expires_at, header_is_delete

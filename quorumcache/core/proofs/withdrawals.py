@@ -3,8 +3,6 @@
 docs/internals/decisions/0027-withdrawn-drafts.md shows why they allow at most one successor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """The digests of a key with fields, which nodes report and clients check (§6)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Final

@@ -1,7 +1,5 @@
 """Maps: each name has one field, in which the highest stamp wins (§6)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import ClassVar, Final
 

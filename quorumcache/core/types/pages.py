@@ -1,7 +1,5 @@
 """The names of the pages of large values, and who may read them (§3)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.config.rights import Rights

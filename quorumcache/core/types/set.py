@@ -1,7 +1,5 @@
 """Sets: each element has one field, in which the highest stamp wins. A tombstone removes it (§6)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import ClassVar
 

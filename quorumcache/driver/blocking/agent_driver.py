@@ -3,8 +3,6 @@
 If that socket cannot take the call, it goes to the event loop. So outages and their errors exist only there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import math

@@ -1,7 +1,5 @@
 """Opens the blocking driver in the background when lone calls are frequent, and closes it when they end."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

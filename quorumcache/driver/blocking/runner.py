@@ -1,7 +1,5 @@
 """Lets the methods of `Client` run on the blocking driver. Nothing here suspends, so one step ends a coroutine."""
 
-from __future__ import annotations
-
 import math
 import time
 from abc import ABC, abstractmethod

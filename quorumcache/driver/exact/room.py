@@ -1,7 +1,5 @@
 """Asks the nodes how much room an exact namespace has."""
 
-from __future__ import annotations
-
 from quorumcache.core.client.outcome import Room
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.requests import (

@@ -6,8 +6,6 @@ overloaded only if its queue is slow and still grows. The client then refuses th
 Deletes may wait longer, because a refused delete leaves an old value in the cache (§14b).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

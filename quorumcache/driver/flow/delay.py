@@ -3,8 +3,6 @@
 It times requests and not operations, so a key that needs many rounds is no load. It has no clock and does no IO.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

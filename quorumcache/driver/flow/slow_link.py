@@ -1,6 +1,6 @@
 """Names a slow link in the failures that it has probably caused. The core sees only that answers are missing."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from collections.abc import Collection
 from typing import TYPE_CHECKING

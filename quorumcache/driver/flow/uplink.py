@@ -3,8 +3,6 @@
 Writes that leave together share the link. Without this limit, all of them could miss op_time although each fits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Callers get the result before these last steps. So a short script may close its 
 while they are under way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

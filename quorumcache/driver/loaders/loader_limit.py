@@ -3,8 +3,6 @@
 During an outage every key looks missing. Without a limit, the database would get all reads at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -3,8 +3,6 @@
 Callers get such a result all the same. So without these counts, a cache that stores nothing would look healthy.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -3,8 +3,6 @@
 The operations of such a call are still running, so they have no failure that could name the nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from quorumcache.core.config import Configuration, Group

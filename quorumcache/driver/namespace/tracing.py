@@ -3,7 +3,7 @@
 A trace never gets keys or values, because they may be secret.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager

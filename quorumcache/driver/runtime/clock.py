@@ -1,7 +1,5 @@
 """The client's own clock."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Lets a blocking client that nobody has closed send its last report when the process exits."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 from concurrent import futures

@@ -4,8 +4,6 @@ Until a format changes, engines do not ask the guard, and calls pay nothing. Fro
 that it fits: a write names its format, and a slot shows whether its key is hidden.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Container, Iterable
 from typing import Final, Protocol

@@ -5,8 +5,6 @@ may start later than the worker. So an attribute that depends on the configurati
 computed when it is first read. `unbind` forgets these attributes, so that they are computed again.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.errors import Unavailable

@@ -4,8 +4,6 @@ A task queue may make a loop for each job, and close it without cancelling its t
 loop's sockets. asyncio has no hook for this, so the loop gets another `close` method.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

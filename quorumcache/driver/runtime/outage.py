@@ -1,7 +1,5 @@
 """A connection's verdict on whether the nodes of a namespace are silent. client/outages.py reaches it."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

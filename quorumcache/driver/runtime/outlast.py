@@ -1,7 +1,5 @@
 """A wait that a cancellation does not cut short."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ An object that owns a connection, thread, file or lock keeps the value of `this_
 use. A hook of `os.register_at_fork` alone is not enough, because uWSGI forks without calling such hooks.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

@@ -1,7 +1,5 @@
 """Lets the watches of a client hear of its reads, so that they notice a result that is older than an event."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 from weakref import ref

@@ -7,8 +7,6 @@ because up to f nodes may be faulty and drop it. core/testimony.py defines the r
 A client that leaves sends its last report over its open sessions, because a new connection would delay its exit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import zlib

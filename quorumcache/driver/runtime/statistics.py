@@ -4,8 +4,6 @@ Every outcome is counted. Timing every operation would cost too much. So duratio
 estimates. One random operation of a batch stands for all operations that were sent since the previous sample.
 """
 
-from __future__ import annotations
-
 import copy
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """A token takes the outcome of one request. An operation needs no task, because it has a token."""
 
-from __future__ import annotations
-
 from typing import Final, Protocol
 
 from quorumcache.core.client.outcome import Decided, Found, Outcome, Written

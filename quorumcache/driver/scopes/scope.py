@@ -1,7 +1,5 @@
 """A scope and its barriers (docs/python/scopes.md). scoped.py has the calls in it, and scope_block.py its block."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Container, Coroutine, Hashable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The `with` block of a scope. However it ends, it waits for the deferred writes, and raises or logs their error."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

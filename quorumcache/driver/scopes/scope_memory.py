@@ -4,8 +4,6 @@ Several tasks and threads may use one scope. Each event in it gets a *tick*, a r
 only if it began after the last barrier, and after the end of the scope's last write of its slot.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -4,8 +4,6 @@ The first read of a scope also has the nodes confirm the copies of recent slots 
 outcomes in the scope's memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Checks and converts a caller's arguments: integers, durations and keys."""
 
-from __future__ import annotations
-
 import operator
 import re
 import sys

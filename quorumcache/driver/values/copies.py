@@ -4,8 +4,6 @@ A copy holds the very texts and numbers of its original, even if it is deep. Equ
 two jobs may well pass through the same states.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from itertools import chain, islice

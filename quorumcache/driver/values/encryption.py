@@ -1,7 +1,5 @@
 """Encrypts values and hides keys in namespaces with `encryption = "client"`, by means of files/data_keys.py."""
 
-from __future__ import annotations
-
 from quorumcache.core.config import Configuration, NamespaceInfo
 from quorumcache.driver.values.keyring import Keyring
 from quorumcache.errors import Misuse

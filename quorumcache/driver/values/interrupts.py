@@ -4,8 +4,6 @@ A `SyncClient` may decode a value in the caller's thread. Celery's soft time lim
 must not count as a value that cannot be read.
 """
 
-from __future__ import annotations
-
 import signal
 import traceback
 from typing import Final

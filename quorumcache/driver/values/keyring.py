@@ -3,8 +3,6 @@
 Each file is read only once. Later the file may be gone, or its descriptor's number may belong to another file.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

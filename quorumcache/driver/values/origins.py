@@ -4,8 +4,6 @@ A whole value that was read keeps these fields under any key. Any other object g
 place. So a change is refused if a nested object moves to other fields, or if a copy comes from another key.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple

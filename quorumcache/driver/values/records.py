@@ -1,7 +1,5 @@
 """Lists the records of a typed value: those of its objects that have named fields, at any depth."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

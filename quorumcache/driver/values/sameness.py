@@ -1,7 +1,5 @@
 """Compares values part by part. `==` would skip some fields, and fail in a repeated hour."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import deque
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Stores the values of one Python type as JSON, and checks each value that it reads against that type."""
 
-from __future__ import annotations
-
 import sys
 import typing
 from annotationlib import Format, get_annotations

@@ -3,8 +3,6 @@
 The functions compare three forms of a value: `stored`, `known` (as the type would write it), and `new`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple

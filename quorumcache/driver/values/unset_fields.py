@@ -3,8 +3,6 @@
 Without these fields, a stored value would change with the reader's defaults. No string of JSON has a raw tab.
 """
 
-from __future__ import annotations
-
 import typing
 from datetime import date
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """An agent's address: a Unix socket, and a description beside it. The simulator has a subclass."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

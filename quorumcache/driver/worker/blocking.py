@@ -1,7 +1,5 @@
 """A connection to an agent on which the caller's own thread waits."""
 
-from __future__ import annotations
-
 import errno
 import select
 import socket

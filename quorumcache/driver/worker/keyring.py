@@ -1,7 +1,5 @@
 """The data keys that an agent lends its workers. They decrypt and hide keys themselves, and the agent encrypts."""
 
-from __future__ import annotations
-
 import math
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """A worker's places in queues. The agent has the real tickets, and gives them up when the connection ends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorumcache.core.client.operation import NEVER_US

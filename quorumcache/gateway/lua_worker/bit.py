@@ -1,7 +1,5 @@
 """The `bit` library for scripts: operations on signed numbers of 32 bits, as in LuaBitOp."""
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Results and error messages are the same as in Redis, with these exceptions. Hexa
 with a leading plus sign are invalid JSON here, and so is text after a zero byte.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The limit of nesting when encoding and decoding, as in Redis.

@@ -1,7 +1,5 @@
 """The `cmsgpack` library for scripts: MessagePack with the same choice of formats as in Redis."""
 
-from __future__ import annotations
-
 import math
 import struct
 from typing import Any, Final

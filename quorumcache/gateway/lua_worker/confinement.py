@@ -3,8 +3,6 @@
 The worker runs as the gateway's user. Without these steps it could open the key's file, or read the gateway's memory.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

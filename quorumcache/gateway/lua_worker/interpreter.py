@@ -1,7 +1,5 @@
 """Runs one script in a Lua interpreter of its own. This module needs the extra `scripts`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from hashlib import sha1

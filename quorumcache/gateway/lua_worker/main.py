@@ -3,8 +3,6 @@
 The worker has no time limit of its own. The gateway kills it (gateway/redis/lua/process.py).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -6,8 +6,6 @@ answers each `Command` with `Reply`, or with `Stop`, which ends the run without 
 If a script ignores the reply to a command, the worker *defers* the command: it goes with the worker's next message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The Lua code around a function library. Each FCALL runs the library's code again, and then calls one function."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: A Lua chunk that returns a function. That function runs the library, and then calls the function `wanted`. If

@@ -1,7 +1,5 @@
 """The Lua code around each script. It builds the script's globals, and reports how the script ended."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: A Lua chunk that takes `host`, and returns a function that runs one script. That function returns true and the

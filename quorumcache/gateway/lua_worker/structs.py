@@ -1,7 +1,5 @@
 """The `struct` library for scripts: binary records, with the formats of Roberto Ierusalimschy's library."""
 
-from __future__ import annotations
-
 import ctypes
 import math
 import re

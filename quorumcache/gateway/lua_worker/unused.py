@@ -4,8 +4,6 @@ Such a `redis.call` need not wait for the gateway. That saves a queue's scripts 
 The format of the bytecode is in ldump.c and lopcodes.h of Lua 5.1.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from io import BytesIO

@@ -1,7 +1,5 @@
 """Converts Lua values into the arguments of library functions, the words of commands, and a script's result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

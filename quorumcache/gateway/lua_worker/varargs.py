@@ -7,8 +7,6 @@ that it has made on its stack. So such a function gets a wrapper that always pas
     function(...) return (function(a, b, c, d, ...) BODY end)(pad(4, ...)) end
 """
 
-from __future__ import annotations
-
 import re
 from hashlib import sha256
 from typing import Final

@@ -1,7 +1,5 @@
 """The Redis gateway's metrics for Prometheus. docs/reference/metrics.md lists them."""
 
-from __future__ import annotations
-
 from quorumcache.client.metrics import client_metrics
 from quorumcache.gateway.redis.state.shared import SharedState
 from quorumcache.telemetry.prometheus import Metrics

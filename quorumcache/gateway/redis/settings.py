@@ -1,7 +1,5 @@
 """The settings of a Redis gateway: its address, password, databases and limits."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ longer. If the recovery took a step in every iteration, the client's writes woul
 older than the node's floor, and the node would refuse them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

@@ -6,8 +6,6 @@ one node, first queues for a permit to dial the node's address. The next link ge
 after `PERMIT_S` at the latest.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from contextvars import Context

@@ -16,8 +16,6 @@ network works. A new connection works at once. So a driver follows these rules:
    Nothing else takes those bytes off the link.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.net import pings

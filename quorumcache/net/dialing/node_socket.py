@@ -1,7 +1,5 @@
 """The WebSocket of a link. It uses only public hooks, because applications choose their own version of aiohttp."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar

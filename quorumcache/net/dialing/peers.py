@@ -1,7 +1,5 @@
 """Sessions with several nodes at once. Clients, recovering nodes and administrators' commands use them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Logs when nodes become unreachable or return, and counts how many more may fail before a quorum is lost."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Set
 

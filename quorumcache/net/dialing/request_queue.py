@@ -5,8 +5,6 @@ size. If the backlog is full, requests are dropped, and the protocol sends them 
 client's memory.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Looks up host names in daemon threads. A program's exit waits for the threads that asyncio and uvloop would use."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Follows the long messages between a client and one node (liveness.py, rules 6 and 7)."""
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Final

@@ -8,8 +8,6 @@ reach each connection after its client has given up, and nobody would get a sess
 3. A connection gets no handshake if its client has left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import select

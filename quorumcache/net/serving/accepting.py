@@ -1,7 +1,5 @@
 """Accepts connections, and lets the system find those whose clients have vanished."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 No client can take all places.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 server.py reads the requests, and fair_scheduler.py decides which session runs next.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ Waking the task takes a loop iteration, and costs about as much as the read itse
 on both ways. If it has to wait, for a time slice or for storage, the task finishes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import types
 from collections import deque

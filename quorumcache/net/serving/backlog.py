@@ -3,8 +3,6 @@
 A waiting session's pings are not read. Without a pong its client would dial again, and the handshake would add load.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import statistics

@@ -4,8 +4,6 @@ A session leaves its changes unwritten only while another session of its key wai
 lone caller is never delayed. Reads join a group too, because their replies may show its changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final

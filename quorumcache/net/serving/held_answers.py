@@ -1,7 +1,5 @@
 """Sends the answers to requests that the node has held back, such as requests for changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

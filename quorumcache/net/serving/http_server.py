@@ -1,7 +1,5 @@
 """Serves an aiohttp application on a socket, with limits on slow clients and with errors in JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -7,8 +7,6 @@ POSIX always gives out the lowest free descriptor. So a descriptor's number tell
 - The second half is *reserved*. A connection that gets one of these is closed at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -4,8 +4,6 @@ The buffer of a TLS connection never shrinks. Without pieces, each session would
 A TLS transport also passes a whole message on to its socket's transport, and then reports an empty buffer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

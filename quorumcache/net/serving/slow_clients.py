@@ -3,8 +3,6 @@
 Each server has one `SlowPeers` for all its connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar

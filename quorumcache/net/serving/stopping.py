@@ -3,8 +3,6 @@
 A server's `drain` takes no new work, and waits until all begun work is answered. Its `stop` then ends everything.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """The address of a Redis server, and how to log in there. No message shows a password."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ CLIENT TRACKING with BCAST names each changed key, but not its database. It last
 connection is a subscriber, so the source closes it if it does not read, instead of filling its own memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

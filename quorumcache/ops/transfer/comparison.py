@@ -1,7 +1,5 @@
 """Compares the source with the cluster, or with the cluster's limits. Nothing here writes."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Writes all keys of a cluster as commands in the Redis protocol."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 

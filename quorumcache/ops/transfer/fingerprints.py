@@ -1,7 +1,5 @@
 """Sums up a value in a few numbers that are the same at any server, and checks it against the cluster's limits."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final, NamedTuple

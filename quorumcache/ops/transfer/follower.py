@@ -1,7 +1,5 @@
 """Keeps the cluster up to date with the source, by copying each changed key again."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Reads the libraries of FUNCTION LOAD."""
 
-from __future__ import annotations
-
 from quorumcache.errors import QuorumCacheError
 from quorumcache.ops.transfer.server import Server, ServerRefusal, is_unknown, pairs_in
 

@@ -1,7 +1,5 @@
 """Remembers the keys that an import with --follow has left in the cluster, in a temporary file."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from typing import Final

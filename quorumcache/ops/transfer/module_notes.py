@@ -3,8 +3,6 @@
 A server writes them even if no key belongs to the module, and a server without the module refuses the whole file.
 """
 
-from __future__ import annotations
-
 import mmap
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The source of an import, the cluster, and which database goes where."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Lets a real Redis or Valkey server load an RDB file, so that the file can be read like any other server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

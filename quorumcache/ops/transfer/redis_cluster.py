@@ -1,7 +1,5 @@
 """Reads one node of each shard of a Redis Cluster as if they were one server."""
 
-from __future__ import annotations
-
 from binascii import crc_hqx
 from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence

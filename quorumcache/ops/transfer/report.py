@@ -1,7 +1,5 @@
 """Counts and names the keys that a transfer could not handle."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """A connection to a Redis server or a gateway. It sends pipelines, and repeats them after temporary errors."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ Redis counts unsent replies as used memory, and evicts keys to make room for the
 the room below `maxmemory`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Reads a stream as the commands that build it again, with its ids, consumer groups and pending entries."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Reads keys of all types in pages of bounded size, and turns the pages into commands that write them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias

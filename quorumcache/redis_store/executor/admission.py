@@ -3,8 +3,6 @@
 A write that full nodes refuse is slow: it leaves its batch, and tries again after random pauses. Waiting here is cheap.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

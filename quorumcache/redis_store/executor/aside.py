@@ -4,8 +4,6 @@ That wait may be long, so it holds up only the writes of the awaited key, and th
 These jobs *stand aside*: they stay in the executor's queue, but reserve no key, and their time does not run.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Hashable, Iterable

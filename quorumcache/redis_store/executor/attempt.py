@@ -1,7 +1,5 @@
 """One run of a batch's jobs in memory, with the waiting jobs that they wake."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Decides which jobs share a batch: those with a common key or chain, as far as the batch may grow."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Final
 

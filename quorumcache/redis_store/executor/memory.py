@@ -4,8 +4,6 @@ A connection reads only a few values at a time if they are large. Connections wi
 connection that asks for much has to wait, and the others do not.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Keeps the pages that were used last. A page never changes, so a cached page is never out of date."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

@@ -5,8 +5,6 @@ loser therefore names its keys in a hidden record. Busy gateways read that recor
 meanwhile. The record is only advice, and expires after `HOLD_US`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

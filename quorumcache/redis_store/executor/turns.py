@@ -5,8 +5,6 @@ wait. A gateway leaves items to one with an older ticket, but only for `TURN_US_
 crashed. Tickets are advice: the commit alone decides who gets an item.
 """
 
-from __future__ import annotations
-
 import secrets
 from dataclasses import dataclass
 from hashlib import blake2b

@@ -4,8 +4,6 @@ A key's last use is its last write by any gateway, or its last read through this
 that write, so the search reads a key unless this gateway has used it later than all victims.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 A batch that finds or writes one of their keys *claims* them and runs them itself, so a push and its pop share a commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """A hash: its fields, their order, and their expiry times."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated, Final
 

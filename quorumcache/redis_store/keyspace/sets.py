@@ -1,7 +1,5 @@
 """A set: its members, and the expiry times that Python programs have given them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.model import TIME_US_MAX

@@ -1,7 +1,5 @@
 """Reads and changes parts of a string, whether it is one record or has pages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorumcache.redis_store.database import STRING

@@ -1,7 +1,5 @@
 """Opens and stores the values that are trees: lists, sets, sorted sets, hashes and streams."""
 
-from __future__ import annotations
-
 from quorumcache.redis_store.keyspace.keys import Keys, Value
 from quorumcache.redis_store.structures.tree import Tree
 

@@ -7,8 +7,6 @@ The string has a header of 16 bytes, then the registers in one of two forms:
 - sparse: runs. 00nnnnnn and 01nnnnnn nnnnnnnn are n + 1 zeros, and 1vvvvvnn is n + 1 times the value v + 1.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 import re

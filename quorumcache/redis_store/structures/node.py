@@ -1,7 +1,5 @@
 """The nodes of the paged tree (tree.py) and their edits, in the form in which they are stored."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import accumulate, takewhile

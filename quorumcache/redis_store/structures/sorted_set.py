@@ -8,8 +8,6 @@
 A score is stored in 8 bytes that sort like the number. A member's *rank* is its position in section s.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Iterable

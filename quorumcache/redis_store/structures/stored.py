@@ -1,7 +1,5 @@
 """Reads a stored value outside of the executor, whatever its type."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NoReturn
 

@@ -13,8 +13,6 @@ An entry is *pending* from its delivery to a consumer until XACK. An id has 16 b
 number. So ids compare as bytes, and an id with a zero byte appended is a bound just above it.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Grades a cart that two writers change and merge. A removal takes out exactly the additions that it has seen."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple

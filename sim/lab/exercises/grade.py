@@ -1,6 +1,6 @@
 """The result of a grader, and the picture of the run that breaks a solution."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251
 
 import io
 import textwrap

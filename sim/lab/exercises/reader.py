@@ -1,7 +1,5 @@
 """Grades a reader's rule. In the model, each write reaches three or four of four nodes, and one node may lie."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache
 from itertools import product

@@ -5,8 +5,6 @@ lets the nodes repair each other, and then stops f nodes, the most that the clus
 then be readable and writable.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from functools import partial

@@ -9,8 +9,6 @@ and as live if it begins before the latest. Between these moments, one read may 
 read as live.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The stored records are in a dict, and commands run one at a time. So a test can 
 also replay commands in order, and compare the replies with those that a cluster gave.
 """
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

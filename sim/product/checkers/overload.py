@@ -5,8 +5,6 @@ may end with an unknown outcome, and a refused write must have no effect. Each c
 empty string.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A large value is stored in pieces: a *root* record under its key, and the *pages
 must have all its pages. Pages that no root points to must be deleted in the end, by the gateways' background sweeps.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ This is a small Redis on a dict, with only the commands that the simulated users
 product's Redis gateway, so a bug there cannot hide by occurring here too. Streams are in stream_model.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Nodes that evict and fetch the same keys for ever break no promise of safety, so no other checker would notice them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from typing import Final

@@ -4,8 +4,6 @@ This is the part of redis_model.py for streams. It covers only the cases that th
 consumer group at most, and all ids have the sequence number 0.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from sim.product.world.gateways import Words

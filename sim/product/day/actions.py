@@ -1,7 +1,5 @@
 """The calls that programs make on an ordinary day, each with the round trips that it may take."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress

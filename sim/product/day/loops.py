@@ -1,7 +1,5 @@
 """The habits of real programs: eager tasks, functions that block the loop, and cancellation at any `await`."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import types

@@ -1,7 +1,5 @@
 """Mutants that each break one promise of an ordinary day."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

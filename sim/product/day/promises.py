@@ -1,7 +1,5 @@
 """The promises of an ordinary day. Each function yields the breaches of one, from the calls and the sent writes."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """A cluster with real time limits, its clients, and the record of the writes that reach its nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable

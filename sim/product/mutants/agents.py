@@ -5,8 +5,6 @@ that this sharing needs. For example, a worker repeats its requests after the ag
 the others. The test scenario (*workload*) `agents` must detect each mutant that names no other.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -6,8 +6,6 @@ that expire. Others mishandle the fields of a writer whose signing key an admini
 the test scenario (*workload*) that must detect it (§6).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial

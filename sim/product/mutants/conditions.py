@@ -1,7 +1,5 @@
 """Mutants of the conditional writes of plain keys (§3b)."""
 
-from __future__ import annotations
-
 from quorumcache.core.node.handlers import conditions
 from quorumcache.core.node.handlers.conditions import ConditionRule
 from sim.base.patches import Patches

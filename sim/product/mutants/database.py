@@ -1,7 +1,5 @@
 """Deliberate bugs (mutants) of write-behind with several workers on the same keys."""
 
-from __future__ import annotations
-
 import asyncio
 
 from quorumcache.client.backing.behind import WriteBehind

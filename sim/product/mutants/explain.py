@@ -1,7 +1,5 @@
 """Deliberate bugs (mutants) in `explain`, which the workload `whole` must detect."""
 
-from __future__ import annotations
-
 from quorumcache.core.poll import Judgement, KeyState, Poll, Voter
 from sim.base.patches import Patches
 from sim.protocol.mutants.base import add

@@ -1,7 +1,5 @@
 """Deliberate bugs (mutants) of clients whose namespace is added again with encryption."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -5,8 +5,6 @@ To tell whether nodes are busy, it measures how long its requests queue there. E
 protections, or that measurement. The test scenario (*workload*) `peaks` must detect each mutant (§14b).
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@ one run of the loader. Each mutant breaks one rule for the timeout, cancellation
 names the test scenario (*workload*) that must detect it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any

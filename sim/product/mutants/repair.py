@@ -1,7 +1,5 @@
 """Deliberate bugs (mutants) with which repair fetches too much, or never rests. Scripted tests catch them."""
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.node.store.unstored import Unstored
 from quorumcache.core.node.upkeep.anti_entropy import AntiEntropy

@@ -1,7 +1,5 @@
 """Deliberate bugs (mutants) that test the simulator's check of a restore that is killed and repeated."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

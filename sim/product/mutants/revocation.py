@@ -5,8 +5,6 @@ unfinished writes and deletions must not block any cache key. Readers must not s
 revoked key. Each mutant breaks one rule for this, and names the test scenario (*workload*) that must detect it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core.client.coordinator import Coordinator

@@ -1,7 +1,5 @@
 """Deliberate bugs (mutants) that show only among many writers of one key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

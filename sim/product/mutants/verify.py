@@ -5,8 +5,6 @@ Each mutant leaves out one of the client's checks. The test scenario (*workload*
 together, must detect each mutant (§4, verified reads).
 """
 
-from __future__ import annotations
-
 from quorumcache.client.watch import Watch
 from quorumcache.core.client.verifying.answers import CheckedAnswers
 from quorumcache.core.client.verifying.authors import AuthorVerifier

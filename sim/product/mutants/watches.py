@@ -1,7 +1,5 @@
 """Deliberate bugs (mutants) of watches and mirrors."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 from quorumcache.client.mirror.follower import Follower

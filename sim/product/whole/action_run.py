@@ -5,8 +5,6 @@ a new `ActionRun`. That object chooses the keys, values and times to live. It al
 *step*. Afterwards, model.py searches for an order of all steps that explains the results.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import math

@@ -1,7 +1,5 @@
 """All actions, and the features at which a seed can aim. Without an aim, few calls would meet any one feature."""
 
-from __future__ import annotations
-
 import random
 from importlib import import_module
 from importlib.util import find_spec

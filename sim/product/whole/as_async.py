@@ -1,7 +1,5 @@
 """Lets the same actions use `Client` and `SyncClient`. In a thread, `await` only unwraps the result of a call."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import AsyncIterator, Callable, Generator
 from functools import partial

@@ -1,7 +1,5 @@
 """Actions of the backends for Django and Flask, and of their middlewares. They use the program's own client."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

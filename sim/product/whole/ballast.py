@@ -3,8 +3,6 @@
 A full node may evict any key that is not exact. So beside other keys, the ballast fills only a quota.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

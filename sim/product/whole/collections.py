@@ -1,7 +1,5 @@
 """Actions on counters, sets, maps and siblings. In the model, each amount, member, name or sibling is a field."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Keeps copies of a namespace: a mirror, and dicts that follow a watch and a feed. All end equal to the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Amid the other faults, any call may fail or be slow. So only a healed cluster shows a needless wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ Under general faults, a later write or a call with an unknown outcome explains m
 The duels of a *round* run side by side. They share their programs, their batches and the cost of one mishap.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

@@ -3,8 +3,6 @@
 They run only after the faults, and are repeated until they succeed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

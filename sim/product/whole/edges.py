@@ -1,7 +1,5 @@
 """Actions at the limits of arguments, which need no model."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any, Final

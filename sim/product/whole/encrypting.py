@@ -1,7 +1,5 @@
 """An administrator encrypts a namespace that programs use. No node may receive their secrets afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Actions that need an exact namespace: compare-and-set and transactions."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Actions that ask who wrote a value, and how the nodes vote."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.client import Explanation

@@ -3,8 +3,6 @@
 A real outage fails all operations together, and only after `op_time`. So partial failures would be rare.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """A caller of the HTTP gateway's feed, who keeps a copy as the manual says. It skips aiohttp's server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from random import Random

@@ -1,7 +1,5 @@
 """Faults that aim at a running call. Most of a run is idle time, so faults at random times rarely meet one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

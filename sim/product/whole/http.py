@@ -1,7 +1,5 @@
 """Requests to an HTTP gateway, which uses the program's client. They skip aiohttp's server."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A healed cluster rests anyway. Only beside such a peer can a node fetch the same bytes for ever.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -4,8 +4,6 @@ Ada reaches three nodes, of which one refuses everything, so her writes stay ope
 two writes of another key in each second. Then Bob writes all keys, and her fourth link heals.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Actions that list keys, or delete the listed ones. A listing judges each key at a moment of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Actions of `get_or_set` and cached functions, on the keys that all other calls use too."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator

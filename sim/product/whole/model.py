@@ -3,8 +3,6 @@
 A call consists of *steps*, each of which takes effect at one moment. The search is that of history.py.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

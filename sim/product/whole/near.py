@@ -1,7 +1,5 @@
 """Actions through a near cache. Each program has one for each namespace."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

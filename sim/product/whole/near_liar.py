@@ -4,8 +4,6 @@ The far node completes each quorum, although it always counts as late. That need
 this part has a cluster of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Changes of counters, sets and maps through an outbox. Each program has one directory."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 

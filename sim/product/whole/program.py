@@ -1,7 +1,5 @@
 """A user's process, with a client whose options and set-up the seed draws."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext

@@ -1,7 +1,5 @@
 """The keys of a run, with all that happened to them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 from itertools import count

@@ -3,8 +3,6 @@
 Database 0 has the exact namespace, and database 1 the plain one with the maps and sets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

@@ -3,8 +3,6 @@
 In the end, each key must have the backup's content once, and all changes of the program.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -3,8 +3,6 @@
 That needs the product's real time limits, so this part has a cluster of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 A read may be as old as the last barrier, up to the promised age. A deferred write ends with the next barrier.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

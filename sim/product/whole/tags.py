@@ -4,8 +4,6 @@ Each loader and each invalidation draws a rising number at its start. A loader r
 results, but `get` does not. So they have namespaces of their own, outside the model.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from typing import Any, Final
 

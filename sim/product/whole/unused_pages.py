@@ -4,8 +4,6 @@ One limit is allowed (docs/reference/api.md, large values). A sweep never signs 
 cannot free the pages beside such a value. The run has to show why their own writer has not freed them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Actions on keys with one value: single and bulk calls."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.client.outcome import Found

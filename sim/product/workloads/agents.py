@@ -4,8 +4,6 @@ Checker `agent`: a dead, sleeping or greedy party harms no other. sim/product/mu
 trap.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

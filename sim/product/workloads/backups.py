@@ -3,8 +3,6 @@
 Checker `backup`: each key has a value from the time of the backup, and each transaction is whole.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from typing import Final

@@ -6,8 +6,6 @@ Checkers `write-behind`, `cache-agrees` and `turns`: the database ends with the 
 agrees. Without faults, workers in turn read the last write.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Checker `shared-keys`: after a revocation, with or without `keep-data`, CRDTs ha
 the trusted ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Final

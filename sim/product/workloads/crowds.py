@@ -5,8 +5,6 @@ measures the cluster's capacity, and the second can exceed it. The time and outc
 checkers/overload.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ Meanwhile a *bystander* in the first client writes other keys. At the end, an *i
 Promise: without any fault, programs of all shapes just work. In `workers-day`, they run behind agents.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Final

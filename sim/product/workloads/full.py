@@ -3,8 +3,6 @@
 Checker `eviction`: a key is whole or missing, and Python's exact values stay.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

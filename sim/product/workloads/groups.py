@@ -1,7 +1,5 @@
 """Random Redis commands for a few keys of one type, with their history. Several workloads use such groups."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import count
 from typing import Any, Final

@@ -6,8 +6,6 @@ At the end, the hits and misses that clients and agent have counted are compared
 Checker `hits`: the loader of an unchanged key runs once, or four times if it is slower than its timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -9,8 +9,6 @@ these once they are ready. In `redis-in-use`, the nodes have one size, a gateway
 a liar begins once the nodes are ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable

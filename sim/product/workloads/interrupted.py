@@ -4,8 +4,6 @@ Checkers `no-blocked-key` and `revocation`: each key works with one node down, a
 revoked exact value. They make no exception.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress

@@ -6,8 +6,6 @@ them in that order on records in memory. It uses the same command functions, so 
 Checker `journal`: replies and values are the same as in that run in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 from io import BytesIO
 from typing import Any, Final

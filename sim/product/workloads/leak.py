@@ -4,8 +4,6 @@ Checker `leaked-key`: each key has the value and the expiry time that it had whe
 changed may be missing until the restore. A plain key that a program writes during `keep-data` has that value.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

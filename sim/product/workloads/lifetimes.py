@@ -5,8 +5,6 @@ A key that is busy hides faults, because the next write ends whatever a dead or 
 Checker `linearizable`: some order of the calls gives the same replies and expiry times in a plain model.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from sim.product.plan import OP_TIME_US

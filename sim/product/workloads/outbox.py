@@ -4,8 +4,6 @@ Checker `outbox`: each accepted add counts once, and each name ends with its las
 more than two weeks excuse a dead letter.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The last part of the workload `outbox`: disks or whole machines are cloned, and all go on counting."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from pathlib import Path

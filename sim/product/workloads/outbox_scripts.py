@@ -1,7 +1,5 @@
 """The first part of the workload `outbox`: short scripts that meet each rule of a delivery, whatever the seed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

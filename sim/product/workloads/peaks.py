@@ -5,8 +5,6 @@ The *capacity* is the rate that the clients reach if each waits for its call. Th
 Promise: more load never means fewer successes. docs/internals/simulator-product.md lists the six checkers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from statistics import fmean
 from typing import Final

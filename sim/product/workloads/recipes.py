@@ -1,7 +1,5 @@
 """Servers run one recipe of the manual on an ordinary day, exactly as it is printed. Each is judged by its purpose."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

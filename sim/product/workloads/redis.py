@@ -8,8 +8,6 @@ model. A call with `UNAVAILABLE` has no effect. `KEYS` and `SCAN` list the keys 
 `expiries` is another name of this workload. `collections`, `strings` and `commands` have only one sort of keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from fnmatch import fnmatchcase

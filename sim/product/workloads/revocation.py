@@ -3,8 +3,6 @@
 Checker `revocation`: a key is lost only if the revoked writer wrote its root or a current page, and then as a whole.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from quorumcache.core.client.outcome import Found

@@ -4,8 +4,6 @@ Checkers `late-roots` and `pages-freed`: a root that a stopped node brings after
 into a miss.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

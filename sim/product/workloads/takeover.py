@@ -3,8 +3,6 @@
 The checker of this promise is `no-forgery`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

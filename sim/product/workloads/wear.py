@@ -6,8 +6,6 @@ Checkers `worn-keys` and `needless-checkpoints`: no item is lost, doubled or bro
 siblings. Keys at rest shrink. A liar gets at most 16 checkpoints of keys without waste.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial

@@ -4,8 +4,6 @@ A simulated process has no Unix sockets. So the real agent and its workers talk 
 is killed starts again after a short time, as under a service manager.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Does what the commands `backup`, `restore` and `keep-data` do, with the functions that they call."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ processor.py. After the handshake, the real `NodeServer` serves its connections.
 client gets the next time slice.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from functools import partial

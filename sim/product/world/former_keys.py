@@ -1,7 +1,5 @@
 """Forges entries and locks with all node keys of an ended epoch, and with the key of one of its writers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorumcache.core import merkle, model

@@ -1,7 +1,5 @@
 """Lowers limits such as the size of a page, so that a short run reaches the rare paths."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

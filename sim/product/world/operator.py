@@ -6,8 +6,6 @@ the key's write or deletion while another had lost its disk. The run fails its c
 without both, or if the manual's steps do not work.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -4,8 +4,6 @@
 those that were killed. `until_done` retries an administrator's command until it succeeds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, TypeVar

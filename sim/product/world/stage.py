@@ -5,8 +5,6 @@ is over, so that the final checks can begin. The simulated users, and the code t
 those faults. So they run in a process of their own, the *director*, which never fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace

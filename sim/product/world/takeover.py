@@ -1,7 +1,5 @@
 """One attacker has all nodes and their keys, but no key of an authorised writer. Each forgery contains `FORGED`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Proofs of misbehaviour (§16). The false ones combine real statements of correct nodes and writers."""
 
-from __future__ import annotations
-
 import random
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The lies concern the shards' digests, the names of slots, fences, and the entrie
 another slot, or one without a valid certificate. Each request gets its own random choice.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Final

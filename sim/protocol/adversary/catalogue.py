@@ -1,7 +1,5 @@
 """All included lies by name, and the fixed lists from which seeds draw."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ with the adversary's own keys, and forged ones. `two_epochs` and `never_seals` c
 so they are in nodes.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

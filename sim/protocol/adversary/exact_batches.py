@@ -3,8 +3,6 @@
 They extend the schemes in adversary/exact.py, which send one header in each request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

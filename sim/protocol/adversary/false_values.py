@@ -1,7 +1,5 @@
 """The methods with which a user's lie forges or replays values. They work with and without a program."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 
 from quorumcache.core import messages as m

@@ -4,8 +4,6 @@ Each lie is a function whose docstring says what it does, as in lies.py. A lie c
 honest node would. It cannot forge certificates.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@ It damages its answers at random (garbling.py), and passes damaged copies of req
 types it has planned forgeries too, which look real.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

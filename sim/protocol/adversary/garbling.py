@@ -3,8 +3,6 @@
 A new message type needs no code here. The damage reaches the checks behind the codec, which planned lies often miss.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any, Final, TypeVar, cast

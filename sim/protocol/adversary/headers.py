@@ -1,7 +1,5 @@
 """A Byzantine writer signs headers that break the rules of their form or type."""
 
-from __future__ import annotations
-
 from quorumcache.core.model import (
     DELETE,
     FIELD_BYTES_MAX,

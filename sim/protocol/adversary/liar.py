@@ -1,7 +1,5 @@
 """The state of a Byzantine node that its lies use. nodes.py chooses the lie for each answer."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

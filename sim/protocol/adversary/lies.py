@@ -4,8 +4,6 @@ Each lie is a function that takes the node, the sender's address, the request an
 to send instead, or None to send nothing. Its docstring tells users what the lie does.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -3,8 +3,6 @@
 Each request gets its own random choice, so a node may hide a key in one answer and invent one in the next.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

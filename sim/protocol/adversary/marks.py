@@ -1,7 +1,5 @@
 """False marks of transactions (§18), from Byzantine nodes and from Byzantine writers."""
 
-from __future__ import annotations
-
 import random
 
 from msgspec.structs import replace

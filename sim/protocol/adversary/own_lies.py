@@ -1,7 +1,5 @@
 """Lies that seeds never draw: those that users write, and those of real nodes (quorumcache/testing/behaviours.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from quorumcache.core import messages as m

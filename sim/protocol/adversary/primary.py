@@ -4,8 +4,6 @@ A Byzantine node may show, hide or forward every entry that was ever signed. It 
 them with the adversary's keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ An attack is called a scheme. Most schemes prepare a `Proposal` and commit it on
 of them use the grants of the adversary's nodes, which grant anything.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@ While a script is active, the Byzantine nodes grant every prepare of the slot an
 recovering nodes see the entry that the script sets, or nothing. Requests about other slots get the usual answers.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

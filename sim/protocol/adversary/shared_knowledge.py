@@ -3,8 +3,6 @@
 Each collection has an upper limit.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

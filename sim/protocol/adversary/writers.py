@@ -3,8 +3,6 @@
 A writer starts one of its attacks (schemes.py) at random intervals. This module has the steps that attacks consist of.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """All checkers of the simulator. Each checks one property of a run, and has its own file."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from sim.protocol.checkers.ballots import NoForgedBallots

@@ -4,8 +4,6 @@ A vote or grant counts as forged if its node never signed it. It also counts as 
 path differs from the one that the node sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorumcache.core import merkle

@@ -8,8 +8,6 @@ The history does not show which siblings a Byzantine writer has read. So a key i
 of such a writer. `ShownSiblings` goes on from there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorumcache.core.model import SALT_BYTES, header_slot, header_writer

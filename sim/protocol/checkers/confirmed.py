@@ -4,8 +4,6 @@ The client needs `OK` from q nodes. Only Byzantine nodes may say `OK` without st
 overtaken are not checked, because they may end without being stored.
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import DELETE, KIND_AT, header_slot
 from quorumcache.core.types.base import is_base_slot

@@ -3,8 +3,6 @@
 In the final phase operations do not overlap: a client writes a slot, then other clients read it.
 """
 
-from __future__ import annotations
-
 from sim.base.record import OK, Op
 from sim.protocol.checkers.base import Checker, View, describe
 

@@ -8,8 +8,6 @@ are fresh only because of this. A node stands for a stamp in one of two ways:
   stamp is open.
 """
 
-from __future__ import annotations
-
 from quorumcache.core.model import stamp_time
 from sim.base.record import OK, Op
 from sim.protocol.checkers.base import Checker, View, describe

@@ -1,7 +1,5 @@
 """Checks that evidence is valid and convicts only the adversary's writers and nodes (§5.7)."""
 
-from __future__ import annotations
-
 from quorumcache.core.model import Malformed
 from quorumcache.core.proofs.evidence import proves
 from sim.protocol.checkers.base import Checker

@@ -1,7 +1,5 @@
 """Checks the repair of exact slots (§17, obsolete entries): it loses nothing, and leaves nothing behind."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m

@@ -14,8 +14,6 @@ deleted key must be a miss. These results are also allowed:
 - A miss, if the read has to write the key back and too many nodes are faulty or lack room (§4).
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import STAMP_AT, header_expires_at, header_is_delete, header_slot, stamp_time
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of

@@ -12,8 +12,6 @@ The same holds for a completed base of rank (g, t). The check runs whenever an o
 run. It also requires that a node holds only fields of its key's generation.
 """
 
-from __future__ import annotations
-
 from quorumcache.core.model import DELETE, STAMP_AT, header_slot, stamp_time
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, rank_of
 from sim.base.record import OK, Op

@@ -13,8 +13,6 @@ Four cases are allowed:
 - missing fields of a generation that has ended
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from quorumcache.core.model import KIND_AT, STAMP_AT, header_is_delete, header_slot

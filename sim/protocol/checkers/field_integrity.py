@@ -8,8 +8,6 @@ deleted meanwhile (§6, writer 8). Only a generation that loses a race of creato
 generation does not promise").
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import (
     VALUE_HASH_AT,

@@ -10,8 +10,6 @@ a sibling until they return another one that has seen it. Nodes must refuse sibl
 writes.
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import STAMP_AT, header_slot, header_writer
 from quorumcache.core.types import FIELD_TYPES

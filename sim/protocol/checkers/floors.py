@@ -6,8 +6,6 @@ node recover, the node must not drop any entry. It evicts only cold keys, if it 
 whenever an operation ends.
 """
 
-from __future__ import annotations
-
 from sim.base.record import Op
 from sim.protocol.checkers.base import Checker, View, describe
 from sim.protocol.world.nodes import NodeProcess

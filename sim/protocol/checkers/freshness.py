@@ -4,8 +4,6 @@ After an operation returned a stamp, later operations return the same stamp, a n
 records the highest completed stamp of its slot when it starts, and is checked when it ends.
 """
 
-from __future__ import annotations
-
 from sim.base.record import OK, Op
 from sim.protocol.checkers.base import Checker, View, describe
 

@@ -3,8 +3,6 @@
 It also checks that nobody reads an expired value, or the value of a write that failed for certain.
 """
 
-from __future__ import annotations
-
 from quorumcache.core.model import STAMP_AT
 from sim.base.record import FAILED, OK, Op
 from sim.protocol.checkers.base import Checker, View, describe

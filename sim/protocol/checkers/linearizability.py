@@ -17,8 +17,6 @@ The history of a slot contains (§5.3, §5.4):
   effect at any time after their start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple

@@ -9,8 +9,6 @@ Byzantine node may commit that entry at the last moment. Nodes must not copy an 
 That excuses only the orphan itself. It excuses an acknowledged base or field only if the run may have lost its key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorumcache.core.model import header_expires_at, header_is_delete, stamp_time

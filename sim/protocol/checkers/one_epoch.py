@@ -4,8 +4,6 @@ After it has sealed an epoch, it never serves that epoch again, even if it resta
 serves nothing. As an exception, it may answer a joining node's request for a report about an epoch that has ended.
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from sim.protocol.checkers.base import Checker, View
 from sim.protocol.world.nodes import NodeProcess

@@ -8,8 +8,6 @@ The checker skips keys that were deleted or may expire, because each node drops 
 keys of revoked writers, entries of retired ones, and keys that a node had no room for.
 """
 
-from __future__ import annotations
-
 from quorumcache.core.model import DELETE, KIND_AT, header_slot, header_writer
 from quorumcache.core.node.store.records import StoredEntry
 from sim.base.record import Op

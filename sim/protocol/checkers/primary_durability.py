@@ -7,8 +7,6 @@ The checker skips writes that a node may drop: if memory is short, if the key ex
 revoked.
 """
 
-from __future__ import annotations
-
 from quorumcache.core.model import DELETE, header_slot
 from sim.base.record import OK, Op
 from sim.protocol.checkers.base import Checker, View, describe

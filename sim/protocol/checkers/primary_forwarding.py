@@ -9,8 +9,6 @@ The checker skips nodes that lost their memory after the write, because they cat
 which nodes lack room.
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import DELETE, KIND_AT, header_expires_at, header_slot, header_stamp
 from sim.base.record import OK, Op

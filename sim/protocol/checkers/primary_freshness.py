@@ -9,8 +9,6 @@ conditions hold:
 - The read came after the faults, or correct nodes answered within the grace time during the whole run.
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import DELETE, header_slot
 from sim.base.record import MISS, OK, Op

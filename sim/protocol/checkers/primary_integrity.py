@@ -10,8 +10,6 @@ Two cases are allowed:
   whether the writer signed the value before it was retired.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorumcache.core.model import DELETE, KIND_AT, STAMP_AT, header_slot, header_writer

@@ -3,8 +3,6 @@
 Up to f Byzantine nodes must not prevent that, because clients pass over nodes that do not help.
 """
 
-from __future__ import annotations
-
 from sim.base.record import FAILED, UNKNOWN, Op
 from sim.protocol.checkers.base import Checker, describe
 

@@ -1,7 +1,5 @@
 """The words in which commands print checkers. Tables and violations keep each checker's own `name`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ After a `CommitAll`, a node puts an entry together from its lock and the grants,
 part did not fit, readers and peers would refuse the entry, and take the node for a liar.
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import Malformed, header_slot
 from sim.protocol.checkers.base import Checker

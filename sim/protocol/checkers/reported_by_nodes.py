@@ -4,8 +4,6 @@ The engine reports violations to `Engine.fail`. A report counts only if the prop
 checkers.
 """
 
-from __future__ import annotations
-
 from sim.protocol.checkers.base import Checker
 
 

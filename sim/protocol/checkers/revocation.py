@@ -5,8 +5,6 @@ revoked or retired writer starts afterwards must fail. And no correct node in su
 writer's entries, except those that count as tombstones. field_integrity.py checks the reads of keys with fields.
 """
 
-from __future__ import annotations
-
 from quorumcache.core.model import header_writer
 from quorumcache.core.types import FIELD_TYPES
 from sim.base.record import OK, Op

@@ -4,8 +4,6 @@ Two such signatures would be a proof of misbehaviour, even if nobody ever has bo
 the answers that they would sign on request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -3,8 +3,6 @@
 It looks at the certificates that correct nodes accept, and at the values that reads return.
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import STAMP_AT, TIME_AT, digest_of, header_slot
 from sim.base.record import OK, Op

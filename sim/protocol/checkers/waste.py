@@ -1,7 +1,5 @@
 """Says from the signed headers which entries a checkpoint may drop (§6). It reads no checkpoint's body."""
 
-from __future__ import annotations
-
 from quorumcache.core.model import header_is_delete, header_slot, header_stamp, header_time, header_writer, slot_parts
 from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot
 from quorumcache.core.types.siblings import has_seen

@@ -1,7 +1,5 @@
 """The administrators of a run. They order new epochs, and nodes and clients move there by themselves."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The true state of a run's epochs: which have begun, which is ordered, and which nodes are behind."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.config import Configuration, SignedConfiguration

@@ -3,8 +3,6 @@
 Calls, liars, attackers and faults each have their own random numbers. So a control has the same calls.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

@@ -4,8 +4,6 @@ First come single operations and a race, while Byzantine nodes go on lying. Then
 once more.
 """
 
-from __future__ import annotations
-
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX

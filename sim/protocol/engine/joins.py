@@ -1,7 +1,5 @@
 """Knows which shards a node cannot finish joining, because too few members of the old group can report them (§9)."""
 
-from __future__ import annotations
-
 from quorumcache.core.config import Configuration
 from sim.protocol.checkers.base import View
 from sim.protocol.engine.losses import is_faulty

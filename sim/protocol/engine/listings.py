@@ -4,8 +4,6 @@ Each key that a read found has to be listed once. No key may be listed that nobo
 this module reads each key that a listing returns as doubtful.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Knows when a run has left the promise that acknowledged data lasts (§5, guarantee 9), and for which shards."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.model import header_is_delete, header_slot, header_writer

@@ -3,8 +3,6 @@
 The first client, the *guest*, may read them, and write the keys that begin with `SHARED`. The tenant has limits there.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import replace

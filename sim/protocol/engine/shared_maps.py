@@ -4,8 +4,6 @@ No gateway runs here, so a look finds nothing. But the caller waits for it, and 
 quorumcache/client/collections/shared.py has the real rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property, partial
 from typing import Final

@@ -1,7 +1,5 @@
 """The feature "transactions": all clients run transactions, plain reads and plain writes on a few exact keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

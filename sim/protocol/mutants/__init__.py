@@ -1,7 +1,5 @@
 """Known bugs that the simulator has to catch. `with applied("no-salt"): ...` puts one into the core."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

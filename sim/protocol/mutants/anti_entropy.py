@@ -1,7 +1,5 @@
 """Mutants of anti-entropy (§8), and of values that are only on disk."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorumcache.core import messages as m

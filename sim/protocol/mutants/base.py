@@ -1,7 +1,5 @@
 """Puts known bugs into the core from outside, and takes them out again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from types import ModuleType

@@ -1,7 +1,5 @@
 """Mutants of mode primary, at clients."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """Mutants of epochs (§9): seals, the state that nodes keep, and nodes that join."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

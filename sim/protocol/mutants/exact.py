@@ -1,7 +1,5 @@
 """Mutants of compare-and-set (§17), at nodes."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Mutants of the requests for many headers (§17, "Together"), at nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """Mutants of the repair of exact slots (§17, obsolete entries)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """Mutants of keys with fields (§6)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """Mutants of the rules about when a node may forget. tests/sim/test_recovery_mutants.py catches them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

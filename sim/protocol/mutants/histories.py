@@ -1,7 +1,5 @@
 """Mutants of the rules about expiries (§17), authors (§18) and the ends of keys (§6). Tests catch them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core.client.exact import draft

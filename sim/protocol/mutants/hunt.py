@@ -1,7 +1,5 @@
 """Finds the first seed that catches each mutant. Every second seed uses the settings in `Mutant.aim`."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator, Sequence

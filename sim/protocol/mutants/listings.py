@@ -1,7 +1,5 @@
 """Mutants of listings (§4, scan)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core.client.listing import ScanPart

@@ -1,7 +1,5 @@
 """Mutants of nodes (§2, §3 and §7): the rules for prepare and commit, floors, and certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Mutants of mode primary (§10): how nodes store and forward."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorumcache.core import messages as m

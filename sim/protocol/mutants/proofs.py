@@ -1,7 +1,5 @@
 """Mutants of votes and grants that share one signature (§17)."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from types import SimpleNamespace
 from typing import Any, Final

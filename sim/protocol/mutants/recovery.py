@@ -1,7 +1,5 @@
 """Mutants of recovery (§7)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core.node.store.promises import Promises

@@ -3,8 +3,6 @@
 The exhaustive search catches the mutants that name a `world`. Seeded runs catch the others.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Mutants that let a recovery end without some keys (§7). tests/sim/test_recovery_mutants.py catches them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core import messages as m

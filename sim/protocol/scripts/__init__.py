@@ -4,8 +4,6 @@ A script fixes the order of crashes, messages, writes and lies. The seed draws t
 director.py has the actions that scripts can use. `@script` of catalogue.py declares one.
 """
 
-from __future__ import annotations
-
 from sim.protocol.scripts import (  # noqa: F401 - The import declares a module's scripts.
     abandoned,
     clocks,

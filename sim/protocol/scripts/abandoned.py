@@ -1,7 +1,5 @@
 """Scripts in which a write of an exact key reaches only some nodes. The key must not stay blocked (§17)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """Declares scripts. A declared script is a value of the setting `drama`, a scenario, and a choice for seeds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Scripts about clocks (§7): stamps that overtake others, or are at the limit that the clocks allow."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m

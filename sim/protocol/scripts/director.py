@@ -4,8 +4,6 @@ All actions are allowed by the protocol's model: at most f Byzantine nodes, an a
 within their bounds.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator
 from typing import Final

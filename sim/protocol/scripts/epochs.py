@@ -3,8 +3,6 @@
 Most scripts replace one node. They are written for f = 1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m

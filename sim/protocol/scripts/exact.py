@@ -1,7 +1,5 @@
 """Scripts about compare-and-set (§17): a node has forgotten votes and locks, or a lost header comes back."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 
 from quorumcache.core import messages as m

@@ -3,8 +3,6 @@
 A node that joins may miss locks or vote in old ballots. All scripts need f = 1. Most of them replace a node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m

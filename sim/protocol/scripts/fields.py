@@ -1,7 +1,5 @@
 """Scripts about keys with fields (§6): incomplete keys, and promises for generations that nodes do not know."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m

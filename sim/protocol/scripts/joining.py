@@ -1,7 +1,5 @@
 """Scripts about the reports that a joining node takes (§7, joining a group). They are written for f = 1."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

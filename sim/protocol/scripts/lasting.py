@@ -1,7 +1,5 @@
 """Scripts in which an acknowledged key with fields has to last (§5, guarantee 9)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m

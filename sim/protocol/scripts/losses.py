@@ -1,7 +1,5 @@
 """Scripts about doubtful exact slots, and about administrators who accept a loss (docs/operate/lost-memory.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

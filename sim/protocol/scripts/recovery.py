@@ -3,8 +3,6 @@
 In each script, a value is overwritten and a node crashes. If a rule were missing, the old value could come back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorumcache.core import messages as m

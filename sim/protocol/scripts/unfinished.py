@@ -1,7 +1,5 @@
 """Scripts in which a failed write or a revocation must not cost an acknowledged key (§5, guarantee 9)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """The command `python -m sim explore`: searches every run of a small cluster within bounds, and prints the result."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from typing import Any

@@ -12,8 +12,6 @@ sim/protocol/search/explorer.py, a client can die in the middle of an operation.
 one changes nothing.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, fields, replace

@@ -14,8 +14,6 @@ Times are small integers, and a ballot is only a time, without a writer. In the 
 `b` is a ballot.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A node can have another index in each configuration. Messages and the core use t
 one process sees it, with the indices of its own configuration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Notes what a run has done to each exact key, so that checkers can excuse single keys (checkers/blocked.py)."""
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
 from quorumcache.core.model import header_slot, header_stamp, header_writer, stamp_parts

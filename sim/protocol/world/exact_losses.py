@@ -1,7 +1,5 @@
 """Knows which exact keys a run may have lost, and when (§17, "How often `add` can succeed")."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Runs the background jobs of a node's lifecycle on virtual time, as quorumcache/node/job_tasks.py does with tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """The constants of mode primary in the simulator (§10)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.node.forwarding import SILENCE_US_MAX

@@ -1,7 +1,5 @@
 """A Byzantine node that has turned honest: the operator has restarted it with the right software and a good clock."""
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from sim.base.clock import Clock
 from sim.protocol.world.nodes import NodeProcess

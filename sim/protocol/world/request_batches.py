@@ -3,8 +3,6 @@
 The node then signs all its votes and grants together (§17).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Notes which keys a lack of room at correct nodes has affected, so that checkers excuse only those."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, nullcontext
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Remembers which plain entries and generations a node has stored, so that checkers can excuse single keys."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.node.handlers.reports import time_at

@@ -1,7 +1,5 @@
 """Says in a few words what a message holds: its keys, values and result codes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final

@@ -1,7 +1,5 @@
 """Turns a run into the steps of the page: messages, starts and ends of operations, faults and the violation."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final, Literal

@@ -4,8 +4,6 @@ Its arguments are the file of the queue, the file of the database, and the first
 number.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

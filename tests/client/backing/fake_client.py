@@ -3,8 +3,6 @@
 It is fast enough for thousands of cases, and fails as the test wants.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from types import SimpleNamespace

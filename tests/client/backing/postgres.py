@@ -5,8 +5,6 @@ The helper looks for PostgreSQL on the search path and in Debian's directories. 
 directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

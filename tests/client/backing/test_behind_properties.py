@@ -4,8 +4,6 @@ When everything works again, each acknowledged write has reached the database. T
 kept their order. The cache shows only values that the database has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import tempfile

@@ -1,7 +1,5 @@
 """Stores and the database classes in forked processes, in the next event loop, and at exit (docs/reference/api.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

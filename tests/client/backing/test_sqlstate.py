@@ -1,7 +1,5 @@
 """Each error code of PostgreSQL maps to one exception, which decides whether the write is tried again."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.client.backing import sqlstate

@@ -1,7 +1,5 @@
 """A large plain value is set while the same client writes its key. Time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """A key template keeps arguments apart although their text is shortened or rounded, or refuses them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any

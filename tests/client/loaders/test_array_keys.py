@@ -1,7 +1,5 @@
 """Arrays and DataFrames count by content, type, shape and labels (docs/reference/loaders.md)."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Any
 

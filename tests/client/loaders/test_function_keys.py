@@ -1,7 +1,5 @@
 """The keys of cached results: different calls never share a key, and the key of a call never changes."""
 
-from __future__ import annotations
-
 import enum
 import functools
 import subprocess

@@ -3,8 +3,6 @@
 If no lock can be had, the loader runs all the same. Each client here has its own sessions, as in another process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """A FastAPI route answers the same with and without `cached`."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from datetime import date

@@ -1,7 +1,5 @@
 """Locks, and the backends' changes in an exact namespace, run in the caller's thread with the same results."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

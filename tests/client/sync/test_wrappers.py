@@ -1,7 +1,5 @@
 """The blocking client has the methods of the asynchronous one, for use from any thread, with the same docstrings."""
 
-from __future__ import annotations
-
 import enum
 import inspect
 from typing import Any

@@ -1,7 +1,5 @@
 """Helpers for tests of reads: read a key, and make nodes hold, claim or withhold entries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

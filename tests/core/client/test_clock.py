@@ -1,7 +1,5 @@
 """§4, write rule 1: Cluster time is the median of the clocks that q nodes reported, even if f of them lie."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

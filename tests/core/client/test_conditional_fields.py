@@ -1,7 +1,5 @@
 """§3b: a conditional field replaces no write of its name, and holds up none."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """§3b: no other write comes between a conditional write and the entry that it relies on."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """A failure says in words what happened, and what to do next."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

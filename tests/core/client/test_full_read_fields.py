@@ -3,8 +3,6 @@
 Each read ends after a limited number of requests, and finds the fields that a quorum holds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests arrive after their operations have ended, for example after an outage (§3, prepare rule 7)."""
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found, Written
 from tests.support.cluster import START_US, Client, Cluster

@@ -1,7 +1,5 @@
 """A node leaves out the proofs of refusals if its reply is full."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """§4, write rules 2 and 3: how a writer reacts to each kind of refusal, and overtaken writes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

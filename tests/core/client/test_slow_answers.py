@@ -1,7 +1,5 @@
 """§4 and §14: slow answers cost time, but cause no errors, no full reads and little more load."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable

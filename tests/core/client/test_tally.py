@@ -1,7 +1,5 @@
 """Compares the tally with a simple version that keeps one state for each node and tries all further answers."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

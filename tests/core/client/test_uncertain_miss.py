@@ -1,7 +1,5 @@
 """§4, read 2e: while one node recovers, a read waits for a late node instead of missing a stored key."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core.client.outcome import Found, Missed, Outcome

@@ -1,7 +1,5 @@
 """§4, write: the two rounds, time, commits, and how writes end. For refusals, see test_refusal.py."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

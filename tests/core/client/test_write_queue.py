@@ -1,7 +1,5 @@
 """Writes of one slot that wait behind each other (§4, write 6)."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN

@@ -1,7 +1,5 @@
 """The summary of rights and limits that administrators read before they sign: it is complete and correct."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

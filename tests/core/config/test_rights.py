@@ -1,7 +1,5 @@
 """Rights and limits in the configuration, and how nodes apply them (§3, prepare rules 1 and 7)."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 

@@ -1,7 +1,5 @@
 """§9: the configurations that may follow another one, their signatures, and the changes of administrators."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import pairwise

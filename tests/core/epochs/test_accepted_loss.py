@@ -1,7 +1,5 @@
 """More than f nodes lose their memory. Exact keys stay blocked until administrators accept the loss."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core.client.outcome import Failed

@@ -3,8 +3,6 @@
 Nodes seal, keep their state, join and recover with the code of core/. The tests hand over the messages between nodes.
 """
 
-from __future__ import annotations
-
 import random
 from copy import deepcopy
 from dataclasses import replace

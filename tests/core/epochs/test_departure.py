@@ -1,7 +1,5 @@
 """A node reports a shard that it has left in full, also before the shard's keys have left its slots (§9)."""
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import header_slot
 from tests.support.cluster import configuration_of, key_of, slot

@@ -4,8 +4,6 @@ A joining node votes only after it was told what the old group has locked. Votes
 numbers that its nodes had then.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

@@ -4,8 +4,6 @@ Otherwise it would take every earlier entry for a lie. It learns them however la
 configurations there were.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core.client.epoch_change import move_to_epoch

@@ -1,7 +1,5 @@
 """§9: Operations at the end of an epoch, with liars among the nodes or with two changes of epoch in a row."""
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.client.epoch_change import _untried_copy
 from quorumcache.core.client.outcome import Found, Written

@@ -1,7 +1,5 @@
 """Keys with many fields (§6), with Byzantine writers and nodes, a bad network and bad luck."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """Keys with many fields (§6): bases, generations and fields, on real nodes and coordinators."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

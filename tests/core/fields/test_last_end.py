@@ -1,7 +1,5 @@
 """An add that may have counted is not written again in a later generation (§6, writer 8)."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

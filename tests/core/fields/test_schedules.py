@@ -10,8 +10,6 @@ For registers, see tests/core/test_schedules.py. The schedules check that
 - no memory is in use when everything was dropped.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

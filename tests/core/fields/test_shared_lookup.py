@@ -1,7 +1,5 @@
 """§6, writer 1: a read of the base proves a miss only for the writes that began before it."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core.client.fields.generations import OnlyIn, only_if_present

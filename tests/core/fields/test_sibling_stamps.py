@@ -1,7 +1,5 @@
 """A version vector has one time for each client object, so the siblings of one client need rising times (§6)."""
 
-from __future__ import annotations
-
 from quorumcache.core.client.outcome import Written
 from quorumcache.core.model import PUT, stamp_time
 from quorumcache.core.types.base import field_slot

@@ -1,7 +1,5 @@
 """Random batches of writes, and a node's state in a form that can be compared."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Restarts a node without its state, and runs its recovery."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """§10: The queues of entries that a node forwards are bounded."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core.config import NamespaceInfo

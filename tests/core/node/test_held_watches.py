@@ -1,7 +1,5 @@
 """Requests for changes that a node holds until a watched key changes or their time is over. Their number is limited."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

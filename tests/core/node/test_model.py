@@ -1,7 +1,5 @@
 """Compares a node with a simple model of §3, which has no caches, no shortcuts and one shard."""
 
-from __future__ import annotations
-
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule

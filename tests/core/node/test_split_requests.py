@@ -1,7 +1,5 @@
 """Large requests that a node handles in pieces (§3). The answer is the same as for the whole request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

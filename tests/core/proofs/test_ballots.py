@@ -3,8 +3,6 @@
 A node signs the root of a Merkle tree. The proof of a vote is that signature, and the path from the vote to the root.
 """
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import example, given, settings

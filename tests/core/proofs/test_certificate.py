@@ -1,7 +1,5 @@
 """§2: Changing any part of an entry, or of a proof of misbehaviour, makes it invalid."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """§5.7 and §16: proofs of misbehaviour, and why correct nodes and writers never form one."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """§9 and decision 0016: seals end an epoch, and seals of q nodes of every group begin the next."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import combinations
 

@@ -3,8 +3,6 @@
 Administrators who signed different drafts can also agree on one again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial

@@ -3,8 +3,6 @@
 Many tests of `Client` and the attacks run on this driver too (tests/support/drivers.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

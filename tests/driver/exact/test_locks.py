@@ -1,7 +1,5 @@
 """Locks report if they ended too early, last as long as the work if renewed, and do not wait for themselves."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

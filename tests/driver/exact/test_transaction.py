@@ -1,7 +1,5 @@
 """Transactions through real sockets, with a lying node."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Locks, changes, transactions and updates wait in one queue (§17, "Turns")."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from types import SimpleNamespace

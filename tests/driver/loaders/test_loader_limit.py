@@ -1,7 +1,5 @@
 """If too few nodes answer, uncertain misses are counted or raised, and only a few loaders run at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of connecting and closing need sessions as users have them: with TLS."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

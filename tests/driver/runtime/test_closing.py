@@ -1,7 +1,5 @@
 """Closing a client ends all its calls, so that no thread is left waiting. Closing it twice is no error."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -4,8 +4,6 @@ The first call after a fork, or in another event loop, connects it again. A clie
 no session, and warns about it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

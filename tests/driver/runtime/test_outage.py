@@ -4,8 +4,6 @@ Calls work again as soon as the nodes are back. In these clusters, operations ha
 would exceed the time limit of its test.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """When a client reconnects to a node, and which requests it sends then."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

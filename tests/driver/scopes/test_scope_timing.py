@@ -1,7 +1,5 @@
 """How long a scope uses a read, and how it ends (docs/python/scopes.md). Most tests run on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

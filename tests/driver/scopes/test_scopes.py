@@ -1,7 +1,5 @@
 """The promises of a scope (docs/reference/guarantees.md). The async tests also run through an agent."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

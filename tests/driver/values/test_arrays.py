@@ -1,7 +1,5 @@
 """The serializers "numpy" and "arrow" give equal values back, and let no writer run code or take much memory."""
 
-from __future__ import annotations
-
 import io
 import json
 import warnings

@@ -1,7 +1,5 @@
 """Durations that callers give: common forms are understood, and any other is refused with an example."""
 
-from __future__ import annotations
-
 import enum
 import math
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The exception of a signal's handler does not count as a value that cannot be read."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A client reads its secrets once, before it does anything else, and shows them nowhere."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

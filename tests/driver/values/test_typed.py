@@ -1,6 +1,6 @@
 """A type as the serializer: readers get that type or an error."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251  # Programs may have their annotations as text.
 
 from dataclasses import dataclass
 from datetime import date

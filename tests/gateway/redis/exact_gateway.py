@@ -1,7 +1,5 @@
 """Fixtures for a Redis gateway with an exact database."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

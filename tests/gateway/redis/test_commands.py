@@ -1,7 +1,5 @@
 """Commands give the right replies through redis-py, in both versions of the Redis protocol (docs/gateways/redis.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

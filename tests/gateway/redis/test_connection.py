@@ -1,7 +1,5 @@
 """Pipelines, transactions, messages, passwords and TLS work, and no connection can use up the gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from datetime import UTC, datetime, timedelta

@@ -3,8 +3,6 @@
 `comparable` removes the differences that docs/reference/redis-commands.md lists. It also says how to run all seeds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import re

@@ -1,7 +1,5 @@
 """Waiting commands, transactions and subscriptions behave as on a real Redis server."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 All of it works on the default databases. On databases without compare-and-set, some calls raise an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

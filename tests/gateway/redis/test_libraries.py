@@ -3,8 +3,6 @@
 On databases without compare-and-set, some calls raise an error. test_django.py covers Django.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator

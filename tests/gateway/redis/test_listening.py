@@ -1,7 +1,5 @@
 """A gateway listens on a Unix socket, and shares its connections among several processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

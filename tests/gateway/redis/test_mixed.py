@@ -3,8 +3,6 @@
 See docs/reference/redis-gateway.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -3,8 +3,6 @@
 Install both with Debian's package redis-tools. Without them, these tests are skipped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 

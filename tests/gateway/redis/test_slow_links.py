@@ -1,7 +1,5 @@
 """A Redis gateway fits its writes to a slow link (§14b, rule 14). All times are virtual."""
 
-from __future__ import annotations
-
 import asyncio
 
 from redis.asyncio import Redis

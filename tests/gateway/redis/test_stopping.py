@@ -1,7 +1,5 @@
 """An orderly stop of the gateway: a client gets the reply to each command that has had an effect."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """An extra session checks the node's key, ends at a node's first fault, and gives its place to other sessions."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ A *slice* is the time for which it works on one session without a pause. The ser
 has refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace

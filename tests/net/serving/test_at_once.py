@@ -1,7 +1,5 @@
 """A node answers a small request without waking the session's task. The task takes over whatever has to wait."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -3,8 +3,6 @@
 A key is *heavy* while it uses more than a small share of the node's time, and otherwise *light*. To *rest* is to wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -3,8 +3,6 @@
 It sends them only after they are stored.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A real Redis server as the source, and a gateway as the target. Both are empty at the start of each test."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
 

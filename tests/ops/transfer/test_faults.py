@@ -1,7 +1,5 @@
 """Seeded imports that crash, lose connections, or follow a changing source. Broken variants must be caught."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

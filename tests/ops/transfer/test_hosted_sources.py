@@ -1,7 +1,5 @@
 """An import never makes its source evict, and reads sources as hosted services offer them."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

@@ -1,7 +1,5 @@
 """An import from a real Redis server, and an export to one."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import aclosing

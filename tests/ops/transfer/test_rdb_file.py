@@ -3,8 +3,6 @@
 A file is read if the PATH has a server that knows its format. Otherwise it has to be refused with that reason.
 """
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Callable
 from pathlib import Path

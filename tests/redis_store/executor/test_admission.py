@@ -1,7 +1,5 @@
 """Writes of new keys wait for room in their order, and never for ever."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

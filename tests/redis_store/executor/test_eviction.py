@@ -1,7 +1,5 @@
 """A gateway makes room on full nodes as its policy says."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """The fast path for SET gives the replies, values and events that the commands give on a view."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

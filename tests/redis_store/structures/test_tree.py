@@ -1,7 +1,5 @@
 """The paged map and list behave like a dict and a list, touch few pages, and refuse damaged bytes."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from typing import Any

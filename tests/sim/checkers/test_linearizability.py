@@ -1,7 +1,5 @@
 """Both algorithms for linearizability agree, and reject histories that no order explains."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

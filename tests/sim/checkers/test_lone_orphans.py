@@ -1,7 +1,5 @@
 """The edges of the excuse for an exact key that a lone orphan blocks."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The simulator covers mode `primary` (§10), and its checkers find violations there."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The edges of the excuses for a shared key over which the correct nodes are split (decision 0093)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The simulator changes epochs within the limits of the protocol, and runs stay repeatable."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.protocol.engine.plan import plan_of

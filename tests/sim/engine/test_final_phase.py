@@ -1,7 +1,5 @@
 """The end of a run: every kind of key works with f nodes down, and what is left out shows in the summary."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.base.record import OK

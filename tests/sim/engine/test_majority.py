@@ -1,7 +1,5 @@
 """The baseline is a correct majority quorum as long as nodes only crash. One liar breaks it, but not our protocol."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

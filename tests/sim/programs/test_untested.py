@@ -1,7 +1,5 @@
 """A program that was not put to the test does not pass in silence, and Ctrl-C ends a blocking one."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -1,7 +1,5 @@
 """Transactions are strictly serialisable in every run of the small worlds, and not with any of their rules broken."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.base.record import Access

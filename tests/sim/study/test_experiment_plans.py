@@ -1,7 +1,5 @@
 """An experiment draws only its calls and what its settings ask for, on keys of any type."""
 
-from __future__ import annotations
-
 from functools import partial
 from statistics import fmean
 

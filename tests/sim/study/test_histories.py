@@ -1,7 +1,5 @@
 """Histories have compare-and-set and transactions. Their forms for other checkers show a bug, and only a bug."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The picture of a history tells the truth."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulator copes with what notebooks, pandas, MathJax and LaTeX do to its input and output."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 import sys

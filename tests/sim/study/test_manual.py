@@ -1,7 +1,5 @@
 """The examples of the simulator's manual run as they are printed, and their assertions hold."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Users' lies, writers, workloads, faults and checkers take part in runs, and change no other run."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Figures fit a column of a paper, have no overlapping text, and show no percentile of too few samples."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import math

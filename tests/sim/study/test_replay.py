@@ -1,7 +1,5 @@
 """Saved results replay, other code is noticed, and a damaged file gets a clear error."""
 
-from __future__ import annotations
-
 import json
 import os
 import runpy

@@ -1,7 +1,5 @@
 """Both engines report what the caller of a map or set waits, with the looks at the key's exact slot."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

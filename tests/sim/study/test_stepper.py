@@ -1,7 +1,5 @@
 """The page that steps through a run has every message, lie and loss of the run."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The page that steps through a run, in Chromium. Screenshots go to the test's temporary directory."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

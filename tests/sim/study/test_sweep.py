@@ -1,7 +1,5 @@
 """A sweep gives the same rows on every executor, and each row has the settings that made it."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The simulated disk returns what was written, except the last writes that it loses on purpose."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Tables of latencies are read in the forms that people have them, and decide the network of a run."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

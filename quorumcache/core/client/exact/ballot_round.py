@@ -3,8 +3,6 @@
 write.py sends the requests, and pacing.py has the waits.
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.client.exact.proposal import grants_of
 from quorumcache.core.client.tally import Result, Tally

@@ -4,8 +4,6 @@ An entry here is only a guess of the current one. Nodes check the guess when the
 docs/internals/spec/17c-batches.md, "Without a read".
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

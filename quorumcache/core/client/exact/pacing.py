@@ -1,7 +1,5 @@
 """Decides how long a compare-and-set waits for rivals, late nodes and room. No promise rests on these waits (§17)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """A proposed header of an exact slot, and the rule that chooses the proposal of a ballot (§17)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Decides which votes count for a change that prolongs the value which it has read (§17, expiry 2)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.client.operation import NEVER_US

@@ -5,8 +5,6 @@ other views include a correct node that stored the latest complete write. That n
 floor at least as high.
 """
 
-from __future__ import annotations
-
 from quorumcache.core.client.fields.views import KeyView
 from quorumcache.core.model import digest_of
 

@@ -1,7 +1,5 @@
 """The rules by which a full read chooses a key's base from the nodes' views, or accepts a miss (§6, read)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from quorumcache.core.client.fields.views import NO_RANK, KeyView

@@ -5,8 +5,6 @@ small difference whole. Otherwise they send an outline, which has one digest for
 report the same digest for a bucket, one of them lists its fields. Otherwise q nodes list them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -4,8 +4,6 @@ If the field was complete, f+1 correct nodes have confirmed it. Each of them sti
 or says that it cannot tell. So q other answers prove that the field was never complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import Enum, auto
 

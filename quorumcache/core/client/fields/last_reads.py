@@ -3,8 +3,6 @@
 They are *hints*: they save their transfer in the next read, and prove nothing. difference.py uses them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

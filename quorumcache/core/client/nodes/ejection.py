@@ -4,8 +4,6 @@ Suspicion fades within seconds, so a liar that is silent now and then could dela
 is counted in reads, so it bounds the share of the delayed ones.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.config import Group

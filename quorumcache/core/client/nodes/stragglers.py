@@ -7,8 +7,6 @@ have saved. A node loses its credit if a wait for it runs out. So a node cannot 
 (§14, waits after a quorum).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Failover for reads and writes in mode primary (§10)."""
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.client.context import ClientContext
 from quorumcache.core.client.operation import Operation

@@ -1,7 +1,5 @@
 """Picks the reads and writes of mode primary out of a client's queues, and starts them in batches (§10)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import repeat
 from typing import Any

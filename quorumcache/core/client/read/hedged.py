@@ -6,8 +6,6 @@ has an outcome ends the read, and the other round stops. So each read has exactl
 The full read owns the callers' tokens. Only it can fail the read, or carry it into the next epoch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

@@ -3,8 +3,6 @@
 The last winner knows the new versions first, so it would win every race. It cannot see the clients that wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

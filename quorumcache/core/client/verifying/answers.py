@@ -1,7 +1,5 @@
 """Checks the values of fast reads against their writers' signatures, and remembers the good ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 from itertools import islice, repeat

@@ -1,7 +1,5 @@
 """The rules for writers that a client otherwise leaves to the nodes which grant a write."""
 
-from __future__ import annotations
-
 from quorumcache.core.config import Configuration, Group
 from quorumcache.core.model import DELETE, Certificate, Header, Malformed
 from quorumcache.core.proofs.certificate import Verifier

@@ -6,8 +6,6 @@ request, the node also signs its answer to a read. If that answer is a lie, the 
 (§16).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorumcache.core import merkle

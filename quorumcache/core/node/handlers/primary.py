@@ -5,8 +5,6 @@ nodes. An entry therefore has only its writer's signature. Writes may arrive in 
 version (*stamp*) stays, or with the higher hash in a tie, and all nodes end up with the same one (§10).
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.config.model import PRIMARY
 from quorumcache.core.config.rights import DELETE_ROLE, WRITE

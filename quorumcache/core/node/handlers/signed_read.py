@@ -5,8 +5,6 @@ the Merkle proof that the signature covers the value. It leaves out signatures t
 verified reads).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

@@ -5,8 +5,6 @@ later configurations (*epochs*), and records each verified change. Once a config
 takes over (§9).
 """
 
-from __future__ import annotations
-
 import itertools
 
 from quorumcache.core import messages as m

@@ -5,8 +5,6 @@ the keys still need the old data, so those nodes may fetch it for a while. proof
 node/upkeep/recovery.py has the side that fetches (§9).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core import messages as m

@@ -5,8 +5,6 @@ record beside its signing key lists those changes, and the configurations (*epoc
 files/sealrecord.py keeps the record in files, and the simulator keeps it in memory (§9).
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from quorumcache.core.config import Configuration, SignedConfiguration

@@ -9,8 +9,6 @@ proofs/seals.py says how many seals are enough, node/upkeep/epoch_state.py what 
 still answers for an ended epoch (§9).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

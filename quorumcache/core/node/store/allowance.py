@@ -3,8 +3,6 @@
 Both stored and promised entries count. config/parts.py defines the limits.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable
 from typing import Final

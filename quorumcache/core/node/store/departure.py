@@ -4,8 +4,6 @@ Moving them all when the epoch begins would stop the node for as long as that ta
 where nothing changes them, and `Slots.hand_over` moves a few at a time.
 """
 
-from __future__ import annotations
-
 from quorumcache.core.node.store.fields.key import Key
 from quorumcache.core.node.store.records import StoredEntry
 

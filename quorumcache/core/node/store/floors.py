@@ -14,8 +14,6 @@ the floors prove nothing. The floor of a plain namespace holds only for the keys
 Any module may read these times, and only this one changes them. storage/shard_rows.py encodes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

@@ -1,7 +1,5 @@
 """The keys of one shard, sorted so that a search for a prefix examines only the keys that match."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from itertools import chain

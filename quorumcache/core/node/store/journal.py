@@ -3,8 +3,6 @@
 Before replies leave, storage writes what the journal names. If that fails, `Slots.undo` takes the changes back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from quorumcache.core.node.store.records import Instance, Promise, Shard, StoredEntry

@@ -3,8 +3,6 @@
 Keys with the same checksum share a count. That can only cause a needless question, or delay one.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from zlib import crc32
 

@@ -3,8 +3,6 @@
 The format is a CRC-32, followed by MessagePack: the name of each pool -> its `_SavedPool`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from struct import Struct
 from typing import Final

@@ -4,8 +4,6 @@ The shared tree costs as much as the leaves of a written batch. A batch gets it 
 node that recovers has room for all that its peers have. Storage keeps a path in each row.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 

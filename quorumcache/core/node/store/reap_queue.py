@@ -1,7 +1,5 @@
 """The plans to remove expiring entries and tombstones, by time. No call walks through all of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from heapq import heappop, heappush
 from itertools import chain

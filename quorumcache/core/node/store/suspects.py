@@ -1,7 +1,5 @@
 """The queue of slots that a node has to ask its group about. upkeep/questions.py works it off."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from itertools import islice

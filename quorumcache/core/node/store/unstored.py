@@ -3,8 +3,6 @@
 A peer's list of keys names no sizes. With the header, the node can tell whether fetching the entry again would help.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.model import Header, parse_header

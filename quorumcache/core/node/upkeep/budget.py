@@ -1,7 +1,5 @@
 """Bounds the work that a node spends on repairs (§8, rule 8)."""
 
-from __future__ import annotations
-
 
 class Budget:
     """A token bucket for one second of work. Users subtract from `left_bytes`, and begin work while it is positive."""

@@ -1,7 +1,5 @@
 """Decides which entries the reports of peers prove, for registers and keys with fields (§7). It changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

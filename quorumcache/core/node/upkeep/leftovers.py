@@ -4,8 +4,6 @@ A node keeps such a *leftover* if it missed a deletion, or if its peers evicted 
 keeps writers from beginning a new generation. Only the evidence of peers ends it, never a timeout.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core import messages as m

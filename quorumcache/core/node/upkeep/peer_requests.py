@@ -1,7 +1,5 @@
 """Tracks the open requests of a recovering node, and says when to send them again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

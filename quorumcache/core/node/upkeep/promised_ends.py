@@ -4,8 +4,6 @@ Its client may have died after one commit. Anti-entropy can take long in a busy 
 meanwhile, that base might never spread, and its key would need all nodes.
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.node.handlers import commit
 from quorumcache.core.node.upkeep.question import Question

@@ -1,7 +1,5 @@
 """The base class of all questions about single slots. questions.py sends them, and passes on the answers."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import ClassVar
 

@@ -10,8 +10,6 @@
 | lock | `OrphanedLock` | it takes a lock that enough peers hold |
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from typing import Final
 

@@ -4,8 +4,6 @@ Each entry arrives with its own copy of the certificate, which is often several 
 that memory, and the certificate is verified only once.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.model import Certificate, Entry, Header

@@ -4,8 +4,6 @@ A node that left a shard reports it as it was. Entries of a namespace that was r
 no longer count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, TypeVar
 

@@ -4,8 +4,6 @@ A checkpoint that others have granted may still be held back. A node that takes 
 that checkpoint would undo.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Container, Sequence
 

@@ -3,8 +3,6 @@
 Reports are useless beside a liar, or if the node cannot take the key that it lacks.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: A node cannot see that a liar was replaced, so it may stay not ready for this much longer.

@@ -1,7 +1,5 @@
 """Keeps a node with too little memory from fetching the same entries again and again (§8, rule 16)."""
 
-from __future__ import annotations
-
 from quorumcache.core.model import SALT_BYTES
 from quorumcache.core.node.handlers.admission import cost_of
 from quorumcache.core.node.handlers.exact.room import may_store

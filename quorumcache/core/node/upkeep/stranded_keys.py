@@ -4,8 +4,6 @@
 `MissedKeys` fetches them once q peers show them.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from quorumcache.core import messages as m

@@ -4,8 +4,6 @@ store/misses.py finds these keys, and `MissedKeys` has the steps that make it sa
 pace, and says when a node that was away has its keys in use again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Commands for operators: MONITOR, SLOWLOG, ACL and WAIT."""
 
-from __future__ import annotations
-
 import secrets
 from hashlib import sha256
 

@@ -1,7 +1,5 @@
 """Commands that treat a string as bits. Bit 0 is the highest bit of the first byte, and bits past the end are 0."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Iterator
 from functools import partial, reduce

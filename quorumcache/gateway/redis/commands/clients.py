@@ -1,7 +1,5 @@
 """CLIENT describes, configures and closes the connections of one gateway, and tracks keys for their caches."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from itertools import pairwise

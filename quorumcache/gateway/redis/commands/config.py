@@ -1,7 +1,5 @@
 """CONFIG shows and changes the settings of one gateway. Changes last until the gateway stops."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Commands about the connection: authentication, protocol, database, name."""
 
-from __future__ import annotations
-
 import hmac
 from typing import Final
 

@@ -1,7 +1,5 @@
 """FUNCTION and FCALL. A function runs like a script (scripts.py), but its library is stored in the cluster."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Commands for keys of any type: DEL, EXISTS, TYPE, and those about expiry."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

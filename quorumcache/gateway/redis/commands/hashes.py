@@ -1,7 +1,5 @@
 """Hash commands, and those for the time to live of single fields."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

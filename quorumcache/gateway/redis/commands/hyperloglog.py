@@ -1,7 +1,5 @@
 """PFADD, PFCOUNT and PFMERGE. A HyperLogLog is a string that estimates how many different items were added to it."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from quorumcache.gateway.redis.execution.table import ALL_KEYS, ONE_KEY, CommandCall, atomic

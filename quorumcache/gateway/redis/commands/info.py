@@ -1,7 +1,5 @@
 """Commands about the gateway itself: INFO and TIME."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import platform

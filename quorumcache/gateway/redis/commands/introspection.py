@@ -4,8 +4,6 @@ Its key specifications say where a command's keys are, and what it does with the
 them. The gateway itself finds keys through `Command.keys_of`.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from quorumcache.gateway.redis.execution.table import COMMANDS, OWN_FLAGS, Command, CommandCall, command

@@ -1,7 +1,5 @@
 """Commands for all keys of a database. They work page by page, except in a transaction or script."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Final

@@ -1,7 +1,5 @@
 """List commands, with the blocking pops. A list is a `PagedList`, whose left end is position 0."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from itertools import islice

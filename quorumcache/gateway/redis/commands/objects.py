@@ -1,7 +1,5 @@
 """OBJECT and MEMORY USAGE: how a key is stored. Neither counts as a use of the key."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.gateway.redis.commands.sets import are_integers, members_of

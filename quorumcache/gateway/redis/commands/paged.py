@@ -1,7 +1,5 @@
 """The arguments that the commands for lists, sets and sorted sets share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Picks some members of a collection: at random, or the next ones of a scan."""
 
-from __future__ import annotations
-
 import random
 from typing import Final, NamedTuple
 from zlib import crc32

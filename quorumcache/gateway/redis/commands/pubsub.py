@@ -1,7 +1,5 @@
 """PUBLISH and SUBSCRIBE between the clients of all gateways, and subscriptions to keyspace notifications."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

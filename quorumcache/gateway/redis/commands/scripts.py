@@ -1,7 +1,5 @@
 """EVAL and SCRIPT. A script is one atomic command, and may use any keys. lua/runner.py runs its code."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Set commands. A set is a tree whose keys are the members."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """SORT, which sorts the items of a list, set or sorted set, and may look up other keys for each item."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from quorumcache.gateway.redis.commands.hashes import field_of

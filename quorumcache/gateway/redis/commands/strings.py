@@ -1,7 +1,5 @@
 """String commands, also for strings that are numbers. Hashes share the arithmetic."""
 
-from __future__ import annotations
-
 from decimal import Context, Decimal, InvalidOperation
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """LCS, the longest common subsequence of two strings."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from functools import partial
 from typing import Final

@@ -2,8 +2,6 @@
 tracking.
 """
 
-from __future__ import annotations
-
 import time
 
 from quorumcache.gateway.redis.execution.table import COMMANDS, Command, find

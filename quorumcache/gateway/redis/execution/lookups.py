@@ -1,7 +1,5 @@
 """Decides which reads count as hits and misses: those of keys that a client's command asks for, and no others."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorumcache.core.client.outcome import Found

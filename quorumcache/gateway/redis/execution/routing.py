@@ -3,8 +3,6 @@
 A command whose keys are in several parts runs in each part, if its replies can be combined.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

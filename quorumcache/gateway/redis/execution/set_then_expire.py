@@ -4,8 +4,6 @@ An EXPIRE alone needs compare-and-set, because it keeps a value that may change 
 the key just before, in the same batch of commands, the value is known. Both commands then take effect at one moment.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.gateway.redis.execution.table import CommandCall

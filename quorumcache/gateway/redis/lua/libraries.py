@@ -4,8 +4,6 @@ Each library has a record, and one *index* names all libraries and their functio
 A call only looks at these records, without making them part of its commit. Otherwise each FCALL would be a transaction.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from functools import lru_cache

@@ -3,8 +3,6 @@
 The gateway's thread waits while a script runs, because the script's commands belong to one atomic step.
 """
 
-from __future__ import annotations
-
 import operator
 import os
 import socket

@@ -3,8 +3,6 @@
 Replies become Lua's values, and a script's result becomes a reply, as in Redis.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from hashlib import sha1

@@ -1,7 +1,5 @@
 """Keeps the Lua scripts of a gateway by their SHA-1, for EVALSHA (docs/reference/redis-gateway.md)."""
 
-from __future__ import annotations
-
 import logging
 from collections import OrderedDict
 from collections.abc import Callable

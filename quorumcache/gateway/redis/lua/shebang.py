@@ -1,7 +1,5 @@
 """Reads the first line of a script or a library, such as `#!lua flags=no-writes`, by Redis's rules."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Final

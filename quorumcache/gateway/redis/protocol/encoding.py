@@ -18,8 +18,6 @@
 | `ErrorReply` | error |
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 

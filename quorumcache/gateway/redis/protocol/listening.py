@@ -1,7 +1,5 @@
 """Opens the sockets on which a Redis gateway listens: a TCP port, a Unix socket, or both."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import ssl

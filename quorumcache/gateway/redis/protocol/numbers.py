@@ -1,7 +1,5 @@
 """Parses the numbers and times in commands: seconds or milliseconds, from now or since 1970. Raises ErrorReply."""
 
-from __future__ import annotations
-
 import math
 import re
 from decimal import Decimal

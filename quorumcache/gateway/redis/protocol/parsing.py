@@ -4,8 +4,6 @@ hiredis's parser is made for replies of a server that it trusts. It accepts any 
 allocates a list as long as a header claims. This parser limits everything (docs/internals/decisions/0020).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import cache

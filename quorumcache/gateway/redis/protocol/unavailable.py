@@ -5,8 +5,6 @@ LOADING before it. redis-py then sends the whole pipeline again. So the connecti
 pipeline can take effect.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorumcache.redis_store.errors import ErrorReply

@@ -1,7 +1,5 @@
 """Reads the options of a command from left to right."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from quorumcache.redis_store.errors import SYNTAX, ErrorReply

@@ -1,7 +1,5 @@
 """Shows the commands of a gateway's clients: to MONITOR as they arrive, and in the SLOWLOG if they took long."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

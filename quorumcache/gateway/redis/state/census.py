@@ -3,8 +3,6 @@
 A gateway asks only when INFO wants a figure, and keeps the answer for later calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

@@ -1,7 +1,5 @@
 """Counts the commands of a gateway's clients, for INFO, the metrics and the dashboard."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import Counter, deque

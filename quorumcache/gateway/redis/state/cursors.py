@@ -1,7 +1,5 @@
 """Remembers at which member each cursor of HSCAN, SSCAN and ZSCAN goes on (commands/picking.py)."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Ends operations that take too long, with one timer for all of them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

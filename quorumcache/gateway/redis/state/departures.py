@@ -4,8 +4,6 @@ A client that closes its connection right after sending, as `printf ... | nc` do
 has given up only if it was seen waiting for `WAITED_S_MIN`, and has closed the connection since.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final, Protocol

@@ -4,8 +4,6 @@ Long pipelines wait here, and together hold one place in that queue. If short re
 round also waits for all running commands. Otherwise each round trip of a script would queue behind a full window.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """One client connection's state: its database, transaction and subscriptions."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

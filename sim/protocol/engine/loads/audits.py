@@ -3,8 +3,6 @@
 No proof, test or testimony may convict a correct node or writer, whatever the adversary makes of their statements.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

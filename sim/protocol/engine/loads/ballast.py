@@ -1,7 +1,5 @@
 """The feature "ballast": clients write large values under fresh keys, more than a small node or a quota holds."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

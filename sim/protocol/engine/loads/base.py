@@ -1,7 +1,5 @@
 """The base class of loads. A load writes its work as generators, which yield steps and receive their outcomes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from typing import Any, Final, TypeVar
 

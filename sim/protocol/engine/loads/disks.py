@@ -1,7 +1,5 @@
 """The feature "disk": the disks of correct nodes refuse writes for a while, or when the next epoch begins."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from sim.protocol.engine.loads.base import Load, Program

@@ -3,8 +3,6 @@
 The valid drafts are only checked. sim/protocol/engine/administrators.py orders the epochs that really begin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The feature "forgery": gives each Byzantine node a forger, and lets Byzantine writers store false marks."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core.client.outcome import Committed, Versions

@@ -1,7 +1,5 @@
 """The feature "increments": clients add to one exact number in bursts, so that changes share a header."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

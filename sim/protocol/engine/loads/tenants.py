@@ -1,7 +1,5 @@
 """The feature "rights": clients and Byzantine writers try what sim/protocol/engine/rights.py allows and forbids."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """Changes of one key that go in one proposal, and clients that wait for each other (§17, "Turns")."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

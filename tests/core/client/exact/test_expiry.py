@@ -1,7 +1,5 @@
 """An exact key stays missing once a reader has seen it expire (§17, expiry)."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 The client *guesses* that this entry is still current. The guess is wrong if another client has written since.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

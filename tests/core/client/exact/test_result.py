@@ -1,7 +1,5 @@
 """The read of a slot before or after a proposal."""
 
-from __future__ import annotations
-
 from quorumcache.core.client.exact.result import EntryRead
 from quorumcache.core.model import slot_of
 from tests.support.exact import exact_configuration

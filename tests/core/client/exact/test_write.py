@@ -1,7 +1,5 @@
 """The client's side of compare-and-set (§17): alone, with rivals, and after another client died."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

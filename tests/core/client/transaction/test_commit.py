@@ -1,7 +1,5 @@
 """The owner's side of a transaction (§18, rules 1 to 6)."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 

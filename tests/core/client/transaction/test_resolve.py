@@ -1,7 +1,5 @@
 """Clients that meet the marks of a dead, stalled or lying owner (§18, rules 7 to 11)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A client that may not write reads an undecided transaction only if that fits real time (§18, rule 11)."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

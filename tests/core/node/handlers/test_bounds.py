@@ -3,8 +3,6 @@
 For the rules, see test_prepare.py.
 """
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

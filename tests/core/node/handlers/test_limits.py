@@ -1,7 +1,5 @@
 """§3, prepare rules 1 and 7: a writer's limits also hold in exact namespaces, mode primary and fields."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

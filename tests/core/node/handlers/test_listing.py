@@ -1,7 +1,5 @@
 """§4, scan: the keys that one node lists, their order, and where the list stops."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

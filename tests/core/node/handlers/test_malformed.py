@@ -1,7 +1,5 @@
 """§3, commit and read: bytes that are no valid entry or slot. For the rules, see test_commit.py."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A node's lifecycle: its starts, its jobs, and failures of storage. The simulator tests it in whole clusters."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -3,8 +3,6 @@
 For the state that nodes keep, see `tests/core/epochs/test_cluster.py`.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Entries and a configuration with a quota, for tests of a node's memory."""
 
-from __future__ import annotations
-
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.node.store.records import StoredEntry
 from quorumcache.core.proofs.batch import Batch

@@ -1,7 +1,5 @@
 """§3: The fast path for a whole batch gives the replies and the state that the rules give for each header."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

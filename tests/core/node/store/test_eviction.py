@@ -3,8 +3,6 @@
 A *ghost* is the fingerprint of a recently evicted key. For the queues, see docs/internals/spec/07b-eviction.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 

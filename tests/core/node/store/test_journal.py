@@ -3,8 +3,6 @@
 A reply waits until the changes that it depends on are stored (§3).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

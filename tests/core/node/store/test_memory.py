@@ -1,7 +1,5 @@
 """The memory of a node and of its namespaces: exact sums, quotas, and which namespace has to evict."""
 
-from __future__ import annotations
-
 import msgspec
 from hypothesis import given
 from hypothesis import strategies as st

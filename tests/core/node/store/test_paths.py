@@ -1,7 +1,5 @@
 """Entries that arrive one by one cost no more than written ones, and keep their proofs."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

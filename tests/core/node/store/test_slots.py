@@ -1,7 +1,5 @@
 """The entries that a node holds: eviction, memory and pages. For the age limits, see test_aging.py."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

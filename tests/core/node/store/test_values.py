@@ -1,7 +1,5 @@
 """A node drops unused values from memory, and loads them from storage if an answer needs them."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Checks whether nodes hold the same entries."""
 
-from __future__ import annotations
-
 from quorumcache.core.node.handlers.reports import sum_of
 from quorumcache.core.node.node import Node
 

@@ -1,7 +1,5 @@
 """A node that joins while the reports of others are late."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Anti-entropy (§8): a node gets the writes that it missed. A lying peer plants nothing and costs little."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

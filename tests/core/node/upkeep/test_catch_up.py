@@ -1,7 +1,5 @@
 """A node catches up before it forgets (§7), and drops the keys that its peers have dropped (§8, rule 11)."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """The conditions for a node to forget a key (§7, rule 6; §8, rules 5 and 11; §17, obsolete entries, rule 7)."""
 
-from __future__ import annotations
-
 from tests.core.node.upkeep.exact.test_obsolete_entries import Group as ExactGroup
 from tests.core.node.upkeep.test_catch_up import Group, S
 from tests.support.cluster import slot

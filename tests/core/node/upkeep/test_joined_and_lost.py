@@ -3,8 +3,6 @@
 It has lost writes of the present epoch too. The old group does not know them, so the node recovers as after any loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -5,8 +5,6 @@ Nodes evict, reap and drop promises. Messages are lost or late, and one node lie
 acknowledged write has replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

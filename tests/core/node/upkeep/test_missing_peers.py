@@ -1,7 +1,5 @@
 """A recovery with enough reports waits for a dead peer once, and not in every shard (§7)."""
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.node.upkeep.recovery import SHARDS_AT_ONCE_MAX, settling_us
 from tests.core.node.recovery import Restart

@@ -1,7 +1,5 @@
 """The open requests of a recovering node (§7 and §14)."""
 
-from __future__ import annotations
-
 from quorumcache.core.node.upkeep.peer_requests import PeerRequests
 from quorumcache.core.round_trips import RESEND_US_MIN
 from tests.support.cluster import configuration_of

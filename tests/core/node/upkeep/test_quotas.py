@@ -1,7 +1,5 @@
 """A namespace at its quota does not endanger the data of other namespaces (§7, rule 8)."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

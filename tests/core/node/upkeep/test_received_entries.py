@@ -1,7 +1,5 @@
 """Entries of one batch that arrive one by one: the node stores one certificate, and verifies each entry fully."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

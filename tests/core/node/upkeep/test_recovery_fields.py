@@ -3,8 +3,6 @@
 This holds even if the key changes between two pages of a report, or if a reporter lies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

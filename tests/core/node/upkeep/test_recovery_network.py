@@ -1,7 +1,5 @@
 """§7: recovery over a network that loses and repeats messages. For its rules, see test_recovery.py."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """A failed creation or deletion destroys no acknowledged field (§6, commit 6 to 8; §8, rules 11 and 12)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 from itertools import product

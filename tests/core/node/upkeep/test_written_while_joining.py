@@ -4,8 +4,6 @@ Otherwise the node would lack such an entry and have a floor above it, so the ne
 Then two planned changes in a row could lose entries without any failure.
 """
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

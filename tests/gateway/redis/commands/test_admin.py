@@ -1,7 +1,5 @@
 """Operators can watch, configure and close connections (docs/reference/redis-gateway.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

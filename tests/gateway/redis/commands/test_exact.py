@@ -1,7 +1,5 @@
 """Commands that depend on the current value work in a database with compare-and-set (docs/gateways/redis.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

@@ -1,7 +1,5 @@
 """The ranges of scores that a search reads contain all places in its area."""
 
-from __future__ import annotations
-
 from random import Random
 
 from quorumcache.gateway.redis.commands.geo.grid import LATITUDE_MAX, Area, GeoPosition, position_of, score_of

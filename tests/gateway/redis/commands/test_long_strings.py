@@ -1,7 +1,5 @@
 """Strings above 1 MiB are stored in pages, and behave like short ones."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Commands on large values write few pages and load them in few rounds. Damaged values give errors, never crashes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The behaviour of streams that depends on time or waiting, which the comparison with Redis cannot cover."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.redis_store.keyspace.keys import Blocked

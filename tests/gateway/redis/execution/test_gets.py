@@ -1,7 +1,5 @@
 """The fast path for GET: copies are never stale, and a key is looked for in all its namespaces at once."""
 
-from __future__ import annotations
-
 import random
 from itertools import count
 from typing import Any

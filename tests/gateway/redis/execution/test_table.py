@@ -1,7 +1,5 @@
 """docs/reference/redis-commands.md agrees with the table of commands, and with the commands of a real Redis server."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs Lua scripts in a worker process, without a gateway. All tests share one worker, because a start takes time."""
 
-from __future__ import annotations
-
 import atexit
 from typing import Any
 

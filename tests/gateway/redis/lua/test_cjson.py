@@ -1,7 +1,5 @@
 """`cjson` in scripts gives the same results as in Redis 7.0 (docs/reference/redis-gateway.md)."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A gateway that waits for an endless script obeys signals, and leaves no process behind."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Function libraries are data: all gateways see the same ones, and they outlive each gateway."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from random import Random

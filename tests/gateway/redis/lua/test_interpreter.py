@@ -1,7 +1,5 @@
 """Redis's libraries for scripts give the same results as in Redis. The expected values are from redis-server 7.0."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Scripts get the same replies from the gateway as from a real Redis server, with the same RESP types."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from random import Random

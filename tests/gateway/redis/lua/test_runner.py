@@ -1,7 +1,5 @@
 """The Lua worker has no key. A lost worker costs one script an error, and the next script works."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

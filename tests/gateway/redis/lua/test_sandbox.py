@@ -1,7 +1,5 @@
 """Scripts see nothing of the machine or of each other, and cannot reach the faults that Redis has patched."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 

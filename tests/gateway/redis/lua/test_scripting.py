@@ -1,7 +1,5 @@
 """EVAL, EVALSHA and SCRIPT run scripts, and limit what Lua may do (docs/reference/redis-gateway.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from asyncio.subprocess import PIPE, STDOUT

@@ -3,8 +3,6 @@
 The virtual clock does not jump while a socket is full, so the longer tests are marked thorough.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

@@ -3,8 +3,6 @@
 See docs/gateways/redis.md.
 """
 
-from __future__ import annotations
-
 import random
 
 import hiredis

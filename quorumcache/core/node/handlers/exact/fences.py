@@ -7,8 +7,6 @@ with the time up to which it knows that a quorum refuses the key. upkeep/exact/d
 obsolete entries).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core import messages as m

@@ -1,7 +1,5 @@
 """Shows a peer this node's lock in one slot (§9, former keys, rule 5)."""
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import slot_parts
 from quorumcache.core.node.handlers.exact.rules import instances_of

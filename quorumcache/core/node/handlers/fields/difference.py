@@ -5,8 +5,6 @@ of the known ones it lacks. If the difference is too large, the node answers as 
 read by difference).
 """
 
-from __future__ import annotations
-
 from quorumcache.core import messages as m
 from quorumcache.core.model import Malformed
 from quorumcache.core.node.handlers.fields import rules as fields

@@ -5,8 +5,6 @@ partition of the keys (*shard*), the node remembers up to which time both have t
 entries that are older than this *agreement*. upkeep/exact/repair.py finds these times (§17, obsolete entries, rule 7).
 """
 
-from __future__ import annotations
-
 from quorumcache.core.quorum import reached_by
 
 

@@ -6,8 +6,6 @@ keys that it lacks. Background repair then shows that the peer lacks the same ke
 This module keeps the fence and the exceptions for each peer and partition of the keys (§17, obsolete entries).
 """
 
-from __future__ import annotations
-
 from typing import Final
 from zlib import crc32
 

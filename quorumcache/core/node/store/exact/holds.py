@@ -3,8 +3,6 @@
 That is the node's half of §17, expiry. A *hold* is the `held_us` of the slot's instance, so it is stored with the vote.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from msgspec.structs import replace

@@ -6,8 +6,6 @@ to pass the write on, unless the node is short of room. This only keeps keys ava
 it (§17).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorumcache.core.node.store.memory import Pool

@@ -5,8 +5,6 @@ the deletion marker (*tombstone*) or the expired entry until that peer has it. B
 nodes would never keep them. This module gives such entries a bounded share of the node's room (§17, repair 7).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The share is this part of the node's room. A faulty peer can make the node evict that much, by never agreeing.

@@ -6,8 +6,6 @@ paths can be computed again. So a `TombstoneBatch` has only the parts that diffe
 This changes no answer of the node, and nothing in its storage (§17, "Signed together").
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final

@@ -8,8 +8,6 @@ It also computes how fast clients can delete keys without filling the node with 
 this rate. It only reports it, and a Redis gateway slows its evictions accordingly.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from itertools import islice

@@ -4,8 +4,6 @@ Clients compare the hashes of a key that several nodes report. After a write, a 
 again. A `Bucket` keeps its fields sorted at each change, so that hashing needs no sorting (§6).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 
 from quorumcache.core.model import DELETE, EXPIRY_AT, HASH_BYTES, KIND_AT, NO_EXPIRY

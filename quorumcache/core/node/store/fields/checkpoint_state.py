@@ -6,8 +6,6 @@ holds the checkpoint that the node has signed. `Rounds` derives from the time wh
 for which cut (§6, checkpoints).
 """
 
-from __future__ import annotations
-
 from typing import Final
 from zlib import crc32
 

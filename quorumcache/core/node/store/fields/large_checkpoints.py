@@ -5,8 +5,6 @@ summary, and `Sweep` finds the entries that it makes unnecessary. The key may ch
 node/handlers/fields/checkpoints.py has the rules (§6, checkpoints, rule 12).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 

@@ -1,7 +1,5 @@
 """Reaps entries: removes expired ones and tombstones, once no older entry of their key can return (§7)."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from quorumcache.core.model import (

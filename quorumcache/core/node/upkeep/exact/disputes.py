@@ -8,8 +8,6 @@ they may only have missed the write. To tell which, this node asks all peers tha
 - If this node is still rebuilding the key from its peers, it notes which entries recovery.py may ignore as too old.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from zlib import crc32
 

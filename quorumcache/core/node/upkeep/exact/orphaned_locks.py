@@ -4,8 +4,6 @@ Its holders vote for no other header. Nodes without it may refuse to finish it, 
 its votes. If neither side is a quorum, the slot would stay blocked for as long as its entry lives.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorumcache.core import messages as m

@@ -6,8 +6,6 @@ time each peer has the same entries. If only one of two nodes has an old entry, 
 It also pings all peers, so that the node notices a network partition (§17, obsolete entries).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorumcache.core import messages as m

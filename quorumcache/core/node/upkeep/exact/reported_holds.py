@@ -1,7 +1,5 @@
 """Decides which holds a recovering node takes from its peers (§17, expiry 6)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from typing import Final

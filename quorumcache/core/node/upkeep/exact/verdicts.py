@@ -6,8 +6,6 @@ If a peer may know something newer, the key stays *doubtful*, and the node does 
 nothing: upkeep/exact/recovery.py applies the result (§17, start).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A grid of 2^26 columns and rows covers the map. A score has the bits of the colu
 a coarser grid is one range of scores. The grid and the size of the earth are Redis's, so data can move between both.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Commands that add places, and return their positions and distances."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

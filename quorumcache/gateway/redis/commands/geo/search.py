@@ -1,7 +1,5 @@
 """GEOSEARCH and the older GEORADIUS commands, which find the places in a circle or a box."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple

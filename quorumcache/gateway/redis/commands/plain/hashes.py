@@ -3,8 +3,6 @@
 If hashes have a namespace of type map, each field is written by itself, so concurrent writes of other fields are kept.
 """
 
-from __future__ import annotations
-
 import random
 
 from quorumcache.core.client.fields.generations import only_if_present

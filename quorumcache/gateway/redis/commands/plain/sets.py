@@ -1,7 +1,5 @@
 """Set commands. If sets have a namespace of type set, each member is added and removed by itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorumcache.gateway.redis.commands.picking import SCANNED_MIN, scan_options

@@ -1,7 +1,5 @@
 """Tasks that repeat one step until they are stopped, and survive errors of the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Passes published messages to the subscribers at this gateway."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

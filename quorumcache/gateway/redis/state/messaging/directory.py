@@ -1,7 +1,5 @@
 """The directory lists the gateways that have subscribers. It is one key in an exact namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import lru_cache

@@ -10,8 +10,6 @@ Changes come from two sources:
 An observed change becomes an event only if no gateway has named the same change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import OrderedDict

@@ -5,8 +5,6 @@ reads the directory, and writes to the mailboxes of the gateways that want the n
 nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

@@ -1,7 +1,5 @@
 """CLIENT TRACKING: tells clients when to drop keys from their own caches. As in Redis, databases are not told apart."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """§17: The fast path for a whole exact batch gives the replies and the state that the rules give for each header."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from dataclasses import replace

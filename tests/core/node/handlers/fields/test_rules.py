@@ -3,8 +3,6 @@
 So it never signs evidence against itself. The promises that it keeps for a key are bounded (§6).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

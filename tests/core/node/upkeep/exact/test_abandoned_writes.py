@@ -1,7 +1,5 @@
 """A dead client, an absence or one lost disk blocks no exact key (§17, obsolete entries, rules 4 and 6 to 8)."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

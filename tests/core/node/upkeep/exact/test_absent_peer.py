@@ -1,7 +1,5 @@
 """A node with room keeps a deleted or expired exact entry until all peers agree (§17, obsolete entries, rule 7)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

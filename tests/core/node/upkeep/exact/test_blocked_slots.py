@@ -1,7 +1,5 @@
 """The sequences that block an exact key with at most f faults, and what ends each (§17, "What can block a slot")."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

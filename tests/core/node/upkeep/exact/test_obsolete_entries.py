@@ -1,7 +1,5 @@
 """A node loses an exact entry whose deletion it missed, and gets one that it missed (§17, obsolete entries)."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Self
 

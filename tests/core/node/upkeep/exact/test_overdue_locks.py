@@ -1,7 +1,5 @@
 """An abandoned lock blocks its key only until it is overdue (§17, "Overdue entries and locks")."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorumcache.core import messages as m

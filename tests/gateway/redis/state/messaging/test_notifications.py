@@ -1,7 +1,5 @@
 """Messages, keyspace events and invalidations reach the clients of all gateways (docs/reference/redis-gateway.md)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 
