@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from multiprocessing.synchronize import Event
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from bench.delays import Route, running_proxy
 from quorumcache.cli.event_loops import run_loop as run_loop
@@ -31,8 +31,6 @@ from quorumcache.node import RunningNode
 from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 from quorumcache.storage import storage_of
 from quorumcache.wire.keys import SigningKey
-
-T = TypeVar("T")
 
 #: The kinds of storage. `process` and `power` say what entries in SQLite survive: a crash of the process, or a power
 #: cut.
@@ -179,7 +177,7 @@ def _routes(configuration: Configuration, distances_ms: Sequence[int]) -> list[R
     return [Route(*ports, ms / 1e3) for *ports, ms in zip(listed, hidden, distances_ms, strict=True)]
 
 
-def shuffled(sides: Iterable[T]) -> list[T]:
+def shuffled[T](sides: Iterable[T]) -> list[T]:
     """Return the order in which `sides` take their turns in one round. A fixed order would favour one of them."""
     order = list(sides)
     random.shuffle(order)

@@ -8,11 +8,9 @@ import sys
 import threading
 from collections.abc import Coroutine, Iterator
 from types import FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorumcache.net.loop_errors import ignore_closed_connections
-
-T = TypeVar("T")
 
 PIPE_POLL_S: Final = 0.2
 
@@ -22,7 +20,7 @@ def words_of(problem: OSError) -> str:
     return os.strerror(problem.errno) if problem.errno is not None and problem.errno > 0 else str(problem)
 
 
-def run_loop(main: Coroutine[Any, Any, T]) -> T:
+def run_loop[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine to its end, on uvloop if the platform has it."""
     if sys.platform == "win32":
         return asyncio.run(main)

@@ -8,15 +8,13 @@ from annotationlib import Format
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import wraps
 from types import TracebackType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from quorumcache.driver.scopes.scope import is_deferred
 from quorumcache.errors import QuorumCacheError, copy_of
 
-Method = TypeVar("Method", bound=Callable[..., Any])
 
-
-def bulk_write(method: Method) -> Method:
+def bulk_write[Method: Callable[..., Any]](method: Method) -> Method:
     """Let each error of an async or blocking `method` name the keys that it has not stored.
 
     Its first parameter has the keys: a mapping, an iterable, or `*names`.

@@ -12,11 +12,9 @@ import threading
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorumcache.driver.runtime.process import for_threads, this_process
-
-T = TypeVar("T")
 
 
 class SqliteThread:
@@ -33,7 +31,7 @@ class SqliteThread:
         self._has_begun = False
         _all.add(self)
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Return the result of `work()`, or raise its error. Calls run in their order."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         job = partial(self._work, work, future)
@@ -61,7 +59,7 @@ class SqliteThread:
             self._has_begun = True
         return True
 
-    def _work(self, work: Callable[[], T], future: asyncio.Future[T]) -> None:
+    def _work[T](self, work: Callable[[], T], future: asyncio.Future[T]) -> None:
         # Under gevent the thread is a greenlet, and a fork copies it with its jobs.
         if self.process != this_process() or future.cancelled():
             return

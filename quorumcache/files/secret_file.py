@@ -13,14 +13,12 @@ import stat
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from quorumcache.errors import KeyFileError
 from quorumcache.files.disk import sync, sync_directory
 from quorumcache.files.text_file import decode_text
 from quorumcache.files.variables import unquoted
-
-T = TypeVar("T")
 
 SECRET_BYTES_MAX: Final = 4096
 
@@ -84,7 +82,7 @@ def remedy_for(path: Path, for_file: str) -> str:
     return in_variable if str(path).startswith("env:") else for_file
 
 
-def read_secret(
+def read_secret[T](
     path: Path, parse: Callable[[bytes], T], *, hint: str = "", bytes_max: int = SECRET_BYTES_MAX
 ) -> tuple[T | None, str]:
     """Return the result of `parse` for the content of a secret file, or None and a text that says what is wrong.

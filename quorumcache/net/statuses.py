@@ -10,7 +10,7 @@ import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import aiohttp
 
@@ -21,8 +21,6 @@ from quorumcache.net.tls import WrongNodeKey, pinned
 from quorumcache.telemetry.node_status import NodeStatus, StatusField, StatusRecord
 
 STATUS_BYTES_MAX: Final = 1 << 20
-#: The type of a dict's keys. For a status or a record, it limits a name to their fields.
-K = TypeVar("K", bound=str)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +48,13 @@ async def survey(configuration: Configuration, *, timeout_s: float) -> list[Node
         )
 
 
-def number_of(status: dict[K, Any], name: K) -> float:
+def number_of[K: str](status: dict[K, Any], name: K) -> float:
     """Return a number from a node's status, or 0 if the node sent anything else."""
     value = status.get(name)
     return value if isinstance(value, int | float) and abs(value) < 1e18 else 0
 
 
-def record_of(status: dict[K, Any], name: K) -> StatusRecord:
+def record_of[K: str](status: dict[K, Any], name: K) -> StatusRecord:
     """Return a dict with fixed keys, such as "sessions", or an empty one if the node sent anything else."""
     value = status.get(name)
     return value if isinstance(value, dict) else {}

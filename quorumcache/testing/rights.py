@@ -2,7 +2,6 @@
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeAlias
 
 from quorumcache.core.config import NamespaceInfo, RightInfo
 from quorumcache.core.config.parts import EVERY_WRITER
@@ -10,7 +9,7 @@ from quorumcache.core.config.rights import READ, right_in
 from quorumcache.errors import Misuse
 
 #: By writer, texts such as "write:stock/zeta/".
-RightTexts: TypeAlias = Mapping[str, str | Sequence[str]]
+type RightTexts = Mapping[str, str | Sequence[str]]
 
 
 def rights_in(texts: object) -> tuple[RightInfo, ...]:

@@ -8,7 +8,7 @@ encoding.
 """
 
 from collections.abc import Sequence
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -31,7 +31,6 @@ _requests: Final = msgspec.msgpack.Decoder(
     Annotated[list[m.AnyRequest], msgspec.Meta(max_length=MESSAGES_PER_FRAME_MAX)]
 )
 _replies: Final = msgspec.msgpack.Decoder(Annotated[list[m.AnyReply], msgspec.Meta(max_length=MESSAGES_PER_FRAME_MAX)])
-T = TypeVar("T")
 
 
 class Unreadable(Exception):
@@ -64,7 +63,7 @@ def decode_replies(payload: bytes) -> list[m.AnyReply]:
     return _decode(_replies, payload, "replies")
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[T], payload: bytes, what: str) -> T:
+def _decode[T](decoder: msgspec.msgpack.Decoder[T], payload: bytes, what: str) -> T:
     if len(payload) > PAYLOAD_BYTES_MAX:
         raise Unreadable(f"a payload of {len(payload)} bytes; at most {PAYLOAD_BYTES_MAX} are allowed")
     try:
@@ -78,7 +77,7 @@ def encode_whole(value: Any) -> bytes:
     return _encoder.encode(value)
 
 
-def decode_whole(data: bytes, kind: type[T], bytes_max: int = PAYLOAD_BYTES_MAX) -> T:
+def decode_whole[T](data: bytes, kind: type[T], bytes_max: int = PAYLOAD_BYTES_MAX) -> T:
     """Return the value of type `kind` that `encode_whole` encoded. Raises Unreadable for any other encoding."""
     if len(data) > bytes_max:
         raise Unreadable(f"{len(data)} bytes; at most {bytes_max} are allowed")

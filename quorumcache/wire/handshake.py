@@ -12,7 +12,7 @@ the frames (wire/frame.py), but they encrypt nothing: only TLS keeps a session s
 
 from collections.abc import Callable
 from hashlib import blake2b
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
@@ -26,7 +26,6 @@ from quorumcache.wire.keys import verify
 HANDSHAKE_BYTES_MAX: Final = 4096
 _SESSION_TAG: Final = b"quorumcache session 2\x00"
 _CLIENT_TAG: Final = b"quorumcache client 1\x00"
-T = TypeVar("T")
 _Key = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 # Codes that say why a node refuses a session.
@@ -219,7 +218,7 @@ def _keys(secret: bytes, ephemeral: bytes, transcript: bytes) -> tuple[bytes, by
     )
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
+def _decode[T](decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
     if len(data) > HANDSHAKE_BYTES_MAX:
         raise Unreadable("an opening message that is too long")
     try:

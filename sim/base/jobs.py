@@ -5,10 +5,6 @@ import os
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
-from typing import TypeVar
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 def add_seed(parser: argparse.ArgumentParser, kind: Callable[[str], int]) -> None:
@@ -29,7 +25,7 @@ def seed_of(options: argparse.Namespace) -> int:
     return int(options.seed)
 
 
-def mapped(function: Callable[[T], R], items: Iterable[T], jobs: int) -> Iterator[R]:
+def mapped[T, R](function: Callable[[T], R], items: Iterable[T], jobs: int) -> Iterator[R]:
     """Yield the result of `function` for each of `items`, in order. More than one job run in other processes."""
     if jobs <= 1:
         yield from map(function, items)

@@ -8,9 +8,8 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
-T = TypeVar("T")
 #: Reports how many items are done, with a remark.
 Tell = Callable[[int, str], None]
 EVERY_S: Final = 5.0
@@ -23,7 +22,7 @@ def shown(what: str, total: int | None, *, every_s: float = EVERY_S) -> Iterator
         yield tell
 
 
-def counted(items: Iterable[T], total: int, what: str) -> Iterator[T]:
+def counted[T](items: Iterable[T], total: int, what: str) -> Iterator[T]:
     """Yield the items, and show how many there have been."""
     with shown(what, total) as tell:
         for number, item in enumerate(items, 1):

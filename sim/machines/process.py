@@ -12,12 +12,10 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorumcache.errors import QuorumCacheError
 from sim.base.clock import START_US, World
-
-T = TypeVar("T")
 
 #: The time between two loop iterations. It is not 0, so that a program that polls sees time pass.
 _ITERATION_US: Final = 10
@@ -30,7 +28,7 @@ AWAIT: Final[str] = "await"
 THIS_THREAD: Final = threading.local()
 
 
-class Task(asyncio.Task[T]):
+class Task[T](asyncio.Task[T]):
     """Its hash does not depend on its address. So a set of tasks, as in a `TaskGroup`, has one order in all runs."""
 
     __slots__ = ("_hash",)
@@ -187,7 +185,7 @@ class Process(asyncio.AbstractEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(  # type: ignore[override]
+    def create_task[T](  # type: ignore[override]
         self, coro: Coroutine[Any, Any, T], *, name: str | None = None, context: Context | None = None
     ) -> asyncio.Task[T]:
         task = Task(hash((self.number, next(self._task_numbers))), coro, loop=self, name=name, context=context)
@@ -215,7 +213,7 @@ class Process(asyncio.AbstractEventLoop):
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         """Do nothing: the timer stays in the queue, and is skipped."""
 
-    def wake(self, event: Callable[[T], None], argument: T) -> None:
+    def wake[T](self, event: Callable[[T], None], argument: T) -> None:
         """Call `event` from the world's queue. An idle loop then runs the resulting callbacks at once."""
         if self._is_scheduled or self.is_paused or self.is_dead:
             event(argument)

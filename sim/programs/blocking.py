@@ -14,7 +14,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from operator import setitem
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from quorumcache.client.outbox.couriers import Couriers
 from quorumcache.client.sync import caller_thread, client
@@ -34,8 +34,6 @@ from sim.machines.outbox_files import simulate_outboxes
 from sim.programs.loop import RUNNING_CLIENT, RUNNING_LIFE, Life, ProgramLoop
 from sim.programs.places import BLOCKED_LINES, calling_lines
 from sim.programs.simulation import Simulation
-
-T = TypeVar("T")
 
 
 def simulate_blocking_clients(patches: Patches, simulation: Simulation) -> None:
@@ -96,7 +94,7 @@ class SimulatedRedirect(Redirect):
         names = {"_couriers", "directories", "_is_closed"}
         self._separate(patches, Couriers, names, lambda each: bool(vars(each).get("_sandbox")), deliver_again)
 
-    def _separate(
+    def _separate[T](
         self,
         patches: Patches,
         kind: type[T],
@@ -147,10 +145,10 @@ class _LoopThread:
         #: The tasks that are running, in the order of their start.
         self._tasks: dict[asyncio.Task[Any], None] = {}
 
-    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         return self._start(coroutine, copy_context())
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
             worker = self._loop.calling_worker()
             if worker.loop is self._loop and self._loop.is_over:
@@ -173,7 +171,7 @@ class _LoopThread:
             for task in list(self._tasks):
                 task.cancel()
 
-    def _start(self, coroutine: Coroutine[Any, Any, T], context: Context) -> Future[T]:
+    def _start[T](self, coroutine: Coroutine[Any, Any, T], context: Context) -> Future[T]:
         if self._is_ending or self._loop.is_over:
             coroutine.close()
             raise Misuse("this client is closed" if self._is_ending else "this client belongs to a run that has ended")
@@ -185,7 +183,7 @@ class _LoopThread:
         future.add_done_callback(lambda _: future.cancelled() and task.cancel())
         return future
 
-    def _settle(self, future: Future[T], task: asyncio.Task[T]) -> None:
+    def _settle[T](self, future: Future[T], task: asyncio.Task[T]) -> None:
         del self._tasks[task]
         if future.cancelled():
             return

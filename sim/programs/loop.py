@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from quorumcache.driver.runtime.engine import Engine
 from sim.machines.threads import Worker, running_worker
@@ -20,8 +20,6 @@ from sim.programs.idle import IdlingProcess
 from sim.programs.places import place_of
 from sim.protocol.engine.effects import Doubt
 from sim.protocol.settings import BadSetting
-
-T = TypeVar("T")
 
 #: The name of the client to which the running code belongs.
 RUNNING_CLIENT: Final = ContextVar("client", default="")
@@ -143,7 +141,7 @@ class ProgramLoop(IdlingProcess):
             self.world.stall(math.ceil(seconds * 1e6))
             self.on_time()
 
-    def create_task(  # type: ignore[override]
+    def create_task[T](  # type: ignore[override]
         self, coro: Coroutine[Any, Any, T], *, name: str | None = None, context: Context | None = None
     ) -> asyncio.Task[T]:
         task = super().create_task(coro, name=name, context=context)

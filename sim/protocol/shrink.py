@@ -5,7 +5,7 @@ Zeller & Hildebrandt, IEEE TSE 2002).
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -18,7 +18,6 @@ from sim.protocol.results import Run, run
 from sim.protocol.settings import SimConfig
 from sim.protocol.tracing import Trace
 
-T = TypeVar("T")
 LINES_MAX = 60
 SHRINK_TRIES_MAX = 150
 
@@ -105,7 +104,7 @@ def _until(plan: Plan, failed: Run) -> tuple[Any, ...]:
     return tuple(kept)
 
 
-def _smaller(items: Sequence[T], fails: Callable[[tuple[T, ...]], bool]) -> None:
+def _smaller[T](items: Sequence[T], fails: Callable[[tuple[T, ...]], bool]) -> None:
     """Drop parts of `items` as long as the run still fails: halves first, then smaller and smaller parts."""
     size = max(1, len(items) // 2)
     while items:

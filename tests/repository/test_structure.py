@@ -38,11 +38,11 @@ def test_only_the_owner_changes_floors() -> None:
 
 def test_each_signature_can_be_inspected() -> None:
     """Annotations are evaluated when a tool asks for them. Names from `if TYPE_CHECKING` do not exist then."""
-    for name in grimp.build_graph(*PACKAGES, cache_dir=None).modules:
+    for name in sorted(grimp.build_graph(*PACKAGES, cache_dir=None).modules):
         if name.endswith("__main__"):
             continue
         module = importlib.import_module(name)
         for part in [each for each in vars(module).values() if getattr(each, "__module__", None) == name]:
-            members = vars(part).values() if isinstance(part, type) else [part]
+            members = list(vars(part).values()) if isinstance(part, type) else [part]
             for function in filter(inspect.isfunction, members):
                 assert isinstance(inspect.signature(function), inspect.Signature)

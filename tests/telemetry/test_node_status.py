@@ -31,15 +31,15 @@ MISTAKES = (
 async def test_the_type_has_the_fields_that_a_node_sends() -> None:
     async with LocalCluster(tls=False, namespaces=(), storage="sqlite", byzantine={3: "honest"}) as cluster:
         reports = await survey(cluster.signed.configuration, timeout_s=10)
-    assert {field for report in reports for field in report.status} == set(get_args(StatusField))
-    assert set(EmptyStart.__struct_fields__) <= set(get_args(RecordField))
+    assert {field for report in reports for field in report.status} == set(get_args(StatusField.__value__))
+    assert set(EmptyStart.__struct_fields__) <= set(get_args(RecordField.__value__))
 
 
 def test_the_dashboard_reads_only_fields_of_the_type() -> None:
     """Mypy does not see the template."""
     fields = set(re.findall(r"\bnumbers\.(\w+)", Path(dashboard.__file__).with_name("page.html").read_text()))
     assert fields
-    assert fields <= set(get_args(StatusField))
+    assert fields <= set(get_args(StatusField.__value__))
 
 
 @pytest.mark.parametrize("status", [{}, {"peers": None}, {"peers": "1"}, {"peers": [1]}, {"peers": 1e30}])

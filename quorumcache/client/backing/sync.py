@@ -10,7 +10,7 @@ import logging
 import os
 from collections.abc import Callable
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar, overload
+from typing import Any, Final, Self, overload
 
 from quorumcache.client.backing.behind import BEHIND_BYTES_MAX, BEHIND_ENTRIES_MAX, QueueStatus, WriteBehind
 from quorumcache.client.backing.queue import Durability
@@ -24,8 +24,6 @@ from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.serialized import Serialized
 from quorumcache.driver.values.serializers import Serializer
 from quorumcache.errors import Misuse, QuorumCacheError
-
-T = TypeVar("T")
 
 #: How long a process that exits waits for the database.
 EXIT_FLUSH_S: Final = 5.0
@@ -88,7 +86,7 @@ class SyncReadThrough:
     def get(self, key: Key) -> Any | None: ...
 
     @overload
-    def get(self, key: Key, default: T) -> Any | T: ...
+    def get[T](self, key: Key, default: T) -> Any | T: ...
 
     def get(self, key: Key, default: Any = None) -> Any:
         return self._run(self._twin.get(key, default))

@@ -13,15 +13,13 @@ from concurrent.futures import Executor, Future
 from contextlib import asynccontextmanager, nullcontext
 from contextvars import copy_context
 from functools import partial
-from typing import Any, NamedTuple, ParamSpec, TypeVar
+from typing import Any, NamedTuple
 
 from quorumcache.driver.loaders.single_flight import KEEP_S_MAX, Abandoned, SharedCall
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.runtime.outlast import outlast
 from quorumcache.errors import DeadlineExceeded, Misuse
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Loader = Callable[[], Awaitable[Any]] | Callable[[], Any]
 
 
@@ -178,14 +176,14 @@ async def loader_in_this_loop(loader: Callable[[], Awaitable[Any]]) -> AsyncIter
 class _DaemonThreads(Executor):
     """Gives each job a thread. In a pool, hung loaders would delay other jobs, and keep the program from exiting."""
 
-    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         job = Future[T]()
         work = partial(_work, job, partial(function, *args, **kwargs))
         threading.Thread(target=work, name="quorumcache loader", daemon=True).start()
         return job
 
 
-def _work(job: Future[T], function: Callable[[], T]) -> None:
+def _work[T](job: Future[T], function: Callable[[], T]) -> None:
     if job.set_running_or_notify_cancel():
         try:
             job.set_result(function())

@@ -12,7 +12,6 @@ from quorumcache.driver.cursor import as_given, prefix_bytes
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.scopes.scope import as_barrier
 from quorumcache.driver.values.arguments import Duration, Key, integer_of, key_bytes, seconds_of
-from quorumcache.driver.values.value_type import V
 from quorumcache.errors import Misuse
 
 REFRESH_S: Final = 60
@@ -21,7 +20,7 @@ MIRROR_BYTES_MAX: Final = 64 << 20
 _log: Final = logging.getLogger("quorumcache.client")
 
 
-class Mirror(Mapping[Key, V]):
+class Mirror[V = Any](Mapping[Key, V]):
     """A read-only mapping of the keys that begin with a prefix. It follows their changes, and a look-up asks no node.
 
         async with client.mirror("flag:") as flags:

@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from io import FileIO
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from quorumcache.client.outbox.incarnations import mount_of
 from quorumcache.client.outbox.presence import DATABASE_RANGE, INDEX_RANGE, set_presence
@@ -22,8 +22,6 @@ from quorumcache.driver.values.interrupts import is_interrupt
 from quorumcache.errors import Misuse, OutcomeUnknown, QueueFull, QuorumCacheError, Unavailable
 from quorumcache.files import disk
 from quorumcache.storage.connection import connect, create_private
-
-T = TypeVar("T")
 
 OUTBOX_FILE: Final = "outbox.sqlite"
 #: A transaction waits so long for those of other threads and processes.
@@ -75,7 +73,7 @@ class OutboxFile:
         finally:
             self.close()
 
-    def run(self, work: Callable[[Tables], T], *, syncs: bool = False, since_s: float | None = None) -> T:
+    def run[T](self, work: Callable[[Tables], T], *, syncs: bool = False, since_s: float | None = None) -> T:
         """Return the result of `work`, which runs in one transaction. With `syncs`, that survives a power cut.
 
         `since_s` is the monotonic time since which the caller has waited behind other calls.
@@ -101,7 +99,7 @@ class OutboxFile:
         self._tell(tables)
         return result
 
-    async def call(self, work: Callable[[Tables], T], *, syncs: bool = False) -> T:
+    async def call[T](self, work: Callable[[Tables], T], *, syncs: bool = False) -> T:
         """Do `run` outside the event loop."""
         since_s = time.monotonic()
         return await self.thread.run(lambda: self.run(work, syncs=syncs, since_s=since_s))
@@ -218,7 +216,7 @@ class OutboxFile:
         with contextlib.suppress(PermissionError):  # This process has then not made the directory.
             disk.sync_directory(Path(self.directory).parent)
 
-    def _transact(self, work: Callable[[Tables], T], progress: FileIO, syncs: bool) -> tuple[T, Tables]:
+    def _transact[T](self, work: Callable[[Tables], T], progress: FileIO, syncs: bool) -> tuple[T, Tables]:
         database = self._database
         assert database is not None
         if syncs != self._syncs:

@@ -8,7 +8,7 @@ import asyncio
 import copy
 import math
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from quorumcache.client.client import Client
 from quorumcache.client.sync.loop_thread import LoopThread
@@ -28,8 +28,6 @@ from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.scopes.scope import SCOPE, scope_of
 from quorumcache.driver.worker.engine import WorkerEngine
-
-T = TypeVar("T")
 
 
 def client_on(driver: Driver, client: Client, thread: LoopThread) -> Client:
@@ -91,7 +89,9 @@ class Dispatcher:
 
         return NodeKeeper()
 
-    def run(self, call: Callable[[Client], Coroutine[Any, Any, T]], without_driver: Callable[[], T] | None = None) -> T:
+    def run[T](
+        self, call: Callable[[Client], Coroutine[Any, Any, T]], without_driver: Callable[[], T] | None = None
+    ) -> T:
         """Return the result of `call(client)`. It may await nothing but the operations of `client`.
 
         If the call cannot have the blocking driver, `without_driver` gives the result, or else the event loop.
@@ -119,13 +119,13 @@ class Dispatcher:
         finally:
             callers.pop()
 
-    def run_in_scope(self, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+    def run_in_scope[T](self, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         """Do `run` for a read that a scope may answer."""
         if SCOPE.get() is not None and (result := self.without_waiting(call)):
             return result[0]
         return self.run(call)
 
-    def without_waiting(self, call: Callable[[Client], Coroutine[Any, Any, T]], is_write: bool = False) -> list[T]:
+    def without_waiting[T](self, call: Callable[[Client], Coroutine[Any, Any, T]], is_write: bool = False) -> list[T]:
         """Return the result of a read or write in a list, if the scope answers or defers it. Otherwise do nothing.
 
         That needs no driver, so it also works beside the calls of other threads.
@@ -144,7 +144,7 @@ class Dispatcher:
             return []
         raise AssertionError("a call in a scope's memory awaited something else than an operation")
 
-    def _run_on(self, driver: Driver, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+    def _run_on[T](self, driver: Driver, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         on_driver = self._on_driver
         if on_driver is None or on_driver[0] is not driver:
             on_driver = self._on_driver = driver, client_on(driver, self._client, self.thread)

@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, InvalidStateError, ThreadPoolExecutor
-from typing import Any, Final, Generic, ParamSpec, TypeVar
+from typing import Any, Final
 
 from quorumcache.client.sandbox import current_sandbox
 from quorumcache.client.sync.greenlets import new_green_loop, own_running_loop
@@ -25,9 +25,6 @@ from quorumcache.driver.runtime.process import (
     this_process,
 )
 from quorumcache.errors import Misuse
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 #: How long `end` waits for the thread. The wait has a limit because an application's function may block the loop.
 END_S_MAX: Final = 5.0
@@ -46,7 +43,7 @@ class _Own:
         self.waiting: set[Future[Any] | _Call[Any]] = set()
         self.crash: BaseException | None = None
 
-    def waking(self, schedule: Callable[[], T]) -> T:
+    def waking[T](self, schedule: Callable[[], T]) -> T:
         """Call `schedule`, which gives the loop a call, and make sure that the loop runs."""
         return schedule() if self._sleeping is None else self._sleeping.waking(schedule)
 
@@ -118,7 +115,7 @@ class LoopThread:
         process = this_process()
         return self._by_process.get(process) or self._by_process.setdefault(process, _Own())
 
-    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Start `coroutine` in the loop. Raises Misuse if the loop has ended, or if the caller is the loop's own
         thread."""
         own = self._own
@@ -129,7 +126,7 @@ class LoopThread:
         future.add_done_callback(own.waiting.discard)
         return future
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run `coroutine` in the loop, and return its result. An interrupt of the caller cancels it."""
         if self._nodes_loop is not None and asyncio._get_running_loop() is self._nodes_loop:
             coroutine.close()
@@ -202,7 +199,7 @@ class LoopThread:
             coroutine.close()
             raise
 
-    async def _explaining_close(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def _explaining_close[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
             return await coroutine
         except (Exception, asyncio.CancelledError) as error:
@@ -231,7 +228,7 @@ def _crashed(error: BaseException) -> Misuse:
     return Misuse(f"the client's thread has died of {error!r}: restart the program. A write may have taken effect")
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """A coroutine for which another thread waits.
 
     The caller shares no lock with the loop, as it would in a `concurrent.futures.Future`. An interrupt could leave such
@@ -292,7 +289,7 @@ class _Executor(ThreadPoolExecutor):
         super().__init__(thread_name_prefix="quorumcache")
         self._work_queue = for_threads(queue, "SimpleQueue")()
 
-    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         try:
             return super().submit(function, *args, **kwargs)
         except RuntimeError as refusal:

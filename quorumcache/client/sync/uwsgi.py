@@ -10,9 +10,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar, copy_context
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 #: True in a call, and in the tasks that it starts, such as a lock's renewal. The sessions' tasks have an empty context.
 _is_for_call: Final = ContextVar("quorumcache call", default=False)
@@ -48,7 +46,7 @@ class SleepingSelector(selectors.DefaultSelector):
         self.loop = asyncio.SelectorEventLoop(self)
         self.loop.set_task_factory(self._new_task)
 
-    def waking(self, schedule: Callable[[], T]) -> T:
+    def waking[T](self, schedule: Callable[[], T]) -> T:
         """Call `schedule`, which gives the loop something to do, and wake the loop."""
         context = copy_context()
         context.run(_is_for_call.set, True)

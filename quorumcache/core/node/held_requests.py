@@ -6,7 +6,7 @@ the returned requests as if they had just arrived.
 
 from collections import OrderedDict
 from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -19,16 +19,14 @@ from quorumcache.core.turns import PlaceName, Turns
 #: The replies that `hold` may keep back.
 MAY_WAIT: Final = frozenset((m.ChangesReply, m.TurnReply))
 
-A = TypeVar("A", bound=Hashable)
 
-
-class _HeldTurn(msgspec.Struct, Generic[A]):
+class _HeldTurn[A: Hashable](msgspec.Struct):
     asker: A
     request: m.AskTurn
     until_us: int
 
 
-class HeldRequests(Generic[A]):
+class HeldRequests[A: Hashable]:
     """The requests that one node holds. An `asker` is the session that a request came in."""
 
     def __init__(self) -> None:

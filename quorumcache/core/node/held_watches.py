@@ -5,7 +5,7 @@ just arrived, which checks the client's rights again.
 """
 
 from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -19,10 +19,8 @@ HELD_BY_CLIENT_MAX: Final = 4_096
 #: The most different lengths of watched prefixes in one namespace. Each length costs time at every write.
 LENGTHS_MAX: Final = 32
 
-A = TypeVar("A", bound=Hashable)
 
-
-class HeldWatch(msgspec.Struct, Generic[A], eq=False):
+class HeldWatch[A: Hashable](msgspec.Struct, eq=False):
     """A request that waits. `asker` is the session that it came in, `client` the key that the session has proven."""
 
     asker: A
@@ -31,7 +29,7 @@ class HeldWatch(msgspec.Struct, Generic[A], eq=False):
     until_us: int
 
 
-class HeldWatches(Generic[A]):
+class HeldWatches[A: Hashable]:
     """The requests for changes that one node holds."""
 
     def __init__(self) -> None:

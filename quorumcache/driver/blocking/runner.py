@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import Any, NoReturn, Protocol
 
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.client.read.copies import Copies
@@ -19,14 +19,11 @@ from quorumcache.driver.runtime.requests import (
 )
 from quorumcache.errors import Misuse
 
-R = TypeVar("R")
-T = TypeVar("T")
-
 
 class CoroutineRunner(Protocol):
     """Runs a coroutine to its end on the client's loop."""
 
-    def __call__(self, coroutine: Coroutine[Any, Any, R], /) -> R:
+    def __call__[R](self, coroutine: Coroutine[Any, Any, R], /) -> R:
         """Return the coroutine's result."""
         ...
 
@@ -34,8 +31,8 @@ class CoroutineRunner(Protocol):
 class Loop(Protocol):
     """The client's event loop, as another thread sees it."""
 
-    def run(self, coroutine: Coroutine[Any, Any, T], /) -> T: ...
-    def submit(self, coroutine: Coroutine[Any, Any, T], /) -> Future[T]: ...
+    def run[T](self, coroutine: Coroutine[Any, Any, T], /) -> T: ...
+    def submit[T](self, coroutine: Coroutine[Any, Any, T], /) -> Future[T]: ...
 
 
 def closed_meanwhile() -> Misuse:
@@ -110,14 +107,14 @@ class MemoryRunner(DirectRunner):
     def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
         return nullcontext()
 
-    async def in_loop(self, work: Coroutine[Any, Any, T]) -> T:
+    async def in_loop[T](self, work: Coroutine[Any, Any, T]) -> T:
         work.close()
         raise NeedsNodes
 
     async def pause(self, seconds: float) -> None:
         raise NeedsNodes
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> Spawned[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> Spawned[T]:
         return self._thread.submit(work)
 
 
@@ -145,7 +142,7 @@ class BlockingRunner(DirectRunner):
     def copies(self) -> Copies:
         return self._driver.copies
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> Spawned[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> Spawned[T]:
         return self._thread.submit(work)
 
     async def open(self) -> BaseEngine:
@@ -164,7 +161,7 @@ class BlockingRunner(DirectRunner):
     def limit(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
         return _Limit(self._driver, math.inf if seconds is None else now_us() + seconds * 1e6)
 
-    async def in_loop(self, work: Coroutine[Any, Any, T]) -> T:
+    async def in_loop[T](self, work: Coroutine[Any, Any, T]) -> T:
         return self._in_loop(work)
 
     async def pause(self, seconds: float) -> None:

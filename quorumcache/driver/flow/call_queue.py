@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from quorumcache.errors import QuorumCacheError, Unavailable
 
@@ -39,8 +39,6 @@ has_begun: Final = ContextVar("has_begun", default=False)
 #: How long the task's calls may wait under overload.
 overload_wait_s: Final = ContextVar("overload_wait_s", default=WAIT_S_MAX)
 
-T = TypeVar("T")
-
 
 def unrefused() -> AbstractContextManager[None]:
     """Let operations go before new calls, and never refuse them. That would waste work that is done."""
@@ -53,7 +51,7 @@ def deleting() -> AbstractContextManager[None]:
 
 
 @contextmanager
-def _setting(variable: ContextVar[T], value: T) -> Iterator[None]:
+def _setting[T](variable: ContextVar[T], value: T) -> Iterator[None]:
     token = variable.set(value)
     try:
         yield

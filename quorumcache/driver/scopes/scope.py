@@ -6,7 +6,7 @@ from collections.abc import Callable, Container, Coroutine, Hashable, Iterator, 
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from functools import wraps
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from quorumcache.driver.namespace.operations import MANY_MAX, Operations
 from quorumcache.driver.runtime.connection import Connection
@@ -15,8 +15,6 @@ from quorumcache.driver.runtime.process import are_threads_green, this_process
 from quorumcache.driver.scopes.scope_memory import Deferred, ScopeMemory, ended
 from quorumcache.driver.values.arguments import Key
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
-
-Call = TypeVar("Call", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 #: If the deferred writes of so many keys have failed, the next one raises their error.
 FAILED_KEYS_MAX: Final = MANY_MAX
@@ -172,7 +170,7 @@ def context_without_scope() -> Context:
 # --- barriers ---
 
 
-def as_barrier(call: Call) -> Call:
+def as_barrier[Call: Callable[..., Coroutine[Any, Any, Any]]](call: Call) -> Call:
     """Make a call a barrier. Its first argument is an `Operations`, or has one as `_operations`.
 
     The call waits for the deferred writes, raises their errors, and then runs outside all scopes.

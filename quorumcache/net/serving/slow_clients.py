@@ -5,15 +5,13 @@ Each server has one `SlowPeers` for all its connections.
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
-
-K = TypeVar("K")
+from typing import Final
 
 #: A peer counts as slow only after this time, however much memory it takes.
 GRACE_S: Final = 1.0
 
 
-class SlowPeers(Generic[K]):
+class SlowPeers[K]:
     """Counts the bytes that are kept for each peer, and calls `end(peer)` to end the slowest.
 
     A peer is ended when the server has waited `wait_s_max` seconds for it. If all peers together take more than

@@ -6,14 +6,14 @@ import os
 import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any, Final, Self, TypeAlias, cast
+from typing import Any, Final, Self, cast
 
 import hiredis
 
 from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
 from quorumcache.ops.transfer.address import Address
 
-Command: TypeAlias = tuple[str | int | bytes, ...]
+type Command = tuple[str | int | bytes, ...]
 #: Returns the bytes of a command. The stub of hiredis allows only one word.
 packed: Final = cast("Callable[[Command], bytes]", hiredis.pack_command)
 

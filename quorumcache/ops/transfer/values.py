@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from quorumcache.core.model import VALUE_BYTES_MAX
 from quorumcache.ops.transfer.server import ASKED_BYTES_MAX, Command, Server, ServerRefusal, checked, pairs_in
@@ -10,7 +10,7 @@ from quorumcache.ops.transfer.streams import stream_pages
 
 #: A part of a string, a list's item, a member, (score, member), (field, value, expiry in ms or 0), or a command that
 #: builds a stream.
-Item: TypeAlias = tuple[Any, ...]
+type Item = tuple[Any, ...]
 
 #: The goal for the size of a page, and of a command. A key above it is *large*. Plain databases can write a string only
 #: as a whole, and their longest one fits.

@@ -4,11 +4,9 @@ import asyncio
 import random
 import types
 from collections.abc import Coroutine, Generator
-from typing import Any, TypeVar
+from typing import Any
 
 from sim.machines.process import Process
-
-T = TypeVar("T")
 
 
 class ProgramProcess(Process):
@@ -17,7 +15,7 @@ class ProgramProcess(Process):
     #: Whether a new task takes its first step at once, as with `asyncio.eager_task_factory`.
     is_eager = False
 
-    def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
+    def create_task[T](self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         task = super().create_task(coro, **options)
         if self.is_eager and asyncio._get_running_loop() is self:
             if (outer := asyncio.current_task()) is not None:
@@ -53,7 +51,7 @@ class Cancellation:
         self._task: asyncio.Task[Any] | None = None
 
     @types.coroutine
-    def around(self, work: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+    def around[T](self, work: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
         """Await `work` in the running task."""
         self._task = asyncio.current_task()
         try:

@@ -5,7 +5,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorumcache.client import Client
 from quorumcache.core import messages as m
@@ -21,8 +21,6 @@ from sim.product.world.agents import SimulatedAgent
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import Stage
 from sim.protocol.adversary.catalogue import DRAWN_BEHAVIOURS
-
-T = TypeVar("T")
 
 #: All slots of a call have its key in their names, in this form.
 _KEY: Final = re.compile(rb"<[a-z0-9 ]+>")
@@ -94,7 +92,7 @@ class Site:
             self.judge("no-failure", [f"a client cannot connect: {error!r}"])
             return []
 
-    async def run(self, server: Server, work: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def run[T](self, server: Server, work: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Return `await work(*arguments)`, which runs in a new task of `server`."""
         return await self.stage.run_in(server.process, lambda: work(*arguments))
 

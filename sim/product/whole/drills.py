@@ -7,7 +7,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from quorumcache.client import Client
 from quorumcache.client.outages import begin_probe, outage_of
@@ -25,8 +25,6 @@ from sim.product.whole.copies import EventCopy, difference
 from sim.product.whole.hazards import MissesWriter, cut_off
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import HEALING_S_MAX
-
-T = TypeVar("T")
 
 #: The namespace that has the plan's `mode` and `ack`. In the drill `orphan`, it is exact.
 DRILL_SPACE: Final = "drill"
@@ -290,7 +288,7 @@ class Drills:
         yield
         await self._cluster.stop(numbers, 0, lambda machine: None)
 
-    async def _in_client(self, space: str, work: Callable[[Client], Awaitable[T]]) -> T:
+    async def _in_client[T](self, space: str, work: Callable[[Client], Awaitable[T]]) -> T:
         process = self._stage.process("drill")
         return await self._stage.run_in(process, lambda: work(self._cluster.client(namespace=space)))
 

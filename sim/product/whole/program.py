@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property, partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from quorumcache.client import Client, DataKeys, SyncClient
 from quorumcache.errors import QuorumCacheError
@@ -15,8 +15,6 @@ from sim.product.whole.records import Records
 from sim.product.world.agents import SimulatedAgent
 from sim.product.world.blocking import ThreadedProcess, finish, is_in_thread
 from sim.product.world.cluster import DATA_SECRETS, NAMES_SECRET, Cluster
-
-T = TypeVar("T")
 
 
 class _Trace:
@@ -146,7 +144,7 @@ class Program:
             ),
         )
 
-    def kept(self, name: object, make: Callable[[], T]) -> T:
+    def kept[T](self, name: object, make: Callable[[], T]) -> T:
         """Return the program's object called `name`. The first call makes it."""
         if name not in self._kept:
             self._kept[name] = make()

@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorumcache.client import Client
 from quorumcache.core.client.write_queue import WriteQueue
@@ -19,8 +19,6 @@ from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
 from sim.product.world.agents import SimulatedAgent
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import HEALING_S_MAX, Died, Stage
-
-T = TypeVar("T")
 
 _SPACES: Final = (NamespaceInfo("siblings", type="siblings"), NamespaceInfo("secret", encryption="client"))
 _OP_TIME_S: Final = OP_TIME_US / 1e6
@@ -35,7 +33,7 @@ class _Worker:
         self.process = stage.process(f"worker{len(stage.processes)}", _WORKER_OFFSET_US)
         self._cache: Client | None = None
 
-    async def call(self, work: Callable[[Client], Awaitable[T]]) -> T:
+    async def call[T](self, work: Callable[[Client], Awaitable[T]]) -> T:
         def begin() -> Awaitable[T]:
             self._cache = self._cache or self.agent.worker(serializer="json", strict=True)
             return work(self._cache)
@@ -49,7 +47,7 @@ class _Worker:
         with contextlib.suppress(Died, Unavailable, OutcomeUnknown):
             await self.call(work)
 
-    async def insist(self, work: Callable[[Client], Awaitable[T]]) -> T:
+    async def insist[T](self, work: Callable[[Client], Awaitable[T]]) -> T:
         async with asyncio.timeout(HEALING_S_MAX):
             while True:
                 with contextlib.suppress(Unavailable, OutcomeUnknown):

@@ -6,7 +6,7 @@ those that were killed. `until_done` retries an administrator's command until it
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from quorumcache.client import Client
 from quorumcache.errors import OutcomeUnknown, QuorumCacheError, Unavailable
@@ -14,13 +14,10 @@ from sim.machines.process import Process
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import HEALING_S_MAX, USER_PATIENCE_S, Died, Stage
 
-S = TypeVar("S")
-T = TypeVar("T")
-
 _COUNT: Final = 3
 
 
-async def until_done(stage: Stage, name: str, work: Callable[[], Awaitable[T]]) -> T:
+async def until_done[T](stage: Stage, name: str, work: Callable[[], Awaitable[T]]) -> T:
     """Run an administrator's command in a new process each time, until it succeeds. Raises TimeoutError."""
     async with asyncio.timeout(2 * HEALING_S_MAX):
         while True:
@@ -34,7 +31,7 @@ async def until_done(stage: Stage, name: str, work: Callable[[], Awaitable[T]]) 
                 return result
 
 
-class Programs(Generic[S]):
+class Programs[S]:
     """Three processes. A dead one is replaced. `setup` runs in each, and returns the objects that its calls use."""
 
     def __init__(self, cluster: Cluster, setup: Callable[[Client], S]) -> None:
@@ -57,7 +54,7 @@ class Programs(Generic[S]):
 
         await asyncio.wait([self._stage.spawn(attempt())], timeout=patience_s)
 
-    async def insist(self, work: Callable[[S], Awaitable[T]]) -> T:
+    async def insist[T](self, work: Callable[[S], Awaitable[T]]) -> T:
         """Repeat `work` until it succeeds, and return its result. Raises TimeoutError."""
         async with asyncio.timeout(HEALING_S_MAX):
             while True:
@@ -77,7 +74,7 @@ class Programs(Generic[S]):
         while len(self._running) < _COUNT:
             self._running.append(self._start())
 
-    async def _run(self, work: Callable[[S], Awaitable[T]]) -> T:
+    async def _run[T](self, work: Callable[[S], Awaitable[T]]) -> T:
         self._running = [self._start() if each.is_dead else each for each in self._running]
         process = self._draw.choice([each for each in self._running if not each.is_paused] or self._running)
         self._stage.endanger(process)

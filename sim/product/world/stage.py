@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sim.base.clock import World
 from sim.base.patches import Patches
@@ -19,8 +19,6 @@ from sim.machines.process import AWAIT, CALLBACK, Process
 from sim.machines.stops import log_uniform
 from sim.product.plan import CLOCK_SKEW_US, Plan
 from sim.product.report import Report
-
-T = TypeVar("T")
 
 #: A fault comes after at most this many callbacks. A command that writes pages takes about half as many.
 _FUSE_MAX: Final = 300
@@ -85,11 +83,11 @@ class Stage:
         for directory in self._directories:
             directory.cleanup()
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run `work` in the director."""
         return self.director.create_task(work)
 
-    async def run_in(self, process: Process, work: Callable[[], Awaitable[T]]) -> T:
+    async def run_in[T](self, process: Process, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work` in another process, and return its result. Raises its error, or Died."""
         ended: asyncio.Future[T] = self.director.create_future()
 

@@ -5,14 +5,13 @@ A new message type needs no code here. The damage reaches the checks behind the 
 
 import random
 from collections.abc import Iterator
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
 from quorumcache.core import messages as m
 from quorumcache.wire import codec
 
-M = TypeVar("M", bound=m.Request | m.Reply)
 _GARBLE_TRIES: Final = 4
 _EARLIER_MAX: Final = 8
 #: A message is an array. Its first two items, the type and the id, stay as they are.
@@ -27,7 +26,7 @@ class Garbler:
         self._draw = draw
         self._earlier: dict[type, list[bytes]] = {}
 
-    def garbled(self, message: M) -> M:
+    def garbled[M: m.Request | m.Reply](self, message: M) -> M:
         """Return a damaged copy of `message`, or `message` itself if the codec refused each attempt."""
         encoded = codec.encode(message)
         draw = self._draw

@@ -6,7 +6,6 @@ A writer starts one of its attacks (schemes.py) at random intervals. This module
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from quorumcache.core import messages as m
 from quorumcache.core.config import Configuration
@@ -18,8 +17,6 @@ from sim.protocol.world.addresses import Port
 from sim.protocol.world.network import Network
 
 _KEPT_PROPOSALS_MAX = 256
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False, repr=False)
@@ -75,7 +72,7 @@ class ByzantineWriter:
             return list(self.configuration.group_of(header_slot(proposal.headers[0])).members)
         return list(proposal.group.members)
 
-    def some(self, items: list[T], least: int = 1) -> list[T]:
+    def some[T](self, items: list[T], least: int = 1) -> list[T]:
         """Return a random selection of at least `least` of the items."""
         return self.draw.sample(items, self.draw.randint(min(least, len(items)), len(items)))
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, time
 from decimal import Decimal
 from enum import IntEnum, StrEnum
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -247,10 +247,7 @@ async def test_cas_accepts_the_result_of_get_and_no_other(client: Client, kind: 
     assert await typed.cas("k", await typed.get("k"), other)
 
 
-T = TypeVar("T")
-
-
-class Page(pydantic.BaseModel, Generic[T]):
+class Page[T](pydantic.BaseModel):
     items: list[T]
 
 

@@ -5,7 +5,7 @@ no longer count.
 """
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import structs
 
@@ -14,10 +14,10 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import FIELD_BYTES_MAX, KEY_BYTES_MAX, Entry, parse_header, slot_of
 from quorumcache.core.proofs.certificate import Verifier
 
-P = TypeVar("P", bound=m.ReportReply | m.ExactReportReply)
 
-
-def before_removed(page: P, verifier: Verifier, asked: Configuration) -> tuple[P, bytes]:
+def before_removed[P: m.ReportReply | m.ExactReportReply](
+    page: P, verifier: Verifier, asked: Configuration
+) -> tuple[P, bytes]:
     """Cut `page` at the first namespace that was removed after the epoch `asked`. Raises Malformed.
 
     Return the part before that namespace, and the namespace's highest possible slot. The slot is empty if nothing was

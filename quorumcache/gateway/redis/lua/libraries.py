@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from functools import lru_cache
 from hashlib import sha256
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -59,9 +59,6 @@ class LibraryEntry(msgspec.Struct, array_like=True, frozen=True):
 
 class _Index(msgspec.Struct, array_like=True, frozen=True, tag=1):
     libraries: dict[bytes, LibraryEntry]
-
-
-_Stored = TypeVar("_Stored", Library, _Index)
 
 
 class Libraries:
@@ -190,7 +187,7 @@ def _index_in(data: bytes) -> dict[bytes, LibraryEntry]:
     return libraries
 
 
-def _decoded(kind: type[_Stored], data: bytes) -> _Stored:
+def _decoded[Stored: (Library, _Index)](kind: type[Stored], data: bytes) -> Stored:
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except msgspec.DecodeError, RecursionError:

@@ -11,7 +11,7 @@ import statistics
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple
 
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import Configuration
@@ -37,10 +37,8 @@ _EXPIRY_READS_MAX: Final = 16
 _STATUS_TIMEOUT_S: Final = 2.0
 _LOG: Final = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
-
-class Measured(Generic[T]):
+class Measured[T]:
     """The last result of `measure`. `what` names it in the log."""
 
     def __init__(self, what: str, measure: Callable[[], Awaitable[T]], rest_s_min: float) -> None:

@@ -1,7 +1,7 @@
 """The base class of loads. A load writes its work as generators, which yield steps and receive their outcomes."""
 
 from collections.abc import Callable, Generator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.coordinator import Coordinator
@@ -10,11 +10,10 @@ from quorumcache.core.client.outcome import UNKNOWN, Failed
 from sim.protocol.engine.cluster import Cluster
 from sim.protocol.world.clients import ClientProcess
 
-T = TypeVar("T")
 Take = Callable[[Any], None]
 #: Begins something, and passes its outcome to the given function.
 Step = Callable[[Take], None]
-Program = Generator[Step, Any, T]
+type Program[T] = Generator[Step, Any, T]
 #: The outcome of a step that did not end, for example because its client crashed.
 NO_OUTCOME: Final = Failed(UNKNOWN, "the step did not end")
 _PATIENCE_OP_TIMES: Final = 6

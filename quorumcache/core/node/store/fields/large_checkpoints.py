@@ -6,7 +6,7 @@ node/handlers/fields/checkpoints.py has the rules (§6, checkpoints, rule 12).
 """
 
 from collections.abc import Callable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from quorumcache.core.model import STAMP_AT, STAMP_BYTES, TIME_AT, header_slot
 from quorumcache.core.node.store.records import StoredEntry
@@ -18,10 +18,8 @@ PIECE_FIELDS: Final = 512
 #: To drop a field takes as long as to look at this many.
 _DROP_WORK: Final = 4
 
-T = TypeVar("T")
 
-
-def take_piece(items: list[T]) -> list[T]:
+def take_piece[T](items: list[T]) -> list[T]:
     """Remove the last `PIECE_FIELDS` of `items`, and return them."""
     piece = items[-PIECE_FIELDS:]
     del items[-PIECE_FIELDS:]
