@@ -149,7 +149,7 @@ def aimed_at(calls: Sequence[ClientCall], seed: int, config: SimConfig) -> list[
         draw.choice(nodes),
         draw.sample(("lie", "lie", "wipe", "kill", "cut", "pause"), draw.randint(0, 2)),
     )
-    if config.lies is not None or config.byzantine_nodes is not None or config.liars:  # The settings say who lies.
+    if config.lies is not None or config.liars is not None:  # The settings say who lies.
         kinds = [kind for kind in kinds if kind != "lie"]
     if len(lasting_lies(config, seed)) >= config.f:
         kinds = [kind for kind in kinds if kind not in ("lie", "wipe")]

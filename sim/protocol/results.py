@@ -157,7 +157,7 @@ def run(
     if checkers is None and config.majority:
         checkers = MAJORITY_CHECKERS
     if checkers is None:
-        is_beyond_f = config.over and len(liars_in(plan)) > config.f
+        is_beyond_f = config.beyond_f and len(liars_in(plan)) > config.f
         checkers = SEEN_BY_CLIENTS if is_beyond_f or config.is_varied else ALL
     with engine_for(config, seed, plan, checkers) as engine:
         start_us = engine.now_us

@@ -63,7 +63,7 @@ def shrink(
         fails(msgspec.structs.replace(plan, steps=steps))
     reduce("faults")
     reduce("steps")
-    for name in ("schemes", "lies"):
+    for name in ("writer_attacks", "lies"):
         for number in range(len(getattr(best.plan, name))):
             for item in getattr(best.plan, name)[number]:
                 groups = list(getattr(best.plan, name))
@@ -133,11 +133,11 @@ def transcript(found: Run, trace: Trace | None = None) -> str:
         f"features: {', '.join(plan.features) or 'none'}",
     ]
     for node, lies in zip(plan.byzantine, plan.lies, strict=True):
-        played = "plays its part in the script, otherwise " if plan.drama else ""
+        played = "plays its part in the script, otherwise " if plan.script else ""
         lines.append(f"node {node} is Byzantine: {played}{', '.join(lies) or 'answers honestly'}")
-    if plan.drama:
-        lines.append(f"script: {plan.drama}")
-    for number, schemes in enumerate(plan.schemes):
+    if plan.script:
+        lines.append(f"script: {plan.script}")
+    for number, schemes in enumerate(plan.writer_attacks):
         lines.append(f"Byzantine writer {number}: {', '.join(schemes) or 'does nothing'}")
     events: list[tuple[int, str]] = []
     violation = found.violations[0] if found.violations else None

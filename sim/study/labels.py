@@ -3,8 +3,6 @@
 import re
 from typing import Final
 
-from sim.protocol.settings import word_for
-
 _UNITS: Final = {"ms": "ms", "s": "s", "mib": "MiB", "percent": "%"}
 _WORDS: Final = {"available": "availability", "p50": "median latency", "p99": "p99 latency", "ops": "calls"}
 _LABELS: Final = {
@@ -19,7 +17,7 @@ _LABELS: Final = {
 
 def label_for(column: str) -> str:
     """Return the label of a column, as in "write median latency (ms)" for `write_p50_ms`."""
-    name = word_for(re.sub("^(config|chosen|value)_", "", column))
+    name = re.sub("^(config|chosen|value)_", "", column)
     words = [_WORDS.get(word, word) for word in name.split("_")]
     if len(words) > 1 and words[-1] in _UNITS:
         words[-1] = f"({_UNITS[words[-1]]})"

@@ -23,10 +23,8 @@ class Settings(Description, total=False):
     wire: bool
     features: Sequence[str] | None
     also: Sequence[str]
-    schemes: Sequence[str | Scheme] | None
     writer_attacks: Sequence[str | Scheme] | None
     script: str | None
-    drama: str | None
     no_script: bool
     max_skew_ms: int
     operations_kept: int

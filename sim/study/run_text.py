@@ -89,27 +89,27 @@ def _setup(found: Run) -> Iterator[str]:
     calls = _some(len(found.calls), "call")
     yield f"workload: {calls} by {_some(config.clients, 'client')} on {keys}, in {length_s:.1f} s"
     yield from (f"feature {name}: {FEATURE_MEANINGS[name]}" for name in plan.features if name != "repair")
-    if plan.drama:
-        story = (SCRIPTS[plan.drama].__doc__ or "").partition("\n")[0]
-        yield f"script {plan.drama}, a fixed order of events: {story}"
+    if plan.script:
+        story = (SCRIPTS[plan.script].__doc__ or "").partition("\n")[0]
+        yield f"script {plan.script}, a fixed order of events: {story}"
     yield f"the seed chose: {', '.join(_chosen(found))}"
 
 
 def _chosen(found: Run) -> Iterable[str]:
     config, plan = found.config, found.plan
     is_free = not config.is_experiment
-    names_liars = config.liars or config.timeline_liars
+    names_liars = config.named_liars or config.timeline_liars
     choices = {
-        "the script and its settings": plan.drama and config.drama in (None, "any"),
+        "the script and its settings": plan.script and config.script in (None, "any"),
         "the network": is_free and config.links().distances is None,
         "the features": is_free and config.features is None,
         "the number of keys": is_free and plan.steps and config.keys is None,
         "the number of shards": is_free and config.shards is None,
         "faults": plan.faults,
         "the liars": plan.byzantine and not names_liars,
-        "their lies": any(plan.lies) and config.lies is None and bool(config.liars or not names_liars),
+        "their lies": any(plan.lies) and config.lies is None and bool(config.named_liars or not names_liars),
         "how often they lie": is_free and plan.byzantine and config.lie_percent is None and not names_liars,
-        "the writers' attacks": any(plan.schemes) and config.schemes is None,
+        "the writers' attacks": any(plan.writer_attacks) and config.writer_attacks is None,
         "the calls": config.workload is None,
         "the jitter of messages": True,
     }
@@ -140,7 +140,7 @@ def _with_names(found: Run, detail: str) -> str:
 
 def _liars(found: Run, count: LieCount) -> Iterator[str]:
     plan = found.plan
-    idle = "only as the script says" if plan.drama else "none chosen"
+    idle = "only as the script says" if plan.script else "none chosen"
     for node, lies, percent in zip(plan.byzantine, plan.lies, plan.lie_percent, strict=True):
         meaning = f" (it {BEHAVIOURS[lies[0]].lie})" if len(lies) == 1 and lies[0] in BEHAVIOURS else ""
         place = found.graph.nodes[node]["place"]
@@ -152,7 +152,7 @@ def _liars(found: Run, count: LieCount) -> Iterator[str]:
         yield f"{count.lies} of {count.answers} answers by liars were lies (false, late or withheld){unseen}"
     else:
         yield "no node lies"
-    for schemes in plan.schemes:
+    for schemes in plan.writer_attacks:
         yield f"attacks of a writer with a valid key: {', '.join(schemes) or idle}"
 
 

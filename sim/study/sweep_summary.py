@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sim.protocol.checkers.promises import promise_of
 from sim.protocol.engine.features import HINDERING
-from sim.protocol.settings import word_for
 from sim.study.labels import label_for
 from sim.study.percentiles import samples_needed
 from sim.study.run_text import AVAILABILITY, LATENCIES, aligned, figure
@@ -104,9 +103,10 @@ def _notes(table: pd.DataFrame) -> Iterator[str]:
     if len(disturbed):
         yield f"{len(disturbed)} of {len(table)} runs search for bugs, with other timers than a real cluster."
         yield "For an experiment, give --faults 0, or else --features and a distance."
-    if (disturbed["config_byzantine_nodes"].isna() & (disturbed["config_liars"] == "")).any():
+    if disturbed["config_liars"].isna().any():
         yield "Seeds chose how many nodes lie. --liars sets that."
-    if ((table["liar_nodes"] != "") & (table["config_liars"] == "") & table["config_timeline"].isna()).any():
+    has_names = table["config_liars"].astype(str).str.match(r"n\d")
+    if ((table["liar_nodes"] != "") & ~has_names & table["config_timeline"].isna()).any():
         yield "Seeds chose which nodes lie. Names set that, as in --liars n0, and --out shows it."
     if disturbed["config_byzantine_writers"].isna().any():
         yield "Seeds chose how many writers attack. --byzantine-writers sets that."
@@ -184,7 +184,7 @@ def _combinations(table: pd.DataFrame, names: list[str]) -> list[str]:
 
 
 def _word_for(setting: str) -> str:
-    return word_for(setting).replace("_", "-")
+    return setting.replace("_", "-")
 
 
 def _text_of(value: object) -> str:

@@ -287,7 +287,7 @@ def test_explain_lets_no_single_liar_revive_a_deleted_value(namespace):
         return await cache.get("k"), found.value, found.writer, found.nodes["n3"].judgement == "agrees"
 
     timeline = "at 0 s let n3 lie stale; at 600 s kill n0; never heal"
-    assert result_of(program, timeline=timeline, over=True, time_s_max=2000) == (None, None, None, False)
+    assert result_of(program, timeline=timeline, beyond_f=True, time_s_max=2000) == (None, None, None, False)
 
 
 def test_explain_finds_a_quorum_for_a_healthy_map_with_verify():

@@ -30,7 +30,7 @@ def test_no_call_misses_or_takes_a_second(seed: int, monkeypatch: pytest.MonkeyP
         operations=300,
         keys=12,
         shards=8,
-        byzantine_nodes=0,
+        liars=0,
         byzantine_writers=0,
         features=("epochs", ("types", "exact")[seed % 2]),
         max_skew_ms=1000,

@@ -176,7 +176,7 @@ def test_convergence() -> None:
 
 def finished_run() -> tuple[Engine, Op]:
     """Return the engine of a simulated run in which one write has succeeded, and that write."""
-    config = SimConfig(byzantine_nodes=0, byzantine_writers=0, features=(), operations=1, faults=0, keys=1)
+    config = SimConfig(liars=0, byzantine_writers=0, features=(), operations=1, faults=0, keys=1)
     engine = Engine(config, 1, plan_of(config, 1))
     op = engine.clients[0].start("write", engine.slots[0], phase="final")
     engine.world.run_until(engine.now_us + 100_000)

@@ -26,9 +26,9 @@ def test_seeds_mix_all_kinds_of_keys_with_each_other_and_with_epochs() -> None:
 
 
 def test_no_script_is_drawn_against_a_setting() -> None:
-    assert any(plan_of(SimConfig(), seed).drama for seed in range(20))
+    assert any(plan_of(SimConfig(), seed).script for seed in range(20))
     for config in (SimConfig(faults=0), SimConfig(operations=30), SimConfig(nodes=5)):
-        assert not any(plan_of(config, seed).drama for seed in range(20))
+        assert not any(plan_of(config, seed).script for seed in range(20))
 
 
 def test_the_source_code_shows_the_ways() -> None:

@@ -17,7 +17,7 @@ matplotlib.use("Agg")
 ROOT = Path(__file__).resolve().parents[2]
 LYING = SimConfig(
     operations=60,
-    byzantine_nodes=1,
+    liars=1,
     byzantine_writers=0,
     lies=("stale", "silent"),
     features=("crash", "partition", "client_crash", "loss"),
@@ -123,7 +123,7 @@ def test_pictures_are_drawn(study: sim.Study) -> None:
 
 def test_a_run_that_stopped_early_can_be_looked_into() -> None:
     """A run that stopped at a violation still has tables and plots, though some operations never ended."""
-    broken = next(s for s in (sim.run(SimConfig(over=True, byzantine_nodes=2), n) for n in range(20)) if s.violations)
+    broken = next(s for s in (sim.run(SimConfig(beyond_f=True, liars=2), n) for n in range(20)) if s.violations)
     assert broken.violations[0].checker in broken._repr_html_()
     assert broken.ops["outcome"].eq("pending").any()
     assert broken.plot_latency() is not None

@@ -37,7 +37,7 @@ def test_nodes_compare_shards_and_take_what_they_lack() -> None:
 
 
 def test_values_leave_memory_and_are_fetched() -> None:
-    engine = engine_of(3, features=["cold"], byzantine_nodes=0)
+    engine = engine_of(3, features=["cold"], liars=0)
     engine.run()
     assert not engine.record.violations
     assert any(not stored.salted for node in engine.nodes for _, stored in node.node.slots)
@@ -45,7 +45,7 @@ def test_values_leave_memory_and_are_fetched() -> None:
 
 def test_a_node_that_is_behind_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(final_phase, "with_fewer_nodes", lambda cluster: None)
-    engine = engine_of(1, features=["repair"], byzantine_nodes=0, byzantine_writers=0)
+    engine = engine_of(1, features=["repair"], liars=0, byzantine_writers=0)
     engine.run()
     assert not engine.record.violations
     node = engine.nodes[1].node
@@ -56,7 +56,7 @@ def test_a_node_that_is_behind_is_a_violation(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_a_write_lost_in_a_rolling_restart_is_a_violation() -> None:
-    engine = engine_of(1, features=["rolling"], byzantine_nodes=0, byzantine_writers=0)
+    engine = engine_of(1, features=["rolling"], liars=0, byzantine_writers=0)
     engine.run()
     assert not engine.record.violations
     checker = Lasting(engine)
@@ -70,7 +70,7 @@ def test_a_write_lost_in_a_rolling_restart_is_a_violation() -> None:
 
 def test_a_key_that_changes_its_generation_is_a_violation() -> None:
     """A key with fields must not change its generation unless somebody ended the first one."""
-    engine = engine_of(1, features=["types"], byzantine_nodes=0, byzantine_writers=0)
+    engine = engine_of(1, features=["types"], liars=0, byzantine_writers=0)
     engine.run()
     assert not engine.record.violations
     checker = LastingKeys(engine)

@@ -52,7 +52,7 @@ def _scenario_at(turn: int) -> str:
 
 @cache
 def _scenarios_with_script(has_script: bool) -> list[str]:
-    return [name for name in scenarios.names() if (scenarios.load(name).drama not in (None, "any")) == has_script]
+    return [name for name in scenarios.names() if (scenarios.load(name).script not in (None, "any")) == has_script]
 
 
 def run_core(seed: int, scenario: str = "") -> Outcome:

@@ -77,7 +77,7 @@ async def test_a_real_node_lies_about_each_type(lie: str, monkeypatch: pytest.Mo
 )
 def test_the_simulator_runs_the_same_code(lie: str, feature: str, sign: str, monkeypatch: pytest.MonkeyPatch) -> None:
     requests = record_lies(monkeypatch)
-    config = sim.SimConfig(features=(feature,), byzantine_nodes=1, byzantine_writers=0, operations=80, lie_percent=100)
+    config = sim.SimConfig(features=(feature,), liars=1, byzantine_writers=0, operations=80, lie_percent=100)
     for seed in range(1, 20):
         assert not sim.run(config, seed, lies=[lie]).violations
         if any(sign in repr(each) for each in requests if m.slots_read_by(each)):

@@ -70,7 +70,7 @@ def experiment_plan(config: SimConfig, seed: int, features: tuple[str, ...]) -> 
         lies=tuple(liars.values()),
         lie_percent=(100,) * len(liars),
         byzantine_writers=len(attacks),
-        schemes=attacks,
+        writer_attacks=attacks,
         scheme_gap_us=max(20_000, span_us // _MOVES),
         entries_max=2 if "evict" in features else 0,
         promises_max=6 if "few_promises" in features else 0,
@@ -137,7 +137,7 @@ def _steps(
 def _liars(config: SimConfig, seed: int) -> dict[int, tuple[str, ...]]:
     """Return the lies of each liar. The liars have the same places as those of a program."""
     draw = random.Random(f"{seed} liars")
-    nodes = sorted(draw.sample(range(config.nodes), min(config.byzantine_nodes or 0, config.nodes)))
+    nodes = sorted(draw.sample(range(config.nodes), min(config.liar_count or 0, config.nodes)))
     return {node: some_of(draw, DRAWN_LIES) if config.lies is None else config.lies for node in nodes}
 
 
@@ -145,4 +145,6 @@ def _attacks(config: SimConfig, seed: int) -> tuple[tuple[str, ...], ...]:
     """Return the attacks of each attacker."""
     draw = random.Random(f"{seed} attackers")
     count = config.byzantine_writers or 0
-    return tuple(some_of(draw, tuple(SCHEMES)) if config.schemes is None else config.schemes for _ in range(count))
+    return tuple(
+        some_of(draw, tuple(SCHEMES)) if config.writer_attacks is None else config.writer_attacks for _ in range(count)
+    )

@@ -67,7 +67,7 @@ def with_fewer_nodes(cluster: Cluster) -> None:
         _reform_liars(cluster)
     members = [cluster.node_at(info.index) for info in cluster.configuration.nodes]
     honest = [node for node in members if is_honest(node)]
-    if cluster.config.over and len(members) - len(honest) > cluster.config.f:
+    if cluster.config.beyond_f and len(members) - len(honest) > cluster.config.f:
         return  # Without all these liars no quorum is left, so each run would fail, whatever their lies are.
     count = max(0, cluster.config.f - len(members) + len(honest))
     stopped = cluster.world.random("fewer nodes").sample(honest, count)

@@ -19,7 +19,7 @@ from sim.protocol.mutants.base import add
 from sim.protocol.mutants.nodes import slots_with
 from sim.protocol.mutants.recovery import store_unchecked
 
-_LIARS: Final[dict[str, Any]] = {"byzantine_nodes": 1, "keys": 3, "shards": 2}
+_LIARS: Final[dict[str, Any]] = {"liars": 1, "keys": 3, "shards": 2}
 
 
 @add("8: a node verifies a peer's entry before it stores it", fast=True, features_add=("repair",), **_LIARS)

@@ -21,7 +21,7 @@ def _later_ack(patches: Patches, change: Any) -> None:
         init(self, context, order, change(ack), writes, now_us)
 
 
-@add("10, put: a write is complete when `ack` nodes have stored it, not one", fast=True, byzantine_nodes=0, **AIM)
+@add("10, put: a write is complete when `ack` nodes have stored it, not one", fast=True, liars=0, **AIM)
 def _acknowledged_before_copies(patches: Patches) -> None:
     _later_ack(patches, lambda ack: 1)
 
@@ -40,7 +40,7 @@ def _asked_again_does_not_forward(patches: Patches) -> None:
     patches.set(PutBatch, "_ask", mutant)
 
 
-@add("10, put and get: a client asks another node if one is silent", fast=True, byzantine_nodes=1, shards=4, **AIM)
+@add("10, put and get: a client asks another node if one is silent", fast=True, liars=1, shards=4, **AIM)
 def _no_failover(patches: Patches) -> None:
     @patches.around(InOrder, "_ask_more")
     def mutant(ask_more: Any, self: Any) -> None:
@@ -51,7 +51,7 @@ def _no_failover(patches: Patches) -> None:
 @add(
     "10, put: a client does not wait for a node that keeps claiming to have something newer",
     features=("primary",),
-    byzantine_nodes=1,
+    liars=1,
     byzantine_writers=0,
     shards=4,
     keys=4,
@@ -63,14 +63,14 @@ def _newer_for_ever(patches: Patches) -> None:
     patches.set(PutBatch, "_doubted", lambda self, write: [])
 
 
-@add("10, put: a client ignores a claimed time that is ahead of all clocks", byzantine_nodes=1, shards=4, **AIM)
+@add("10, put: a client ignores a claimed time that is ahead of all clocks", liars=1, shards=4, **AIM)
 def _believes_any_time(patches: Patches) -> None:
     @patches.around(PutBatch, "_take")
     def mutant(take: Any, self: PutBatch, node: int, reply: m.PutReply, now_us: int) -> bool:
         return take(self, node, reply, now_us + (1 << 56))  # type: ignore[no-any-return]
 
 
-@add("10, get: an entry without its writer's signature counts as no entry", byzantine_nodes=1, shards=4, **AIM)
+@add("10, get: an entry without its writer's signature counts as no entry", liars=1, shards=4, **AIM)
 def _get_unverified(patches: Patches) -> None:
     @patches.around(GetBatch, "_take")
     def mutant(take: Any, self: GetBatch, node: int, part: Any, reply: Any, now_us: int) -> None:

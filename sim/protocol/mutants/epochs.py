@@ -38,7 +38,7 @@ _QUIET: Final = (
 )
 CALM: Final[dict[str, Any]] = {
     "features_drop": (*_QUIET, "one_way", "crash", "slow"),
-    "byzantine_nodes": 0,
+    "liars": 0,
     "byzantine_writers": 0,
 }
 
@@ -119,7 +119,7 @@ def _promises_left_behind(patches: Patches) -> None:
     "5.5: a node that activates an epoch drops the entries of revoked writers",
     fast=True,
     features_add=EPOCHS,
-    schemes=("plain", "subset", "hoard"),
+    writer_attacks=("plain", "subset", "hoard"),
     byzantine_writers=1,
 )
 def _hoard_stays(patches: Patches) -> None:
@@ -137,7 +137,7 @@ def _hoard_stays(patches: Patches) -> None:
 @add(
     "5.5: nodes refuse a revoked writer at commit too, not only at prepare",
     features=("revoke", "lateness"),
-    schemes=("lurk", "hoard"),
+    writer_attacks=("lurk", "hoard"),
     byzantine_writers=2,
 )
 def _policy_at_prepare_alone(patches: Patches) -> None:
@@ -205,7 +205,7 @@ def _joins_with_floor(patches: Patches, floor_us: Callable[[int], int]) -> None:
     "17, epochs: a node keeps its votes and locks in the next epoch",
     features_add=_EXACT,
     features_drop=_BUSY,
-    byzantine_nodes=1,
+    liars=1,
 )
 def _locks_left_behind(patches: Patches) -> None:
     patches.set(Instances, "take_over", lambda self, other: None)
@@ -275,7 +275,7 @@ def _lost_votes_not_noted(patches: Patches) -> None:
 @add(
     "9: a node or client that follows an epoch checks its seals, not only its signatures",
     features=("epochs", "partition", "one_way"),
-    byzantine_nodes=1,
+    liars=1,
     lies=("unsealed_step",),
     lie_percent=100,
 )

@@ -69,7 +69,7 @@ def _any_lock_unlocks(patches: Patches) -> None:
     _looking(patches, "take_vote", change)
 
 
-@_add_to_rivals("17, vote rule 5: a lock certificate has q votes", byzantine_nodes=1, byzantine_writers=1)
+@_add_to_rivals("17, vote rule 5: a lock certificate has q votes", liars=1, byzantine_writers=1)
 def _no_check_of_locks(patches: Patches) -> None:
     patches.set(Verifier, "check_votes", lambda self, slot, root, ballot, votes: self._latest)
 
@@ -80,7 +80,7 @@ def _lock_below_a_promise(patches: Patches) -> None:
 
 
 @_add_to_rivals(
-    "17: nodes refuse every prepare in an exact namespace", byzantine_writers=1, schemes=("plain_in_exact",)
+    "17: nodes refuse every prepare in an exact namespace", byzantine_writers=1, writer_attacks=("plain_in_exact",)
 )
 def _prepared_in_exact(patches: Patches) -> None:
     denial = admission.denial

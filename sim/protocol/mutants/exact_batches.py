@@ -16,7 +16,7 @@ from sim.protocol.mutants.base import add
 def _aim(scheme: str) -> dict[str, Any]:
     """Return the settings in which a Byzantine writer uses only `scheme`."""
     features = {"features_add": ("exact",), "features_drop": ("revoke",)}
-    return {**features, "byzantine_nodes": 1, "byzantine_writers": 1, "schemes": (scheme,)}
+    return {**features, "liars": 1, "byzantine_writers": 1, "writer_attacks": (scheme,)}
 
 
 def _replace_check(patches: Patches, kind: type[m.Request], name: str, check: Any = lambda *_: None) -> None:

@@ -102,9 +102,9 @@ def _promises_dropped_by_stamp_not_rank(patches: Patches) -> None:
 @add(
     "6, prepare: the barrier is above all stamps that a change of generation removed",
     features_add=(*TYPED, "delete"),
-    schemes=("reuse_fields", "drop_keys"),
+    writer_attacks=("reuse_fields", "drop_keys"),
     byzantine_writers=2,
-    byzantine_nodes=1,
+    liars=1,
     lies=("grant_all",),
 )
 def _no_barrier(patches: Patches) -> None:
@@ -123,7 +123,7 @@ def _creates_beside_live_key(patches: Patches) -> None:
     "6, counter: the totals of a field never fall",
     fast=True,
     features=("types",),
-    schemes=("totals_back", "key_fields"),
+    writer_attacks=("totals_back", "key_fields"),
     byzantine_writers=2,
 )
 def _counter_totals_unchecked(patches: Patches) -> None:
@@ -133,7 +133,7 @@ def _counter_totals_unchecked(patches: Patches) -> None:
 @add(
     "6, siblings: a write cannot claim to have seen stamps that are ahead of all clocks",
     features_add=TYPED,
-    schemes=("key_fields", "fill_fields"),
+    writer_attacks=("key_fields", "fill_fields"),
     byzantine_writers=1,
 )
 def _seen_unbounded(patches: Patches) -> None:

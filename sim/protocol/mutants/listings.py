@@ -10,14 +10,14 @@ from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
 
 
-@add("4, scan 3: a key on which fewer than q nodes agree is read before it is listed", byzantine_nodes=1)
+@add("4, scan 3: a key on which fewer than q nodes agree is read before it is listed", liars=1)
 def _listing_believes_anyone(patches: Patches) -> None:
     @patches.around(ScanPart, "_finish")
     def mutant(finish: Any, self: ScanPart, outcome: Any) -> None:
         finish(self, Listed(outcome.keys, [], outcome.stop) if isinstance(outcome, Listed) else outcome)
 
 
-@add("4, scan 3: a key on which fewer than q nodes agree may still exist", byzantine_nodes=1)
+@add("4, scan 3: a key on which fewer than q nodes agree may still exist", liars=1)
 def _listing_drops_doubtful(patches: Patches) -> None:
     @patches.around(ScanPart, "_finish")
     def mutant(finish: Any, self: ScanPart, outcome: Any) -> None:
@@ -27,7 +27,7 @@ def _listing_drops_doubtful(patches: Patches) -> None:
         finish(self, outcome)
 
 
-@add("4, scan 2: a listing merges the lists of q nodes, and does not trust a single one", byzantine_nodes=1)
+@add("4, scan 2: a listing merges the lists of q nodes, and does not trust a single one", liars=1)
 def _listing_of_one_node(patches: Patches) -> None:
     @patches.around(ScanPart, "receive")
     def mutant(receive: Any, self: ScanPart, request_id: int, node: int, reply: Any, now_us: int) -> None:

@@ -27,7 +27,7 @@ def _quorum_2f(patches: Patches) -> None:
 
 @add(
     "3, prepare rule 2: a node grants the current header again only if it had granted it before",
-    schemes=("equivocate",),
+    writer_attacks=("equivocate",),
     byzantine_writers=1,
 )
 def _grant_current_again(patches: Patches) -> None:
@@ -81,7 +81,7 @@ def _evict_while_recovering(patches: Patches) -> None:
     patches.set(Reaper, "may_evict", lambda self, slot, now_us: self.table.current[slot].time_us < now_us - self.age_us)
 
 
-@add("3: dropping a promise raises the floor", schemes=("reuse",), byzantine_writers=2, keys=4, operations=40)
+@add("3: dropping a promise raises the floor", writer_attacks=("reuse",), byzantine_writers=2, keys=4, operations=40)
 def _no_floor_on_promise_drop(patches: Patches) -> None:
     @patches.around(Promises, "drop_promise")
     def mutant(drop: Any, self: Slots, promise: Promise) -> None:
@@ -160,7 +160,7 @@ def _grant_twice(patches: Patches) -> None:
     "3, prepare rule 5: a node grants nothing at or below the floor",
     features_add=("evict", "ballast"),
     byzantine_writers=2,
-    schemes=("backdate", "plain"),
+    writer_attacks=("backdate", "plain"),
 )
 def _grant_below_floor(patches: Patches) -> None:
     _without_refusal(patches, m.BELOW_FLOOR)
@@ -250,7 +250,7 @@ def _recovering_counts(patches: Patches) -> None:
 @add(
     "3, commit rule 2: nodes refuse entries of revoked writers",
     features_add=("revoke",),
-    schemes=("lurk", "hoard"),
+    writer_attacks=("lurk", "hoard"),
     byzantine_writers=1,
 )
 def _commit_ignores_rights(patches: Patches) -> None:
@@ -278,7 +278,7 @@ def _grants_unchecked(patches: Patches) -> None:
 
 @add(
     "2: the cache of verified signatures is keyed by the signature too",
-    schemes=("spoil",),
+    writer_attacks=("spoil",),
     byzantine_writers=1,
     operations=60,
 )
@@ -332,7 +332,7 @@ def _bitmaps_ignored(patches: Patches) -> None:
     fast=True,
     features=(),
     byzantine_writers=2,
-    schemes=("wrong_value",),
+    writer_attacks=("wrong_value",),
 )
 def _value_unchecked(patches: Patches) -> None:
     patches.set(commit, "check_value", lambda header, salted: None)

@@ -95,12 +95,12 @@ def _forwards_to_one(patches: Patches) -> None:
         note(self, slot, [peer for peer in members if peer != self.node.index][:1], now_us)
 
 
-@add("10, forward: a node checks a forwarded entry as if it came from a client", byzantine_nodes=1, shards=4, **AIM)
+@add("10, forward: a node checks a forwarded entry as if it came from a client", liars=1, shards=4, **AIM)
 def _forwards_unverified(patches: Patches) -> None:
     _unsigned(patches, m.Forward)
 
 
-@add("10, forward: an older forwarded entry does not replace a newer one", byzantine_nodes=1, shards=4, **AIM)
+@add("10, forward: an older forwarded entry does not replace a newer one", liars=1, shards=4, **AIM)
 def _older_forward_overwrites(patches: Patches) -> None:
     @patches.around_answer(m.Forward)
     def mutant(forward: Any, node: Any, request: m.Forward, now_us: int, client: bytes | None) -> m.Reply:
@@ -117,7 +117,7 @@ def _no_catching_up(patches: Patches) -> None:
     patches.set(primary, "restore", lambda node, header, stored, now_us: m.OK)
 
 
-@add("10, recovery: an older entry does not replace a newer one", features=("primary",), byzantine_nodes=1, shards=1)
+@add("10, recovery: an older entry does not replace a newer one", features=("primary",), liars=1, shards=1)
 def _restores_older(patches: Patches) -> None:
     @patches.around(primary, "restore")
     def mutant(restore: Any, node: Any, header: Any, stored: Any, now_us: int) -> int:

@@ -13,9 +13,9 @@ from sim.protocol.mutants.base import add
 _AIM: Final[dict[str, Any]] = {
     "features_add": ("exact", "burst"),
     "features_drop": ("revoke",),
-    "byzantine_nodes": 1,
+    "liars": 1,
     "byzantine_writers": 1,
-    "schemes": ("borrowed_proofs",),
+    "writer_attacks": ("borrowed_proofs",),
 }
 
 

@@ -1,4 +1,4 @@
-"""Declares scripts. A declared script is a value of the setting `drama`, a scenario, and a choice for seeds."""
+"""Declares scripts. A declared script is a value of the setting `script`, a scenario, and a choice for seeds."""
 
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -10,7 +10,14 @@ from sim.protocol.settings import SCRIPT_NEEDS, Needs
 Script = Callable[[Director], Iterator[int]]
 SCRIPTS: Final[dict[str, Script]] = {}
 #: With these settings, little happens beside the script.
-_ALONE: Final = {"faults": 0, "operations": 20, "max_skew_ms": 50, "byzantine_writers": 1, "lies": (), "schemes": ()}
+_ALONE: Final = {
+    "faults": 0,
+    "operations": 20,
+    "max_skew_ms": 50,
+    "byzantine_writers": 1,
+    "lies": (),
+    "writer_attacks": (),
+}
 
 
 def script(
@@ -34,7 +41,7 @@ def script(
         name = play.__name__
         story = (play.__doc__ or "").partition("\n")[0]
         assert name not in SCRIPTS, f"two scripts are named {name}"
-        scenario = {**_ALONE, "drama": name, "features": ("repair",) if repair else (), **settings}
+        scenario = {**_ALONE, "script": name, "features": ("repair",) if repair else (), **settings}
         SCRIPTS[name] = play
         SCRIPT_NEEDS[name] = Needs(key_type, epochs, keeps_state, quota_bytes, is_half_full, weight, story, scenario)
         return play

@@ -11,5 +11,5 @@ from sim.protocol.settings import SimConfig
 def test_an_earlier_deletion_does_not_overtake_a_write(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """A refusal without its proof does not say when the key's generation ended."""
     monkeypatch.setattr(m, "REPLY_VALUES_BYTES_MAX", 600)
-    config = SimConfig(operations=40, features=("types", "delete"), byzantine_nodes=0, byzantine_writers=0)
+    config = SimConfig(operations=40, features=("types", "delete"), liars=0, byzantine_writers=0)
     assert not run(config, seed).violations

@@ -18,7 +18,7 @@ from sim.protocol.results import run
 from sim.protocol.runner import Engine
 from sim.protocol.settings import SimConfig
 
-CONFIG = SimConfig().but(operations=60, features=["primary", "repair"], byzantine_nodes=0, byzantine_writers=0)
+CONFIG = SimConfig().but(operations=60, features=["primary", "repair"], liars=0, byzantine_writers=0)
 
 
 @pytest.fixture

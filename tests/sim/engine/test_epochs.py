@@ -69,7 +69,7 @@ def test_seeds_leave_out_features_that_conflict_with_epochs() -> None:
             features = plan_of(config, seed).features
             assert "epochs" in features
             assert not {"cold", "revoke"}.intersection(features)
-        assert "epochs" not in plan_of(SimConfig(drama="two_reports"), seed).features
+        assert "epochs" not in plan_of(SimConfig(script="two_reports"), seed).features
 
 
 @pytest.mark.thorough

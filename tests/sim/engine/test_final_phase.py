@@ -20,7 +20,7 @@ def played(config: SimConfig, seed: int) -> Engine:
 @pytest.mark.parametrize("liars", [0, 1])
 @pytest.mark.parametrize("feature", ["types", "exact", "primary"])
 def test_every_key_is_written_while_f_nodes_are_down(feature: str, liars: int) -> None:
-    engine = played(SimConfig(features=(feature,), operations=10, byzantine_nodes=liars, byzantine_writers=0), 1)
+    engine = played(SimConfig(features=(feature,), operations=10, liars=liars, byzantine_writers=0), 1)
     (stopped,) = (node for node in engine.nodes if node.down)
     assert stopped.is_byzantine == bool(liars)
     since_us = engine.record.states[-1][0]
@@ -37,7 +37,7 @@ def test_every_key_is_written_while_f_nodes_are_down(feature: str, liars: int) -
 
 @pytest.mark.thorough
 def test_after_an_outage_a_liar_turns_honest_and_leftovers_are_violations() -> None:
-    config = SimConfig(operations=30, byzantine_nodes=1, features=("outage", "crash"))
+    config = SimConfig(operations=30, liars=1, features=("outage", "crash"))
     engine = played(config, 1)
     assert [type(node) for node in engine.nodes if node.is_byzantine] == [ReformedNode]
     slot = engine.exact_slots[0]

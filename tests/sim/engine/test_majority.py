@@ -22,7 +22,7 @@ CRASHES = [
 
 
 def crashing(seed: int) -> sim.Study:
-    return sim.run(seed=seed, majority=True, nodes=3, byzantine_nodes=0, operations=100, keys=1, features=CRASHES)
+    return sim.run(seed=seed, majority=True, nodes=3, liars=0, operations=100, keys=1, features=CRASHES)
 
 
 def write_write_read(_draw: random.Random) -> list[sim.Call]:

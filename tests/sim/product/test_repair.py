@@ -28,7 +28,7 @@ def _without_self_checks(monkeypatch):
 
 
 def run(program, **settings):
-    usual = {"faults": 0, "byzantine_nodes": 0, "shards": 4, "round_trip_ms": 30, "events_max": 1e8}
+    usual = {"faults": 0, "liars": 0, "shards": 4, "round_trip_ms": 30, "events_max": 1e8}
     return sim.check(program, seeds=[0], **usual | settings)[0]
 
 

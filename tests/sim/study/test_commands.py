@@ -88,7 +88,7 @@ def test_a_run_without_arguments_prints_the_text_of_the_guide(capsys):
 def test_run_counts_the_lies_of_the_table_and_changes_nothing(capsys):
     assert main(shlex.split("run 1 --liars 1 --lies forged --faults 0 --operations 20")) == 0
     printed = capsys.readouterr().out
-    run = sim.run(seed=1, byzantine_nodes=1, lies=["forged"], faults=0, operations=20)
+    run = sim.run(seed=1, liars=1, lies=["forged"], faults=0, operations=20)
     lies, answers = map(int, re.search(r"(\d+) of (\d+) answers", printed).groups())
     assert 0 < len(run.lies) == lies < answers
     assert printed.endswith(f"replay: {run.command}\ndigest {run.digest}\n")
@@ -100,7 +100,7 @@ def test_a_sweep_says_what_its_seeds_chose(tmp_path, capsys, faults):
     words = f"sweep --liars 0 --faults {faults} --also {also[0]} --operations 10 --count 1 --out"
     assert main([*words.split(), str(tmp_path / "runs.csv")]) == 0
     assert ("--faults 0 switches that off" in capsys.readouterr().out) == bool(faults)
-    plan = sim.run(byzantine_nodes=0, faults=faults, also=also, operations=10).plan
+    plan = sim.run(liars=0, faults=faults, also=also, operations=10).plan
     (row,) = sim.read_table(tmp_path / "runs.csv").itertuples()
     assert (row.chosen_topology, row.chosen_features) == (plan.topology, ",".join(plan.features))
 

@@ -12,7 +12,7 @@ import sim
 from sim.base.record import Access
 from sim.protocol.checkers.serializability import is_serializable
 
-QUIET = sim.SimConfig(operations=40, byzantine_nodes=0, byzantine_writers=0, features=("transactions",))
+QUIET = sim.SimConfig(operations=40, liars=0, byzantine_writers=0, features=("transactions",))
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +48,7 @@ def test_the_lines_have_compare_and_set_and_transactions(run: sim.Study, tmp_pat
 
 def test_the_form_for_porcupine_passes_unless_a_rule_is_off(run: sim.Study, tmp_path: Path) -> None:
     assert passes(run, tmp_path / "good")
-    forger: Any = {"byzantine_nodes": 1, "lies": ["forged"], "features": [], "mutant": "read-value-unchecked"}
+    forger: Any = {"liars": 1, "lies": ["forged"], "features": [], "mutant": "read-value-unchecked"}
     broken = (sim.run(QUIET, seed, **forger, checkers=[]) for seed in range(9))
     assert not all(passes(each, tmp_path / "bad") for each in broken)
 

@@ -104,7 +104,9 @@ def test_a_violation_stops_the_run_and_leaves_calls_pending():
     calls = [Call(0.1, "write", "k"), Call(2, "read", "k"), Call(2.01, "write", "j"), Call(3, "read", "k")]
     freshness = [each for each in sim.CHECKERS if each.name == "freshness"]
     calls.insert(1, Call(1, "write", "k"))
-    run = on_core(calls, round_trip_ms=20, timeline="at 0 s let n0 n1 n2 n3 lie stale", over=True, checkers=freshness)
+    run = on_core(
+        calls, round_trip_ms=20, timeline="at 0 s let n0 n1 n2 n3 lie stale", beyond_f=True, checkers=freshness
+    )
     assert cells(run, "ops pending violations violated") == [4, 1, 1, "freshness"]
     assert math.isnan(run.summary()["available"])
     assert run.summary()["virtual_s"] == pytest.approx(2.02, abs=0.005)
@@ -118,7 +120,7 @@ def cut_two(stage):
     stage.cut("n0", "n1")
 
 
-QUIET = {"features": [], "byzantine_nodes": 0, "byzantine_writers": 0}
+QUIET = {"features": [], "liars": 0, "byzantine_writers": 0}
 ONE_BUSY_KEY = partial(sim.steady, seconds=1, keys=1, reads=0)
 
 
@@ -354,7 +356,7 @@ def test_the_seed_of_a_control_run_does_not_choose_the_cost_of_a_read():
 
 def test_a_given_number_of_operations_counts_although_it_is_the_default():
     free, given = sim.run(seed=7), sim.run(seed=7, operations=200)
-    assert free.plan.drama
+    assert free.plan.script
     assert sum(len(ops) for *_, ops in given.plan.steps) == 200
     for run in (free, given):
         assert not sim.replay(run.recipe, jobs=1)["differs"].any()

@@ -17,7 +17,7 @@ from sim.protocol.engine.plan import plan_of
 from sim.protocol.shrink import shrink
 from sim.study.options import Settings
 
-SMALL = sim.SimConfig(operations=20, features=(), byzantine_nodes=0, byzantine_writers=0, keys=1)
+SMALL = sim.SimConfig(operations=20, features=(), liars=0, byzantine_writers=0, keys=1)
 
 
 def my_stale(node: sim.Liar, source: int, request: m.Request, honest: m.Reply) -> m.Reply | None:
@@ -33,10 +33,10 @@ def calling(*calls: Any) -> sim.Workload:
 
 
 def test_own_functions_give_the_same_run_as_the_included_ones_that_they_copy() -> None:
-    config = SMALL.but(byzantine_nodes=1, byzantine_writers=1)
-    own = sim.run(config, 3, lies=[my_stale], schemes=[my_subset])
+    config = SMALL.but(liars=1, byzantine_writers=1)
+    own = sim.run(config, 3, lies=[my_stale], writer_attacks=[my_subset])
     during = own.raw.healed_us - own.raw.start_us
-    same, other = (sim.run(config, 3, lies=[lie], schemes=["subset"]).messages for lie in ("stale", "silent"))
+    same, other = (sim.run(config, 3, lies=[lie], writer_attacks=["subset"]).messages for lie in ("stale", "silent"))
     assert own.messages[own.messages["sent_us"] < during].equals(same[same["sent_us"] < during])
     assert not own.messages.equals(other)
     assert set(own.lies["lie"]) == {"my_stale"}
@@ -44,7 +44,7 @@ def test_own_functions_give_the_same_run_as_the_included_ones_that_they_copy() -
 
 def test_nodes_with_an_own_lie_tell_no_other() -> None:
     """False listings and repairs would show up as harm that the user's lie did not do."""
-    run = sim.run(SMALL, lies=[lambda *given: given[-1]], byzantine_nodes=3, over=True, features=["repair"])
+    run = sim.run(SMALL, lies=[lambda *given: given[-1]], liars=3, beyond_f=True, features=["repair"])
     assert not run.violations
     assert run.lies.empty
 
@@ -58,7 +58,7 @@ def test_the_parameters_of_an_own_part_are_columns_of_a_sweep() -> None:
 
 def test_own_functions_do_not_change_what_seeds_draw() -> None:
     before = [plan_of(sim.SimConfig(), seed) for seed in range(5)]
-    sim.run(SMALL, byzantine_nodes=1, lies=[my_stale], operations=1)
+    sim.run(SMALL, liars=1, lies=[my_stale], operations=1)
     assert [plan_for(sim.SimConfig(), seed) for seed in range(5)] == before
     assert "my_stale" not in sim.SimConfig().known_lies
 
@@ -116,7 +116,7 @@ def test_an_own_fault_can_change_a_lie() -> None:
             stage.lie(stage.byzantine[0], lie)
             yield 0.05
 
-    run = sim.run(SMALL, byzantine_nodes=1, faults=[two_lies])
+    run = sim.run(SMALL, liars=1, faults=[two_lies])
     assert list(run.faults["detail"]) == ["silent", "forged-stamp"]
     assert run.faults["end_us"][0] == 50_000
 
@@ -134,7 +134,7 @@ def test_deletes_and_expiries_of_a_workload_raise_no_false_alarm() -> None:
 
 
 def test_a_rule_is_switched_off_for_one_run_and_for_its_trace() -> None:
-    config = SMALL.but(byzantine_nodes=1, lies=["forged"])
+    config = SMALL.but(liars=1, lies=["forged"])
     before = sim.run(config).digest
     broken = sim.run(config, mutant="quorum-2f")
     assert broken.trace.run.digest == broken.digest != before == sim.run(config).digest
@@ -150,7 +150,7 @@ def stale(*_arguments: object) -> str:
         ({"lies": [stale]}, "the name 'stale' is taken"),
         ({"lies": [lambda: 1, lambda: 2]}, "is taken"),
         ({"lies": my_stale}, "not a list"),
-        ({"lies": [partial(stale)], "byzantine_nodes": 1}, "has to return a reply or None"),
+        ({"lies": [partial(stale)], "liars": 1}, "has to return a reply or None"),
         ({"checkers": [sim.Checker]}, "that has a `name`"),
         ({"mutant": "none"}, "there is no mutant"),
         ({"faults": [lambda stage: [0]]}, "seconds above 0"),

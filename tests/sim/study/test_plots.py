@@ -25,7 +25,7 @@ from sim.study.percentiles import percentile, samples_needed
 from sim.study.plots import latency_of
 
 matplotlib.use("Agg")
-QUIET = sim.SimConfig(operations=30, byzantine_nodes=0, byzantine_writers=0, features=())
+QUIET = sim.SimConfig(operations=30, liars=0, byzantine_writers=0, features=())
 SWEEP = pd.DataFrame(
     {
         "faults": [0, 0, 10, 10] * 2,
@@ -45,7 +45,7 @@ def _close_figures() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def lossy() -> sim.Study:
-    lying = QUIET.but(byzantine_nodes=1, lies=("stale", "silent"), keys=1)
+    lying = QUIET.but(liars=1, lies=("stale", "silent"), keys=1)
     return sim.run(lying.but(features=("crash", "loss", "partition"), faults=4), 3)
 
 

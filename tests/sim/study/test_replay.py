@@ -25,7 +25,7 @@ from sim.study.code_digest import source_digest
 from sim.study.sweep import Point, one
 
 ROOT = Path(__file__).resolve().parents[3]
-TINY = sim.SimConfig(operations=4, clients=1, keys=1, features=(), byzantine_nodes=1, byzantine_writers=0)
+TINY = sim.SimConfig(operations=4, clients=1, keys=1, features=(), liars=1, byzantine_writers=0)
 ATTACK = """
 SHARE = 0.5
 
@@ -60,7 +60,7 @@ def for_german_excel(table: Any, path: Path) -> None:
 def test_a_saved_table_is_read_back_and_replayed(table: Any, tmp_path: Path, name: str, save: Callable) -> None:
     save(table, tmp_path / name)
     read = sim.read_table(tmp_path / name)
-    for column in ("lies", "seed", "digest", "code", "recipe", "messages", "violated", "config_over"):
+    for column in ("lies", "seed", "digest", "code", "recipe", "messages", "violated", "config_beyond_f"):
         assert list(read[column]) == list(table[column])
     fresh = sim.replay(tmp_path / name, jobs=1)
     assert list(fresh["differs"]) == ["", ""]

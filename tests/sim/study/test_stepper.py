@@ -18,7 +18,7 @@ from tests.sim.study.manual import examples_of
 LYING = sim.SimConfig(
     operations=30,
     keys=1,
-    byzantine_nodes=1,
+    liars=1,
     byzantine_writers=0,
     lies=("stale", "silent"),
     features=("crash", "loss", "duplication"),
@@ -58,7 +58,7 @@ def test_a_stale_read_is_not_titled_ok() -> None:
     lies = "; ".join(f"at 0.5 s let n{node} lie stale" for node in range(4))
     checkers = [checker for checker in sim.CHECKERS if checker.name == "freshness"]
     stale = sim.run(
-        clients=1, workload=lambda draw: calls, timeline=f"{lies}; at 1 s end", checkers=checkers, over=True
+        clients=1, workload=lambda draw: calls, timeline=f"{lies}; at 1 s end", checkers=checkers, beyond_f=True
     )
     endings = [title.rpartition(": ")[2] for title in story_of(stale.raw).operations.values()]
     assert endings == ["ok", "ok", "violates freshness"]
@@ -93,7 +93,7 @@ def test_malformed_contents_are_described_as_such() -> None:
     "feature", ["types", "exact", "primary", "epochs", "repair", "transactions", "forgery", "watch"]
 )
 def test_runs_with_each_kind_of_key_and_attack_have_a_page(feature: str) -> None:
-    run = sim.run(sim.SimConfig(operations=30, also=(feature,), byzantine_nodes=1, byzantine_writers=1), 1)
+    run = sim.run(sim.SimConfig(operations=30, also=(feature,), liars=1, byzantine_writers=1), 1)
     story = story_of(run.raw, end_ms=2000)
     assert max(step.time_us for step in story.steps) <= 2_000_000
     assert {step.source for step in story.steps if step.lie} <= set(story.liars)

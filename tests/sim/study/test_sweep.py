@@ -10,7 +10,7 @@ from sim.protocol import results
 from sim.protocol.settings import SimConfig
 
 BASE = SimConfig(operations=20, faults=2)
-GRID = {"nodes": [4, 5], "byzantine_nodes": [0, 1]}
+GRID = {"nodes": [4, 5], "liars": [0, 1]}
 
 
 @pytest.fixture(scope="module")
@@ -20,11 +20,11 @@ def plain() -> Any:
 
 
 def test_rows_come_in_the_order_of_the_grid_and_have_their_settings(plain: Any) -> None:
-    assert list(zip(plain["nodes"], plain["byzantine_nodes"], plain["seed"], strict=True)) == [
+    assert list(zip(plain["nodes"], plain["liars"], plain["seed"], strict=True)) == [
         (nodes, liars, seed) for nodes in (4, 5) for liars in (0, 1) for seed in (0, 1)
     ]
     row = plain.iloc[5]
-    assert row["digest"] == results.run(BASE.but(nodes=5, byzantine_nodes=0), 1).digest
+    assert row["digest"] == results.run(BASE.but(nodes=5, liars=0), 1).digest
     assert row["config_nodes"] == 5
     assert row["config_operations"] == 20
     assert row["version_quorumcache"] == plain.attrs["versions"]["quorumcache"]
@@ -55,7 +55,7 @@ def test_a_dask_cluster_gives_the_same_rows_by_address_client_and_cluster(plain:
         def finished(self) -> None:
             self.fail("it ran")
 
-    parts: Any = {"byzantine_nodes": 1, "byzantine_writers": 1, "schemes": [scheme], "checkers": [Mine]}
+    parts: Any = {"liars": 1, "byzantine_writers": 1, "writer_attacks": [scheme], "checkers": [Mine]}
     parts |= {"faults": [lambda stage: stage.cut("n0")], "workload": lambda draw: [sim.Call(0, "write", "k")]}
 
     with distributed.LocalCluster(n_workers=1, threads_per_worker=1, processes=True, dashboard_address=":0") as cluster:
