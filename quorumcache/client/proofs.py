@@ -5,10 +5,9 @@ from collections.abc import Sequence
 from quorumcache.client.large_values.layout import layout_of
 from quorumcache.client.large_values.pages import PageReader, joined
 from quorumcache.client.large_values.values import ROOT_TRIES
-from quorumcache.core.client.outcome import Found, Missed, Outcome
+from quorumcache.core.client.outcome import Found, Missed, Outcome, header_of
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.core.model import SALT_BYTES
-from quorumcache.driver.namespace.lease import header_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import is_root
 from quorumcache.driver.scopes.scope import as_barrier

@@ -1,1 +1,1 @@
-"""The state that all loaders of one connection share. client/loaders/ runs them."""
+"""The state that all loaders of one connection share, and their leases. client/loaders/ runs them."""

@@ -12,9 +12,9 @@ from typing import Any
 from quorumcache.client.loaders import get_or_set
 from quorumcache.client.loaders.run import LoaderRun
 from quorumcache.core.client.outcome import Found
+from quorumcache.driver.loaders.lease import Lease
 from quorumcache.driver.loaders.loader_limit import LoaderLimit
 from quorumcache.driver.loaders.single_flight import SingleFlight
-from quorumcache.driver.namespace.lease import Lease
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import Joined
 from quorumcache.driver.values import envelope

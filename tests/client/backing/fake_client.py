@@ -9,11 +9,10 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from quorumcache.client import Client
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, Unchanged, Written
+from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, Unchanged, Written, header_of
 from quorumcache.core.model import PUT, encode_header, slot_of, stamp_of
 from quorumcache.driver.loaders.loader_limit import OUTAGE_LOADERS_MAX, LoaderLimit
 from quorumcache.driver.loaders.single_flight import SingleFlight
-from quorumcache.driver.namespace.lease import header_of
 from quorumcache.driver.namespace.operations import Fill
 from quorumcache.driver.runtime.outage import Outage
 from quorumcache.driver.runtime.outcomes import error_of
