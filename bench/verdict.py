@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.config import Configuration
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.testing import LocalCluster
 from quorumcache.testing.history import Verdict
 from quorumcache.testing.judge import Judge
@@ -34,7 +35,7 @@ async def sample() -> tuple[Configuration, _Round]:
     """Return a round of calls whose results stay right if it is repeated."""
     calls = _Round()
     async with LocalCluster() as cluster, await cluster.client() as cache:
-        operations = cache._operations
+        operations = operations_of(cache)
         operations.connection.wrap_runner = partial(RecordingRunner, calls)
         operations._run_with(operations._direct)
         await cache.set("k", b"v")

@@ -11,6 +11,7 @@ from quorumcache.agent.shared import Shared
 from quorumcache.client import Client
 from quorumcache.client.metrics import client_metrics
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime.node_connection import own_engine
 from quorumcache.driver.worker.messages import BEATS, STOPPING, Description
 from quorumcache.errors import Unavailable
@@ -46,7 +47,7 @@ class Agent:
 
     async def start(self) -> None:
         """Try to connect. Workers may come even if that fails. Raises PermissionDenied for an unknown key."""
-        operations = self.client._operations
+        operations = operations_of(self.client)
         problem = None
         try:
             await operations.connection.open()

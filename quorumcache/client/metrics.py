@@ -11,6 +11,7 @@ from quorumcache.client.client import Client
 from quorumcache.client.outbox.changes import OutboxStatus
 from quorumcache.client.outbox.tables import Tables
 from quorumcache.client.sync.client import SyncClient
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.statistics import CallCounts
 from quorumcache.driver.worker.engine import WorkerEngine
@@ -109,7 +110,7 @@ def client_metrics(client: Client) -> Metrics:
     number("client_operations_waiting", "Calls that wait to be sent.", engine.window.waiting_count)
     number("client_delay_seconds", "How long requests queue at the nodes.", engine.window.delay_s)
     number("client_overloaded_total", "Calls that were refused because of overload.", engine.window.refused_count)
-    if client._operations.knows_cluster:
+    if operations_of(client).knows_cluster:
         number("client_epoch", "The number of the client's configuration.", client.configuration.epoch)
     number("client_evidence", "Proofs of misbehaviour that the client found.", len(engine.knowledge.evidence))
     if engine.has_begun and not engine.closed:  # A client connects at its first call. Until then, nothing is wrong.
@@ -134,7 +135,7 @@ def _add_outboxes(metrics: Metrics, client: Client) -> None:
         return
     for directory in directories:
         with contextlib.suppress(QuorumCacheError):  # The next metric reports it.
-            statuses[directory] = client._couriers.of(directory, client._operations).file.run(Tables.status)
+            statuses[directory] = client._couriers.of(directory, operations_of(client)).file.run(Tables.status)
     readable = {directory: directory in statuses for directory in directories}
     metrics.by_label("outbox_readable", "1 if the outbox's file can be used.", "directory", readable)
     for name, attribute, meaning in _OUTBOX_METRICS:

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from quorumcache.client import Client, SyncClient
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.scopes.scope import Scope
 from quorumcache.driver.scopes.scope_block import AsyncBlock
 from quorumcache.errors import Misuse, QuorumCacheError
@@ -43,7 +44,7 @@ class ScopeMiddleware:
         if request["type"] != "http":
             await self._app(request, receive, send)
             return
-        connections = (self._client._operations.connection,)
+        connections = (operations_of(self._client).connection,)
         page = request.get("path")
         failures = list[QuorumCacheError]()
         block = AsyncBlock(partial(Scope, connections, self._defers, page, is_in_callers_loop=self._is_async))

@@ -14,7 +14,7 @@ from typing import Final
 from quorumcache.core.client.transaction.marks import Content
 from quorumcache.core.model import SALT_BYTES, Entry, slot_parts
 from quorumcache.core.types import FIELD_TYPES
-from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.operations import Operations, operations_of
 from quorumcache.driver.values import envelope
 from quorumcache.errors import CannotOpen
 from quorumcache.files.data_keys import DataKeys
@@ -56,7 +56,7 @@ class Planner:
 
     async def rows(self, namespaces: Sequence[str], show: Callable[[str], None]) -> AsyncIterator[Row]:
         """Yield a row for each untrusted key, with the choice that `keep-data` makes without a plan."""
-        await self._source.client._operations.open()
+        await operations_of(self._source.client).open()
         for name in namespaces:
             reader = self._source.reader(name)
             check_may_list(reader.operations)

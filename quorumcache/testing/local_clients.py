@@ -12,6 +12,7 @@ from quorumcache.client.sync.client import SyncClient
 from quorumcache.core.config import (
     SignedConfiguration,
 )
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import Misuse
 from quorumcache.testing.network import Network
 from quorumcache.testing.recording import Recording
@@ -72,7 +73,7 @@ class LocalClients:
 
     async def let_reconnect(self) -> None:
         """A client without a quorum refuses calls until its next attempt to connect, so the next cell would fail."""
-        engines = [client._operations.engine for client in self._recorded]
+        engines = [operations_of(client).engine for client in self._recorded]
         with contextlib.suppress(TimeoutError):  # Too many nodes may still be down.
             async with asyncio.timeout(RECONNECT_S_MAX):
                 while any(each.is_lost and not each.closed for each in engines):  # noqa: ASYNC110 - in other threads
@@ -106,4 +107,4 @@ class LocalClients:
             self._recording.follow(client, number)
         names = [] if number is None else [f"client {number}"]
         names += [name for name, key in self._writers.items() if key.public == client.writer]
-        return self._network.join(client._operations.connection, tuple(names))
+        return self._network.join(operations_of(client).connection, tuple(names))

@@ -22,6 +22,7 @@ from quorumcache.client.environment import FOLLOWERS, HIDDEN_VARIABLE, names_clu
 from quorumcache.client.outbox.couriers import Couriers
 from quorumcache.client.sandbox import DATA_KEYS, KEY_FILE, SANDBOXES, WRITERS_DIRECTORY, Sandbox
 from quorumcache.core.config import SignedConfiguration, to_toml
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.files.data_keys import write_data_keys
 from quorumcache.files.founding import CLUSTER_FILE, KEYS_DIRECTORY
@@ -169,7 +170,7 @@ def _close_backends() -> None:
     """Let the backends for Django and Flask make their clients again, so that no outage outlasts its test."""
     shared = getattr(sys.modules.get("quorumcache.frameworks.clients"), "_shared", {})
     for name, (entries, _) in list(shared.items()):
-        if entries.twin._operations.connection in FOLLOWERS:
+        if operations_of(entries.twin).connection in FOLLOWERS:
             del shared[name]
             entries.close()
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from quorumcache.core import messages as m
 from quorumcache.driver.exact.locks import Lock
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime.engine import Engine
 from quorumcache.driver.runtime.tokens import Token
 from quorumcache.net.dialing.liveness import RETRY_S_MAX
@@ -190,7 +191,7 @@ class Injector:
 
     def note_lock(self, lock: Lock) -> None:
         """Note that a client has taken a lock with its last call, so that pauses can outlast the lock."""
-        if isinstance(callers := lock._operations.engine.callers, _Callers):  # Not after a kill.
+        if isinstance(callers := operations_of(lock).engine.callers, _Callers):  # Not after a kill.
             callers.locks.append(lock)
             callers.last.lock_s = max(callers.last.lock_s, lock._ttl)
 

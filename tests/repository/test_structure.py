@@ -3,6 +3,7 @@
 import ast
 import importlib
 import inspect
+import re
 from pathlib import Path
 
 import grimp
@@ -46,3 +47,13 @@ def test_each_signature_can_be_inspected() -> None:
             members = list(vars(part).values()) if isinstance(part, type) else [part]
             for function in filter(inspect.isfunction, members):
                 assert isinstance(inspect.signature(function), inspect.Signature)
+
+
+def test_operations_have_one_way_in() -> None:
+    readers = {
+        path.name
+        for package in PACKAGES
+        for path in (SOURCE.parent / package).rglob("*.py")
+        if re.search(r"(?<!self)\._operations\b(?!.* = )", path.read_text(encoding="utf-8"))
+    }
+    assert readers == {"operations.py"}

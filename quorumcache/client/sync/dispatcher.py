@@ -23,7 +23,7 @@ from quorumcache.driver.blocking.runner import (
     MemoryRunner,
     NeedsNodes,
 )
-from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.operations import Operations, operations_of
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.scopes.scope import SCOPE, scope_of
@@ -32,18 +32,18 @@ from quorumcache.driver.worker.engine import WorkerEngine
 
 def client_on(driver: Driver, client: Client, thread: LoopThread) -> Client:
     """Return a copy of `client` whose operations block on `driver`."""
-    connection = DriverConnection(client._operations.connection, driver.engine)
+    connection = DriverConnection(operations_of(client).connection, driver.engine)
     other = copy.copy(client)
-    other._operations = client._operations.through(connection, BlockingRunner(connection, driver, thread))
+    other._operations = operations_of(client).through(connection, BlockingRunner(connection, driver, thread))
     return other
 
 
 def client_in_memory(client: Client, thread: LoopThread) -> Client:
     """Return a copy of `client` that raises NeedsNodes in place of each wait."""
     other = copy.copy(client)
-    connection = client._operations.connection
-    other._operations = client._operations.through(connection, runner := MemoryRunner(connection, thread))
-    other._operations.runner = runner
+    connection = operations_of(client).connection
+    other._operations = operations_of(client).through(connection, runner := MemoryRunner(connection, thread))
+    operations_of(other).runner = runner
     return other
 
 
@@ -52,7 +52,7 @@ class Dispatcher:
 
     def __init__(self, client: Client, thread: LoopThread, keepers: dict[int, DriverKeeper] | None = None) -> None:
         self._client = client
-        self._connection = client._operations.connection
+        self._connection = operations_of(client).connection
         self.thread = thread
         #: Does `thread.run`. The simulator replaces that method later, and a bound one would not follow.
         self.in_loop: CoroutineRunner = lambda coroutine: thread.run(coroutine)
@@ -130,7 +130,7 @@ class Dispatcher:
 
         That needs no driver, so it also works beside the calls of other threads.
         """
-        scope = scope_of(self._client._operations)
+        scope = scope_of(operations_of(self._client))
         engine = self._connection.engine
         if scope is None or (is_write and not scope.defers) or engine.closed:
             return []

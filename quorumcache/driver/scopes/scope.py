@@ -8,7 +8,7 @@ from contextvars import Context, ContextVar, copy_context
 from functools import wraps
 from typing import Any, Final, cast
 
-from quorumcache.driver.namespace.operations import MANY_MAX, Operations
+from quorumcache.driver.namespace.operations import MANY_MAX, Operations, operations_of
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.runtime.outcomes import is_format_error
 from quorumcache.driver.runtime.process import are_threads_green, this_process
@@ -187,7 +187,7 @@ def as_barrier[Call: Callable[..., Coroutine[Any, Any, Any]]](call: Call) -> Cal
                 if has_used_up_arguments or not is_format_error(error):
                     raise
             return await call(owner, *args, **kwargs)
-        await settle(owner if isinstance(owner, Operations) else owner._operations)
+        await settle(owner if isinstance(owner, Operations) else operations_of(owner))
         scopes = open_scopes()
         with outside_scopes():
             for scope in scopes:

@@ -13,6 +13,7 @@ from typing import Final
 from quorumcache.client import Client
 from quorumcache.core.model import DELETE, header_expires_at, header_is_delete, slot_parts
 from quorumcache.core.types.base import base_slot_of
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.executor.store import change_record, raise_if_failed, read_record
@@ -103,7 +104,7 @@ async def _unwritable(cluster: Cluster, slots: list[bytes]) -> list[tuple[bytes,
 
 async def _read_and_delete(client: Client, slot: bytes) -> None:
     """A deletion needs the same votes as any write, and a full namespace takes it too."""
-    operations = client.namespace(slot_parts(slot)[0].decode())._operations
+    operations = operations_of(client.namespace(slot_parts(slot)[0].decode()))
     await operations.open()
     if operations.is_exact:
         database = Database(0, operations, None, None, shared=False)

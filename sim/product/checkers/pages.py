@@ -7,6 +7,7 @@ must have all its pages. Pages that no root points to must be deleted in the end
 import asyncio
 from typing import Any, Final, NamedTuple
 
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import Unavailable
 from quorumcache.redis_store.database import Database, databases_of
 from quorumcache.redis_store.executor.checks import pages_below
@@ -46,7 +47,7 @@ class Stored(NamedTuple):
 
 async def open_database(cluster: Cluster) -> Database:
     """Return database 0 for the running process. Reads through it pass all the checks and repairs of a gateway by."""
-    operations = cluster.client()._operations
+    operations = operations_of(cluster.client())
     await until_available(operations.open, _LOOK_S)
     return databases_of(operations, {}, {})[0]
 

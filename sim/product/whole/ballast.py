@@ -12,6 +12,7 @@ from typing import Final
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import PUT
 from quorumcache.core.node.state import NodeLimits
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.redis_store.executor.store import raise_if_failed
 from sim.product.world.cluster import Cluster
@@ -51,7 +52,7 @@ class Ballast:
 
     async def _write_while(self, is_wanted: Callable[[], bool], pause_s: float) -> None:
         """Write below the client's paging, because the run may have lowered the size of a page."""
-        space = self.cluster.client(namespace=_SPACE)._operations
+        space = operations_of(self.cluster.client(namespace=_SPACE))
         async with asyncio.timeout(HEALING_S_MAX):
             while is_wanted():
                 try:

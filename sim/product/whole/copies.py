@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from quorumcache.client import Client, Gap, Mirror, WatchEvent
 from quorumcache.client.collections.any_type import handle_of
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import DeadlineExceeded, Unavailable
 from sim.product.whole.feeds import FeedCopy
 from sim.product.whole.program import Program
@@ -23,7 +24,7 @@ async def read_keys(client: Client[Any], names: Iterable[Any]) -> dict[Any, Any]
     """Return the values of those keys that exist, for any type of namespace."""
     if client.namespace_name not in COLLECTIONS:
         return await client.get_many(names)
-    snapshots = {name: await handle_of(client._operations, name).snapshot() for name in names}
+    snapshots = {name: await handle_of(operations_of(client), name).snapshot() for name in names}
     return {name: snapshot.value for name, snapshot in snapshots.items() if snapshot is not None}
 
 

@@ -14,6 +14,7 @@ from quorumcache.client.outages import begin_probe, outage_of
 from quorumcache.core.client.outcome import is_gone
 from quorumcache.core.config import amend
 from quorumcache.core.model import PUT, slot_of
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.redis_store.executor.store import raise_if_failed
@@ -93,7 +94,7 @@ class Drills:
         async def work(client: Client) -> None:
             await self._use_promptly(client)
             cut_off(self._stage, current(), hung, 4 * OP_TIME_US)
-            space = client._operations.with_settings(timeout=_OP_TIME_S / 2)
+            space = operations_of(client).with_settings(timeout=_OP_TIME_S / 2)
             begin_probe(space, for_backend=True)
             await asyncio.sleep(3 * _OP_TIME_S)
             is_off = outage_of(space).is_on
@@ -301,7 +302,7 @@ class Drills:
 
     async def _write_bulk(self, client: Client) -> list[bytes]:
         """Write below the client's paging, because the run has lowered the size of a page. Return the slots."""
-        space = client._operations
+        space = operations_of(client)
         await space.open()
         slots = [space.slot(f"bulk{number}") for number in range(_BULK_COUNT)]
         for slot in slots:

@@ -7,6 +7,7 @@ from typing import Any
 from urllib.parse import unquote, unquote_to_bytes
 
 from quorumcache.client import Client
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.gateway.feeds import Feeds
 
 
@@ -25,7 +26,7 @@ class FeedCopy:
     async def follow(self, client: Client[Any], prefix: str, refresh_s: float) -> None:
         """Apply the events for ever."""
         unread = b""
-        async with Feeds(refresh_s).joined(client._operations, prefix.encode()) as caller:
+        async with Feeds(refresh_s).joined(operations_of(client), prefix.encode()) as caller:
             async for chunk in caller.chunks():
                 *events, unread = (unread + chunk).split(b"\n\n")
                 for event in events:

@@ -7,6 +7,7 @@ from functools import cached_property, partial
 from typing import Any, cast
 
 from quorumcache.client import Client, DataKeys, SyncClient
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import QuorumCacheError
 from sim.machines.environment import FastKey
 from sim.machines.process import Process, current
@@ -88,7 +89,7 @@ class Program:
         client = self._agent.client if self._agent else self._kept.get("client")
         if client is None or not self.is_ready or all(node.is_recovered for node in self._cluster.nodes):
             return False
-        engine = getattr(client, "_twin", client)._operations.connection.engine
+        engine = operations_of(getattr(client, "_twin", client)).connection.engine
         late_until_us = self._stage.network.late_until_us
         pairs = (frozenset((self.connected.name, node.process.name)) for node in self._cluster.nodes)
         is_stalled = any(late_until_us.get(pair, 0) > self._stage.world.now_us for pair in pairs)

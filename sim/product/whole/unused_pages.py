@@ -11,7 +11,7 @@ from typing import NamedTuple
 from quorumcache.client.large_values.layout import key_in, layout_of
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.model import SALT_BYTES, header_time, header_writer, slot_of, slot_parts
-from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.operations import Operations, operations_of
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX, PAGE_PREFIX, is_root
 from quorumcache.errors import Unavailable
 from quorumcache.redis_store.listings import stored_keys
@@ -36,7 +36,7 @@ class UnusedPage(NamedTuple):
 async def sweep(run: ActionRun) -> None:
     """Sweep. Raises Unavailable while pages remain that no root names, unless all of them are stranded."""
     await run.client.sweep()
-    space = run.client._operations
+    space = operations_of(run.client)
     report = run.records.stage.report
     pages = {space.slot(key) async for keys in stored_keys(space, PAGE_PREFIX) for key in keys}
     slots = [space.slot(key.name) for key in run.records.keys_of(run.family.space)]
@@ -54,7 +54,7 @@ async def sweep(run: ActionRun) -> None:
 
 
 async def _are_stranded(run: ActionRun, slots: list[bytes]) -> bool:
-    space = run.client._operations
+    space = operations_of(run.client)
     skew_us = space.configuration.max_skew_us  # A page's time is cluster time.
     setbacks_us = {FastKey(name).public: at_us + skew_us for name, at_us in run.records.last_setbacks_us().items()}
     for slot in slots:

@@ -14,6 +14,7 @@ from quorumcache.client import Client
 from quorumcache.core.client.write_queue import WriteQueue
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import slot_parts
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import CannotOpen, ConfigurationMismatch, OutcomeUnknown, Unavailable
 from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
 from sim.product.world.agents import SimulatedAgent
@@ -134,7 +135,7 @@ async def _dead_worker(stage: Stage, one: _Worker, other: _Worker, distant: _Wor
         stage.kill(worker.process)
     await asyncio.sleep(_OP_TIME_S / 2)
     assert one.agent._agent is not None
-    agents_own = one.agent._agent.client.namespace("exact")._operations
+    agents_own = operations_of(one.agent._agent.client.namespace("exact"))
     if agents_own.engine.knowledge.is_crowded(agents_own.slot("job")):
         return "a dead worker keeps its place in line"
     try:

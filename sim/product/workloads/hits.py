@@ -19,6 +19,7 @@ from quorumcache.client import Client
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, get_or_set, policy_of, read_cached
 from quorumcache.client.loaders.run import BlockingLoader
 from quorumcache.core.config import Configuration
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import DeadlineExceeded
 from quorumcache.testing.behaviours import BEHAVIOURS
 from sim.product.world.agents import SimulatedAgent
@@ -47,8 +48,8 @@ class _Story:
 
     async def _call(self, loader: Any, *, timeout: float | None = None, has_read: bool = False) -> None:
         """With `has_read`, another connection reads the key first, as the blocking driver of a `SyncClient` does."""
-        own = self._cache._operations
-        other = self._other._operations
+        own = operations_of(self._cache)
+        other = operations_of(self._other)
         policy = policy_of(600, 0, 0, timeout, CACHE_TIMEOUT_S, "load", None, 30, True).checked(own)
         read = await read_cached(other, other.slot(self._key), policy) if has_read else None
         with contextlib.suppress(DeadlineExceeded):

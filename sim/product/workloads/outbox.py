@@ -19,6 +19,7 @@ from quorumcache.core.model import PUT
 from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.core.types.counter import encode_totals
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime.requests import WriteSlot
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from sim.machines.environment import FastKey
@@ -184,7 +185,7 @@ class _Site:
 
     async def _cause_checkpoint(self) -> None:
         """Leave so many ended fields behind that a checkpoint takes those of the outbox too."""
-        operations = self.reader.namespace("counters")._operations
+        operations = operations_of(self.reader.namespace("counters"))
         await asyncio.sleep(5)
         end = (self.stage.world.now_us + 1_000_000).to_bytes(8)
         fields = [FastKey("app").public + number.to_bytes(8) + end for number in range(20)]

@@ -15,6 +15,7 @@ from quorumcache.client import Client
 from quorumcache.core import messages as m
 from quorumcache.core.model import header_slot, parse_header, slot_of
 from quorumcache.core.node.node import Node
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.namespace.paging import CLIENT_PAGE_PREFIX, is_root
 from quorumcache.redis_store.executor import sweeper
 from quorumcache.redis_store.listings import stored_keys
@@ -104,7 +105,7 @@ async def run(stage: Stage) -> None:
     await asyncio.sleep(_REPAIR_S)
     await asyncio.gather(*map(partial(_check, stage, client), races))
     await client.sweep()
-    pages = [key async for keys in stored_keys(client._operations, CLIENT_PAGE_PREFIX) for key in keys]
+    pages = [key async for keys in stored_keys(operations_of(client), CLIENT_PAGE_PREFIX) for key in keys]
     stage.report.verdict("pages-freed", f"{len(pages)} pages have no root" if pages else "")
 
 

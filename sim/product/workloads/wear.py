@@ -26,6 +26,7 @@ from quorumcache.core.node.upkeep.compaction import Compaction
 from quorumcache.core.types import FieldType, siblings
 from quorumcache.core.types.base import base_slot_of, is_base_slot
 from quorumcache.core.types.checkpoints import is_checkpoint
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime import increments
 from quorumcache.driver.runtime.requests import RenewNonce
 from sim.product.plan import OP_TIME_US
@@ -78,7 +79,7 @@ class _Key:
     async def _replace(self, client: Client, number: int) -> None:
         """Write a sibling whose value is its number, followed by the numbers of all its ancestors."""
         values, context = await self._read_siblings(client)
-        client._operations.engine.submit(RenewNonce())  # As if the program had started again.
+        operations_of(client).engine.submit(RenewNonce())  # As if the program had started again.
         replaced = {value[0] for value in values}
         self._leaving |= replaced
         await client.siblings(self.name).write([number, *sorted(set[int]().union(*values))], context)

@@ -15,6 +15,7 @@ import msgspec
 
 from quorumcache.client import Client
 from quorumcache.driver.flow.call_queue import unrefused
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
 from quorumcache.gateway.redis.state.messaging.background import BackgroundTasks, log, wait_for
 from quorumcache.gateway.redis.state.messaging.directory import LEASE_S, NO_INTEREST, GatewayDirectory, Interest
@@ -63,11 +64,11 @@ class Relay:
 
     def __init__(self, client: Client, interest: Callable[[], Interest], deliver: Callable[[News], None]) -> None:
         #: False if the gateway cannot write to an exact namespace. Messages then stay within the gateway.
-        self.is_on = client.writer is not None and client._operations.is_exact
+        self.is_on = client.writer is not None and operations_of(client).is_exact
         #: Counts the messages and commits that other gateways may have missed.
         self.lost_count = 0
         self._client = client = client.namespace()
-        client._operations.stop_counting()
+        operations_of(client).stop_counting()
         self._interest = interest
         self._deliver = deliver
         own_id = secrets.token_bytes(8)
