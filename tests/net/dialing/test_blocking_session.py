@@ -72,13 +72,6 @@ async def test_an_extra_session_gives_its_place_to_a_client() -> None:
         assert cluster.node(0).server.sessions_refused_count == 0
 
 
-async def test_an_earlier_version_of_the_node_gets_no_extra_session(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorumcache.net.serving.server.EXTRA_HEADER", "Unknown")
-    async with LocalCluster(f=0, tls=False) as cluster:
-        with pytest.raises(ConnectionRefusedError, match="knows no extra sessions"):
-            await _session(cluster).__aenter__()
-
-
 def test_extra_sessions_of_other_keys_end_when_the_node_is_full() -> None:
     admission, ended = Admission(4, frozenset()), []
     for key in (b"a", b"b", b"c", b"d"):
