@@ -53,7 +53,7 @@ def replay(
     """Replay a trace: get each key, and after a miss set a made-up value of the same size.
 
     If the trace names operations, as Twitter's traces do, its sets and deletes are replayed too. The command runs as
-    fast as the cluster allows, so it ignores times to live. Files may be compressed with gzip, bzip2 or xz.
+    fast as the cluster allows, so it ignores times to live. Files may be compressed with gzip, bzip2, xz or zstd.
 
     Example: [bold]quorumcache replay trace.xz --limit 100000[/bold]
     """

@@ -4,6 +4,7 @@ import bz2
 import gzip
 import lzma
 from collections.abc import Callable
+from compression import zstd
 from pathlib import Path
 
 import pytest
@@ -38,7 +39,7 @@ def test_columns_are_recognised_whatever_separates_them(tmp_path: Path, text: st
     assert read_trace(path) == TWO
 
 
-@pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress])
+@pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress, zstd.compress])
 def test_a_compressed_trace_is_recognised_by_its_content(tmp_path: Path, pack: Callable[[bytes], bytes]) -> None:
     path = tmp_path / "trace"
     path.write_bytes(pack(b"1 a 68\n2 b 7454\n"))
@@ -107,7 +108,7 @@ def test_the_user_can_name_columns_that_are_not_recognised(tmp_path: Path) -> No
         (b"key,size,bytes\na,2,3\n", "'size' and 'bytes' can be the size"),
         (b"id,url\n1,a\n", "'id' and 'url' can be the key"),
         (b"a\0b\n", "save the file as UTF-8"),
-        (b"\x28\xb5\x2f\xfd" + b"x" * 9, "zstd -dc"),
+        (b"\x28\xb5\x2f\xfd" + b"x" * 9, "cannot be read"),
     ],
 )
 def test_a_bad_file_is_refused_with_the_cause(tmp_path: Path, data: bytes, told: str) -> None:
