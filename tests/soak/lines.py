@@ -1,15 +1,14 @@
 """Measures which lines of the core and of the Redis layer's storage run.
 
-SlipCover removes the probe of a line after its first hit, so a measured run is almost as fast as any other. It has to
-see the modules while they are imported, so this file imports nothing from `quorumcache` or `sim`.
+Python stops reporting a line after its first hit, so a measured run is almost as fast as any other. The lines of
+imports count too, so this file imports nothing from `quorumcache` or `sim`.
 """
 
-from functools import cache
+import sys
 from itertools import groupby
 from pathlib import Path
+from types import CodeType
 from typing import Final
-
-from slipcover import FileMatcher, ImportManager, Slipcover
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 PACKAGES: Final = ("quorumcache/core", "quorumcache/redis_store")
@@ -17,22 +16,36 @@ PACKAGES: Final = ("quorumcache/core", "quorumcache/redis_store")
 Lines = dict[str, set[int]]
 
 
-@cache
-def _probes() -> Slipcover:
-    return Slipcover(immediate=True, exclude_lines=[])
+_FOLDERS: Final = tuple(f"{ROOT / package}/" for package in PACKAGES)
+_unreported: Final[Lines] = {}
 
 
 def start() -> None:
-    """Measure all modules of PACKAGES that this process imports from now on."""
-    ImportManager(_probes(), FileMatcher([ROOT / package for package in PACKAGES])).__enter__()
+    """Measure the lines of PACKAGES that this process runs from now on."""
+    monitoring = sys.monitoring
+    monitoring.use_tool_id(monitoring.COVERAGE_ID, "soak")
+    monitoring.register_callback(monitoring.COVERAGE_ID, monitoring.events.LINE, _note)
+    monitoring.set_events(monitoring.COVERAGE_ID, monitoring.events.LINE)
+
+
+def _note(code: CodeType, number: int) -> object:
+    if code.co_filename.startswith(_FOLDERS):
+        _unreported.setdefault(code.co_filename.removeprefix(f"{ROOT}/"), set()).add(number)
+    return sys.monitoring.DISABLE
 
 
 def newly_run() -> Lines:
-    """Return all lines that have run in this process, or nothing if no further line has run since the last call."""
-    if not _probes().newly_seen:
-        return {}
-    files = _probes().get_coverage()["files"]
-    return {Path(path).resolve().relative_to(ROOT).as_posix(): set(x["executed_lines"]) for path, x in files.items()}
+    """Return the lines that have run for the first time since the last call."""
+    lines = dict(_unreported)
+    _unreported.clear()
+    return lines
+
+
+def _lines_in(code: CodeType) -> set[int]:
+    """Return the lines that can run. A function's first line runs with the code around it, and annotations never do."""
+    own = {number for _, _, number in code.co_lines() if number}
+    inner = (each for each in code.co_consts if isinstance(each, CodeType) and each.co_name != "__annotate__")
+    return own.union(*map(_lines_in, inner))
 
 
 class LineCoverage:
@@ -40,7 +53,7 @@ class LineCoverage:
 
     def __init__(self) -> None:
         self._all: Lines = {
-            path.relative_to(ROOT).as_posix(): set(Slipcover.lines_from_code(compile(path.read_bytes(), path, "exec")))
+            path.relative_to(ROOT).as_posix(): _lines_in(compile(path.read_bytes(), path, "exec"))
             for package in PACKAGES
             for path in sorted((ROOT / package).rglob("*.py"))
         }
