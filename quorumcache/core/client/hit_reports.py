@@ -5,6 +5,7 @@ it. So the client tells those nodes in batches which keys it has read (§4, read
 """
 
 from collections.abc import Iterator
+from itertools import batched
 from typing import Final
 
 from quorumcache.core import messages as m
@@ -43,5 +44,5 @@ class HitReports:
         exact = tuple(self._configuration.exact_prefixes)
         for reserve, slots in waiting.items():
             plain = [slot for slot in slots if not slot.startswith(exact)]
-            for at in range(0, len(plain), m.READ_SLOTS_MAX):
-                yield reserve, plain[at : at + m.READ_SLOTS_MAX]
+            for some in batched(plain, m.READ_SLOTS_MAX):
+                yield reserve, list(some)

@@ -1,6 +1,7 @@
 """Signs a node's votes and grants, several of them with one signature (§17)."""
 
 from collections.abc import Callable
+from itertools import batched
 
 from quorumcache.core.messages import BallotReply
 from quorumcache.core.model import Sign
@@ -48,8 +49,7 @@ class BallotSigner:
             return
         messages = list(dict.fromkeys(message for _, message, _ in waiting))
         signed: dict[bytes, tuple[bytes, bytes]] = {}  # message -> its proof, and the signed string
-        for first in range(0, len(messages), TOGETHER_MAX):
-            some = messages[first : first + TOGETHER_MAX]
+        for some in batched(messages, TOGETHER_MAX):
             proofs, string = signed_together(some, self._sign)
             signed.update((message, (proof, string)) for message, proof in zip(some, proofs, strict=True))
         for reply, message, remember in waiting:

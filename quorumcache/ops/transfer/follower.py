@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Collection
+from itertools import batched
 from typing import Final, Self
 
 from quorumcache.errors import QuorumCacheError
@@ -170,4 +171,4 @@ class ServerFollower:
 
 def _batches(keys: Collection[bytes]) -> list[list[bytes]]:
     ordered = sorted(keys)
-    return [ordered[at : at + _KEYS_PER_BATCH] for at in range(0, len(ordered), _KEYS_PER_BATCH)]
+    return list(map(list, batched(ordered, _KEYS_PER_BATCH)))

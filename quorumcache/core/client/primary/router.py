@@ -1,7 +1,7 @@
 """Picks the reads and writes of mode primary out of a client's queues, and starts them in batches (§10)."""
 
 from collections.abc import Iterable
-from itertools import repeat
+from itertools import batched, repeat
 from typing import Any
 
 from quorumcache.core import messages as m
@@ -41,8 +41,7 @@ class PrimaryRouter:
             else:
                 others[slot] = tokens
         for order, slots in orders.items():
-            for at in range(0, len(slots), m.READ_SLOTS_MAX):
-                part = slots[at : at + m.READ_SLOTS_MAX]
+            for part in map(list, batched(slots, m.READ_SLOTS_MAX)):
                 self._context.schedule(
                     GetBatch(self._context, order, part, [reads[slot] for slot in part], full, now_us)
                 )

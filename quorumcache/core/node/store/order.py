@@ -4,6 +4,7 @@ The format is a CRC-32, followed by MessagePack: the name of each pool -> its `_
 """
 
 from collections.abc import Iterator
+from itertools import batched
 from struct import Struct
 from typing import Final
 from zlib import crc32
@@ -33,8 +34,8 @@ def saving(memory: Memory) -> Iterator[bytes]:
     for pool in memory.pools:
         places = pool.policy.queued()
         parts = list[bytes]()
-        for at in range(0, len(places), STEP_KEYS):
-            step = (place for place in places[at : at + STEP_KEYS] if place.is_here)
+        for some in batched(places, STEP_KEYS):
+            step = (place for place in some if place.is_here)
             parts.append(b"".join([_PLACE.pack(fingerprint_of(x.key), x.uses, x.in_main, x.is_guess) for x in step]))
             yield b""
         saved[pool.namespace] = _SavedPool(b"".join(parts), bytes(pool.policy.ghosts))

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from itertools import batched
 from typing import Final
 
 from quorumcache.core.model import DELETE
@@ -116,8 +117,7 @@ async def _of_kind(listing: DatabaseListing, keys: list[bytes], kind: str | None
     found = []
     if kind is None or listing.kind != STRING or not part.is_exact:
         return keys if kind in (None, listing.kind) else []
-    for at in range(0, len(keys), _TYPE_READS_MAX):
-        some = keys[at : at + _TYPE_READS_MAX]
+    for some in batched(keys, _TYPE_READS_MAX):
         outcomes = await run_pipeline(part.strings, [ReadSlot(part.string_slot(key)) for key in some])
         for key, outcome in zip(some, outcomes, strict=True):
             if part.is_there(outcome) and (part.other_kind_in(outcome) or STRING) == kind:

@@ -9,6 +9,7 @@ they may only have missed the write. To tell which, this node asks all peers tha
 """
 
 from collections import Counter
+from itertools import batched
 from zlib import crc32
 
 from quorumcache.core import messages as m
@@ -105,8 +106,8 @@ class Disputes(Question):
             elif may_be_held_beside_locks(answers, q):
                 further.append(EntriesBesideLocks(node, slot))
         for holder, digests in wanted.items():
-            for at in range(0, len(digests), Fetch.slots_max):
-                further.append(Fetch(node, holder, dict(digests[at : at + Fetch.slots_max])))
+            for some in batched(digests, Fetch.slots_max):
+                further.append(Fetch(node, holder, dict(some)))
         return further
 
     def _own_fence(self, slot: bytes) -> list[m.SlotFence]:

@@ -7,6 +7,7 @@ It also pings all peers, so that the node notices a network partition (§17, obs
 """
 
 from collections.abc import Callable
+from itertools import batched
 
 from quorumcache.core import messages as m
 from quorumcache.core.model import header_slot
@@ -68,8 +69,8 @@ class ExactRepair:
         numbers = self._shards[peer]
         asked = self._asked[peer]
         asked.clear()
-        for at in range(0, len(numbers), m.FENCES_MAX):
-            request = m.Fences(self._new_id(), self._node.configuration.digest, numbers[at : at + m.FENCES_MAX], [])
+        for some in batched(numbers, m.FENCES_MAX):
+            request = m.Fences(self._new_id(), self._node.configuration.digest, list(some), [])
             asked[request.id] = request.shards
             self._send(peer, request)
 
