@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Iterator
+from dataclasses import fields
 from functools import partial
 from typing import Any
 
@@ -64,7 +65,7 @@ def test_own_functions_do_not_change_what_seeds_draw() -> None:
 
 
 def test_each_setting_is_a_typed_keyword() -> None:
-    assert set(Settings.__annotations__) == {x for x in sim.SimConfig.__dataclass_fields__ if not x.startswith("own_")}
+    assert set(Settings.__annotations__) == {x.name for x in fields(sim.SimConfig) if not x.name.startswith("own_")}
 
 
 def test_the_constructor_and_but_take_the_same_functions() -> None:
