@@ -158,6 +158,8 @@ def config_of(recipe: Recipe, code: Iterable[Any] = (), *, anyway: bool = False)
             "Install the version that made it, or give `anyway=True` to see whether the result is still the same"
         )
     settings = {"no_script": False} | recipe.settings  # A recipe lists defaults too, which nobody has given.
+    if settings.pop("share_maps", False):
+        raise OtherCode("this result was made with maps that are shared with Redis. Only 0.12.0 can repeat it")
     if settings.get("program"):
         settings.pop("operations", None)  # A program makes its own calls, whichever default the recipe lists.
     given = list(code)

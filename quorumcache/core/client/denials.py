@@ -13,9 +13,6 @@ from quorumcache.core.client.outcome import NO_PERMISSION, UNAVAILABLE, Failed, 
 
 #: If too few nodes answer within this time, the client's own configuration decides.
 DENIAL_WAIT_US_MAX: Final = 1_000_000
-_UNCONFIRMED: Final = Failed(
-    UNAVAILABLE, "the namespace was removed, and too few nodes answered to tell whether it has been added again"
-)
 
 
 class Denial(NamedTuple):
@@ -71,5 +68,8 @@ class EpochCheck(Operation):
         for denial in self.denials:
             if denial.instead is None:
                 self._context.finish([denial.token], Failed(NO_PERMISSION, denial.detail))
+            elif is_confirmed:
+                self._context.finish([denial.token], denial.instead)
             else:
-                self._context.finish([denial.token], denial.instead if is_confirmed else _UNCONFIRMED)
+                detail = f"{denial.detail}, and too few nodes answered to tell whether that is still so"
+                self._context.finish([denial.token], Failed(UNAVAILABLE, detail))

@@ -121,7 +121,7 @@ COMMENTS = {
     "oldest_epoch": "certificates of earlier epochs no longer count",
     "loss_accepted_epoch": "the last epoch that quorumcache admin accept-loss drafted",
     "removal_epoch": "the last epoch that removed a namespace and kept the entries of the others",
-    "separate_maps": "true: Redis gateways and rights in the exact namespace do not reach maps and sets",
+    "separate_maps": "has to stay true. Without it, maps and sets wait for `admin separate-maps`",
     "tls": "false: nothing is encrypted; for closed networks and benchmarks only",
     "admins_needed": "signatures needed: more than half of the administrators",
 }

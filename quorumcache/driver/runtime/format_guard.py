@@ -2,6 +2,8 @@
 
 Until a format changes, engines do not ask the guard, and calls pay nothing. From then on, each request has to show
 that it fits: a write names its format, and a slot shows whether its key is hidden.
+
+The guard also keeps requests out of maps and sets that wait for `admin separate-maps`. Their keys may be elsewhere.
 """
 
 import copy
@@ -52,6 +54,8 @@ class FormatGuard:
         #: The namespaces that have had both hidden and clear keys.
         self._mixed: frozenset[bytes] = frozenset()
         self._encoders: dict[int, ref[Encoder]] = {}
+        #: Set for commands that handle both places of a shared map themselves, such as `backup`.
+        self.admits_shared = False
 
     def copy(self) -> FormatGuard:
         """Return the guard for another engine, which may get the same requests."""
@@ -87,6 +91,11 @@ class FormatGuard:
     def removed_namespace(self, request: r.Request) -> bytes | None:
         """Return a namespace of `request` that has been removed and not been added again, or else None."""
         return next((name for name in _namespaces_of(request) if name in self.ended and name not in self.formats), None)
+
+    def is_for_shared(self, request: r.Request, configuration: Configuration) -> bool:
+        """Return whether `request` has to be refused, because it uses a shared map or set."""
+        shared = () if self.admits_shared else configuration.shared_namespaces
+        return bool(shared) and any(name.decode() in shared for name in _namespaces_of(request))
 
     def refusal(self, request: r.Request) -> Failed | None:
         """Return the outcome of a request that was encoded for another format of its namespace, or else None."""
