@@ -58,6 +58,16 @@ FEATURES: Final = {
 }
 _PARTS: Final = dict.fromkeys((*(each.part for each in FEATURES.values()), edges, duties, explanations, tags))
 ACTIONS: Final[dict[str, Action]] = {each.name: each for part in _PARTS for each in part.ACTIONS}
+#: The actions that write nothing. A client with a read-only key makes some of their calls.
+READS: Final = frozenset(
+    ACTIONS[name].act
+    for name in (
+        *("values.get", "values.ttl", "values.get_many", "values.exists", "explanations.get_with_writer"),
+        *("collections.read", "collections.ttl", "collections.contains", "collections.size"),
+        *("listings.list_keys", "listings.mirror", "http.get", "redis.get", "backends.read"),
+    )
+    if name in ACTIONS
+)
 #: Each argument of `--aim`, with the settings that it stands for.
 AIMS: Final[dict[str, dict[str, Any]]] = {
     **{name: {"focus": name, "stray_share": 0.1} for name in FEATURES},

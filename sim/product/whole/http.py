@@ -53,11 +53,16 @@ def _ttl(run: ActionRun) -> tuple[str, Life]:
     return (f"ttl={life.ttl_s}", life) if life.ttl_s < 10_000 else ("", run.default_life)
 
 
+@ACTIONS.on(*VALUES, weight=0.5, place="task")
+async def _get(run: ActionRun) -> None:
+    found = await _ask(run, "GET")
+    run.saw(run.key, found, lambda old: found == (MISSING if old is None or old.content is None else old.content))
+
+
 @ACTIONS.on(*VALUES, place="task")
 async def _value(run: ActionRun) -> None:
-    if run.flip(0.4):
-        found = await _ask(run, "GET")
-        run.saw(run.key, found, lambda old: found == (MISSING if old is None or old.content is None else old.content))
+    if run.flip(0.2):
+        await _get(run)
     elif run.flip(0.2):
         with run.writing(put(run, run.key, MISSING)):
             await _ask(run, "DELETE")

@@ -12,6 +12,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
+from quorumcache.core.config.first import READER_NAME
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.redis_store.database import DatabaseNames
 from sim.product.whole import collections
@@ -40,8 +41,9 @@ async def _send(run: ActionRun, first: Sequence[Words], *later: Sequence[Words])
     """Return the replies of any gateway. That may get SIGTERM meanwhile, and still has to answer."""
     records = run.records
     stage = run.records.stage
-    records.gateways = records.gateways or Gateways(records.cluster, ("app", "app"), databases=_DATABASES)
-    gateway = await records.gateways.pick()
+    writers = ("app", "app", READER_NAME)
+    records.gateways = records.gateways or Gateways(records.cluster, writers, databases=_DATABASES)
+    gateway = await records.gateways.pick(READER_NAME if run.program.writer == READER_NAME else "app")
     if stage.is_faulty and run.flip(0.04):
         gateway.process.call_later(run.draw.uniform(0.0001, 8 * stage.plan.latency_us / 1e6), gateway.terminate)
     began_us = run.now_us
@@ -169,6 +171,12 @@ async def _pipeline(run: ActionRun) -> None:
             errors.append(error)
     if errors:
         raise max(errors, key=lambda error: isinstance(error, OutcomeUnknown))
+
+
+@ACTIONS.on("exact", weight=2, place="outside")
+async def _get(run: ActionRun) -> None:
+    reply = _checked((await _send(run, [words("GET", run.key.name)]))[0])
+    run.saw(run.key, reply, partial(_is_shown, reply))
 
 
 @ACTIONS.on("exact", weight=5, place="outside")

@@ -22,8 +22,6 @@ class TenantLoad(Load):
         cluster = self.cluster
         self._tenant, self._guest = cluster.clients[-1], cluster.clients[0]
         self._spaces = [each for each in cluster.configuration.namespaces if each.name.startswith(rights.PRIVATE)]
-        for node in cluster.nodes:
-            node.client_keys = {client.address: client.key.public for client in cluster.clients}
         self.repeat(_TENANT_CALLS, self._try)
 
     def _may(self, writer: bytes, role: str, key: bytes) -> bool:

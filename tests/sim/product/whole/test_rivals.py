@@ -6,6 +6,7 @@ from sim.product.runner import run_seed
 from tests.sim.product.whole.test_drills import CALM, PLAIN
 
 QUIET = CALM | PLAIN | {"drill": "none", "far_ms": 0, "rivals": "", "has_late_writes": False, "latency_us": 1000}
+QUIET |= {"has_full_gateway": False}
 
 
 @pytest.mark.parametrize("call", ["update", "lock", "transact", "mixed"])
@@ -19,3 +20,9 @@ def test_a_write_behind_another_wins_late_but_within_its_bound() -> None:
     result = run_seed(0, "whole", **QUIET | {"has_late_writes": True})
     assert not result.violations, result.replay
     assert result.counts["late writes that won after op_time"]
+
+
+def test_a_full_gateway_refuses_keys_and_evicts_none() -> None:
+    result = run_seed(0, "whole", **QUIET | {"has_full_gateway": True})
+    assert not result.violations, result.replay
+    assert "full-gateway" in result.verdicts
