@@ -4,8 +4,6 @@ It records one round of real calls, and gives that round to the judge again and 
 fresh member, and another set gains and loses one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import time
@@ -16,6 +14,7 @@ from msgspec.structs import replace
 
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.config import Configuration
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.testing import LocalCluster
 from quorumcache.testing.history import Verdict
 from quorumcache.testing.judge import Judge
@@ -36,7 +35,7 @@ async def sample() -> tuple[Configuration, _Round]:
     """Return a round of calls whose results stay right if it is repeated."""
     calls = _Round()
     async with LocalCluster() as cluster, await cluster.client() as cache:
-        operations = cache._operations
+        operations = operations_of(cache)
         operations.connection.wrap_runner = partial(RecordingRunner, calls)
         operations._run_with(operations._direct)
         await cache.set("k", b"v")

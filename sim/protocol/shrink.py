@@ -4,10 +4,8 @@ The smaller run has fewer faults, operations, lies and features, but the same ch
 Zeller & Hildebrandt, IEEE TSE 2002).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -20,7 +18,6 @@ from sim.protocol.results import Run, run
 from sim.protocol.settings import SimConfig
 from sim.protocol.tracing import Trace
 
-T = TypeVar("T")
 LINES_MAX = 60
 SHRINK_TRIES_MAX = 150
 
@@ -66,7 +63,7 @@ def shrink(
         fails(msgspec.structs.replace(plan, steps=steps))
     reduce("faults")
     reduce("steps")
-    for name in ("schemes", "lies"):
+    for name in ("writer_attacks", "lies"):
         for number in range(len(getattr(best.plan, name))):
             for item in getattr(best.plan, name)[number]:
                 groups = list(getattr(best.plan, name))
@@ -107,7 +104,7 @@ def _until(plan: Plan, failed: Run) -> tuple[Any, ...]:
     return tuple(kept)
 
 
-def _smaller(items: Sequence[T], fails: Callable[[tuple[T, ...]], bool]) -> None:
+def _smaller[T](items: Sequence[T], fails: Callable[[tuple[T, ...]], bool]) -> None:
     """Drop parts of `items` as long as the run still fails: halves first, then smaller and smaller parts."""
     size = max(1, len(items) // 2)
     while items:
@@ -136,11 +133,11 @@ def transcript(found: Run, trace: Trace | None = None) -> str:
         f"features: {', '.join(plan.features) or 'none'}",
     ]
     for node, lies in zip(plan.byzantine, plan.lies, strict=True):
-        played = "plays its part in the script, otherwise " if plan.drama else ""
+        played = "plays its part in the script, otherwise " if plan.script else ""
         lines.append(f"node {node} is Byzantine: {played}{', '.join(lies) or 'answers honestly'}")
-    if plan.drama:
-        lines.append(f"script: {plan.drama}")
-    for number, schemes in enumerate(plan.schemes):
+    if plan.script:
+        lines.append(f"script: {plan.script}")
+    for number, schemes in enumerate(plan.writer_attacks):
         lines.append(f"Byzantine writer {number}: {', '.join(schemes) or 'does nothing'}")
     events: list[tuple[int, str]] = []
     violation = found.violations[0] if found.violations else None

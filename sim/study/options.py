@@ -1,7 +1,5 @@
 """The settings that `sim.run` and `sim.sweep` take as keywords, with their types."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -25,10 +23,8 @@ class Settings(Description, total=False):
     wire: bool
     features: Sequence[str] | None
     also: Sequence[str]
-    schemes: Sequence[str | Scheme] | None
     writer_attacks: Sequence[str | Scheme] | None
     script: str | None
-    drama: str | None
     no_script: bool
     max_skew_ms: int
     operations_kept: int

@@ -1,13 +1,11 @@
 """A cluster with real time limits, its clients, and the record of the writes that reach its nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorumcache.client import Client
 from quorumcache.core import messages as m
@@ -23,8 +21,6 @@ from sim.product.world.agents import SimulatedAgent
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import Stage
 from sim.protocol.adversary.catalogue import DRAWN_BEHAVIOURS
-
-T = TypeVar("T")
 
 #: All slots of a call have its key in their names, in this form.
 _KEY: Final = re.compile(rb"<[a-z0-9 ]+>")
@@ -96,7 +92,7 @@ class Site:
             self.judge("no-failure", [f"a client cannot connect: {error!r}"])
             return []
 
-    async def run(self, server: Server, work: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def run[T](self, server: Server, work: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Return `await work(*arguments)`, which runs in a new task of `server`."""
         return await self.stage.run_in(server.process, lambda: work(*arguments))
 

@@ -3,19 +3,18 @@
 Amid the other faults, any call may fail or be slow. So only a healed cluster shows a needless wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from quorumcache.client import Client
 from quorumcache.client.outages import begin_probe, outage_of
 from quorumcache.core.client.outcome import is_gone
 from quorumcache.core.config import amend
 from quorumcache.core.model import PUT, slot_of
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.redis_store.executor.store import raise_if_failed
@@ -27,8 +26,6 @@ from sim.product.whole.copies import EventCopy, difference
 from sim.product.whole.hazards import MissesWriter, cut_off
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import HEALING_S_MAX
-
-T = TypeVar("T")
 
 #: The namespace that has the plan's `mode` and `ack`. In the drill `orphan`, it is exact.
 DRILL_SPACE: Final = "drill"
@@ -97,7 +94,7 @@ class Drills:
         async def work(client: Client) -> None:
             await self._use_promptly(client)
             cut_off(self._stage, current(), hung, 4 * OP_TIME_US)
-            space = client._operations.with_settings(timeout=_OP_TIME_S / 2)
+            space = operations_of(client).with_settings(timeout=_OP_TIME_S / 2)
             begin_probe(space, for_backend=True)
             await asyncio.sleep(3 * _OP_TIME_S)
             is_off = outage_of(space).is_on
@@ -292,7 +289,7 @@ class Drills:
         yield
         await self._cluster.stop(numbers, 0, lambda machine: None)
 
-    async def _in_client(self, space: str, work: Callable[[Client], Awaitable[T]]) -> T:
+    async def _in_client[T](self, space: str, work: Callable[[Client], Awaitable[T]]) -> T:
         process = self._stage.process("drill")
         return await self._stage.run_in(process, lambda: work(self._cluster.client(namespace=space)))
 
@@ -305,7 +302,7 @@ class Drills:
 
     async def _write_bulk(self, client: Client) -> list[bytes]:
         """Write below the client's paging, because the run has lowered the size of a page. Return the slots."""
-        space = client._operations
+        space = operations_of(client)
         await space.open()
         slots = [space.slot(f"bulk{number}") for number in range(_BULK_COUNT)]
         for slot in slots:

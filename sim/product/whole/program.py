@@ -1,14 +1,13 @@
 """A user's process, with a client whose options and set-up the seed draws."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property, partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from quorumcache.client import Client, DataKeys, SyncClient
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import QuorumCacheError
 from sim.machines.environment import FastKey
 from sim.machines.process import Process, current
@@ -17,8 +16,6 @@ from sim.product.whole.records import Records
 from sim.product.world.agents import SimulatedAgent
 from sim.product.world.blocking import ThreadedProcess, finish, is_in_thread
 from sim.product.world.cluster import DATA_SECRETS, NAMES_SECRET, Cluster
-
-T = TypeVar("T")
 
 
 class _Trace:
@@ -92,7 +89,7 @@ class Program:
         client = self._agent.client if self._agent else self._kept.get("client")
         if client is None or not self.is_ready or all(node.is_recovered for node in self._cluster.nodes):
             return False
-        engine = getattr(client, "_twin", client)._operations.connection.engine
+        engine = operations_of(getattr(client, "_twin", client)).connection.engine
         late_until_us = self._stage.network.late_until_us
         pairs = (frozenset((self.connected.name, node.process.name)) for node in self._cluster.nodes)
         is_stalled = any(late_until_us.get(pair, 0) > self._stage.world.now_us for pair in pairs)
@@ -148,7 +145,7 @@ class Program:
             ),
         )
 
-    def kept(self, name: object, make: Callable[[], T]) -> T:
+    def kept[T](self, name: object, make: Callable[[], T]) -> T:
         """Return the program's object called `name`. The first call makes it."""
         if name not in self._kept:
             self._kept[name] = make()

@@ -1,7 +1,5 @@
 """Mutants of votes and grants that share one signature (§17)."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from types import SimpleNamespace
 from typing import Any, Final
@@ -15,9 +13,9 @@ from sim.protocol.mutants.base import add
 _AIM: Final[dict[str, Any]] = {
     "features_add": ("exact", "burst"),
     "features_drop": ("revoke",),
-    "byzantine_nodes": 1,
+    "liars": 1,
     "byzantine_writers": 1,
-    "schemes": ("borrowed_proofs",),
+    "writer_attacks": ("borrowed_proofs",),
 }
 
 
