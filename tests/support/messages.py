@@ -95,6 +95,11 @@ class Speech:
             ),
             st.builds(m.PrepareIf, IDS, configurations, groups, writers, signatures, many, conditions),
             st.builds(m.Release, IDS, configurations, headers),
+            st.builds(m.NoteLoads, IDS, configurations, st.lists(slots, min_size=1, max_size=4)),
+            st.builds(m.StopLoads, IDS, configurations, st.lists(slots, min_size=1, max_size=4)),
+            st.builds(
+                m.ScanLoads, IDS, configurations, groups, st.just(b"test"), bytes_, places, st.just(9), st.just(b"")
+            ),
             st.builds(m.Commit, IDS, configurations, st.lists(bundles, min_size=1, max_size=3)),
             st.builds(
                 m.Read,
@@ -240,6 +245,8 @@ class Speech:
                 st.binary(max_size=99),
                 st.binary(max_size=20),
             ),
+            st.builds(m.LoadsReply, IDS, TIMES, st.lists(TIMES, max_size=4)),
+            st.builds(m.ScanLoadsReply, IDS, TIMES, st.lists(keys, max_size=1), st.just(b"\1" * 32), st.none(), TIMES),
             st.builds(m.RoomReply, IDS, TIMES, TIMES, TIMES, TIMES, st.booleans()),
             st.builds(m.PutReply, IDS, TIMES, st.binary(max_size=4), st.lists(TIMES, max_size=3), st.text(max_size=5)),
             st.builds(m.ForwardReply, IDS, TIMES, st.binary(max_size=4)),

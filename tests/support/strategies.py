@@ -99,6 +99,9 @@ requests = st.one_of(
     st.builds(m.Difference, ids, hashes, slots, small),
     st.builds(m.Fields, ids, hashes, slots, st.binary(min_size=1, max_size=4), slots, small),
     st.builds(m.Scan, ids, hashes, group_ids, st.binary(min_size=1, max_size=64), small, places, st.integers(1, 1024)),
+    st.builds(m.ScanLoads, ids, hashes, group_ids, st.just(b"test"), small, places, st.integers(1, 1024), small),
+    st.builds(m.NoteLoads, ids, hashes, st.lists(slots, min_size=1, max_size=4)),
+    st.builds(m.StopLoads, ids, hashes, st.lists(slots, min_size=1, max_size=4)),
     st.builds(m.Evidence, ids, hashes, st.integers(0, 1 << 20)),
     st.builds(m.Witness, ids, hashes, slots, hashes),
     st.builds(
@@ -150,6 +153,8 @@ replies = st.one_of(
     st.builds(m.LockReply, ids, times, st.none() | locks),
     st.builds(m.SilenceReply, ids, times, small, times),
     st.builds(m.TurnReply, ids, times, st.integers(0, 2), st.booleans(), small, small),
+    st.builds(m.LoadsReply, ids, times, st.lists(times, max_size=4)),
+    st.builds(m.ScanLoadsReply, ids, times, st.lists(small, max_size=4), small, st.none() | places, times),
     st.builds(m.RoomReply, ids, times, times, times, times, st.booleans()),
     st.builds(m.EvidenceReply, ids, times, st.lists(proofs, max_size=3), st.integers(0, 1 << 20)),
     st.builds(m.WitnessReply, ids, times, st.binary(min_size=16, max_size=16), times, headers, signatures),

@@ -50,13 +50,13 @@ def _groups_of(request: r.Request, configuration: Configuration) -> Iterator[tup
             slots = (request.wanted[0].slot,)
         case r.AddToCounter():
             slots = (request.base,)
-        case r.ReadVersions():
+        case r.ReadVersions() | r.AskLoads():
             slots = request.slots
         case r.CommitWrites():
             slots = (*request.expected, *request.writes)
         case r.AskChanges() if request.watching.configuration.digest == configuration.digest:
             yield from ((group, False) for group in request.watching.groups)
-        case r.ListKeys() if request.shards == configuration.shards:
+        case r.ListKeys() | r.ListLoads() if request.shards == configuration.shards:
             yield configuration.shard_groups[request.start.shard], False
     for slot in slots:
         yield configuration.group_of(slot), configuration.is_primary(slot)

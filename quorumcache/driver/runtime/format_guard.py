@@ -102,6 +102,8 @@ class FormatGuard:
                 return formats_in(watching.configuration).get(namespace) == present
             case r.ListKeys(prefix=prefix):
                 return not (present.hide_keys and prefix) or prefix.startswith(CLIENT_PAGE_PREFIX)
+            case r.ListLoads(prefix=prefix, infix=infix):
+                return not (present.hide_keys and (prefix or infix))
             case r.WriteSlot() if request.format != present:
                 return False
         has_type = _TYPES.get(type(request), present.type) == present.type
@@ -120,7 +122,7 @@ class FormatGuard:
 
 def _namespaces_of(request: r.Request) -> Iterable[bytes]:
     match request:
-        case r.ListKeys(namespace) | r.AskRoom(namespace):
+        case r.ListKeys(namespace) | r.ListLoads(namespace) | r.AskRoom(namespace):
             return (namespace,)
         case r.AskChanges(watching) | r.AwaitChanges(watching):
             return (watching.subject.namespace,)
@@ -135,7 +137,7 @@ def _slots_of(request: r.Request) -> Iterable[bytes]:
             return (kept.slot,)
         case r.ConfirmCopies(wanted=wanted):
             return [kept.slot for kept in wanted]
-        case r.ReadVersions(slots):
+        case r.ReadVersions(slots) | r.AskLoads(slots):
             return slots
         case r.CommitWrites(expected, writes):
             return [*expected, *writes]

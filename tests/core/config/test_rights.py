@@ -241,6 +241,9 @@ def test_every_message_that_tells_of_entries_is_checked() -> None:
         m.ReportRest: m.ReportRest(1, digest, 0, secret),
         m.Fences: m.Fences(1, digest, [], [secret]),
         m.AskLock: m.AskLock(1, digest, secret),
+        m.NoteLoads: m.NoteLoads(1, digest, [secret]),
+        m.StopLoads: m.StopLoads(1, digest, [secret]),
+        m.ScanLoads: m.ScanLoads(1, digest, group, b"closed", b"", m.Position(0), 10, b""),
         m.AskTurn: m.AskTurn(1, digest, secret, bytes(36), 2),
     }
     # These need no check of the right to read:

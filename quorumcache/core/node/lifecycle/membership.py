@@ -321,6 +321,7 @@ class Membership:
         verifier = Verifier(self._verify, valid_configurations(after, self.known))
         self.node = self._serving = self._make_node(after, verifier)
         self.node.evidence, self.node.accused = old.evidence, old.accused  # A proof convicts in every epoch.
+        self.node.loads = old.loads.in_epoch(after, now_us)
         carried = self._carry(old, self.node, now_us)
         if self.ended is not None:
             self.ended.note_next_epoch(now_us)
