@@ -234,13 +234,13 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuorumcacheKeysStranded", node="n3"}', value: 1}
 
-  - name: full nodes raise an alert if they evict merged data or stay behind, and do not count as failed
+  - name: full nodes raise an alert if merged data nears its share or if they stay behind, and do not count as failed
     interval: 1m
     input_series:
       - *f
       - *up
-      - {series: 'quorumcache_node_merged_evicted_keys_total{cluster="c", node="n1"}', values: 5+0x20}
-      - {series: 'quorumcache_node_merged_evicted_keys_total{cluster="c", node="n2"}', values: 0+1x20}
+      - {series: 'quorumcache_node_merged_fill_ratio{cluster="c", node="n1"}', values: 0.7+0x20}
+      - {series: 'quorumcache_node_merged_fill_ratio{cluster="c", node="n2"}', values: 0.8+0x20}
       - {series: 'quorumcache_node_behind{cluster="c", node="n3"}', values: 1+0x20}
       - {series: 'quorumcache_node_ready{cluster="c", node="n3"}', values: 0+0x20}
       - {series: 'quorumcache_node_quorum_margin{cluster="c", node="n3"}', values: 1+0x20}
@@ -248,7 +248,7 @@ tests:
       - expr: *firing
         eval_time: 18m
         exp_samples:
-          - {labels: '{alertname="QuorumcacheMergedDataEvicted", node="n2"}', value: 1}
+          - {labels: '{alertname="QuorumcacheMergedDataNearLimit", node="n2"}', value: 1}
           - {labels: '{alertname="QuorumcacheNodeBehind", node="n3"}', value: 1}
 
   - name: only an overload that lasts raises an alert

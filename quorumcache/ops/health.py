@@ -32,6 +32,8 @@ MUTE_CHECKS_MIN: Final = 2
 SLOW_ANSWER_S_MIN: Final = 0.25
 #: A node is overloaded if requests wait for this long. Clients limit their load a little above it.
 OVERLOADED_DELAY_S_MIN: Final = 0.15
+#: A node is crowded if the CRDTs that it never evicts use this part of their share.
+MERGED_FILL_MIN: Final = 0.75
 #: A node is also mute if it has not answered this many pings. Its peers send one a second. A peer's report is ignored
 #: until the peer has run for this many seconds, because it needs time to connect.
 MUTE_PINGS_MIN: Final = 10
@@ -55,7 +57,7 @@ Kind = Literal[
     "recovering",
     "lagging",
     "behind",
-    "evicting",
+    "crowded",
     "stranded",
     "incomplete",
     "distrusted",
@@ -99,7 +101,10 @@ REMEDIES: Final[dict[Kind, str]] = {
     "recovering": "It takes its entries from the other nodes. Wait for that: quorumcache admin wait --ready",
     "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
     "behind": "If another node stops now, keys in use may be lost. Wait: quorumcache admin wait --ready",
-    "evicting": "Raise --memory-mib, --stored-mib or the quota, or give such keys a time to live.",
+    "crowded": (
+        "Nodes never evict such keys. Delete some, give them a time to live, or raise --memory-mib or --stored-mib. "
+        "Or let nodes evict those of a namespace: quorumcache admin set-quota"
+    ),
     "stranded": (
         "Start all nodes. If this lasts for minutes, delete the keys that quorumcache status --deep names. "
         "Or keep their values: quorumcache admin accept-loss"
@@ -128,7 +133,7 @@ _STATES: Final[dict[Kind, str]] = {
     "floor": "its clock was ahead",
     "loss": "lost exact keys",
     "behind": "catches up",
-    "evicting": "evicts merged data",
+    "crowded": "fills up with CRDTs",
     "stranded": "cannot fetch some keys",
     "distrusted": "set its database aside",
     "files": "too many open files",
@@ -439,10 +444,8 @@ def _own_notes(report: NodeReport) -> Iterator[Problem]:
     status = report.status or {}
     yield from stranded_at(report)
     yield from behind_at(report)
-    if status.get("evicts_merged") is True:
-        yield Problem(
-            name, "evicting", "it evicts counters, sets, maps or siblings: they exceed half of it, or a quota"
-        )
+    if (fill := number_of(status, "merged_fill")) >= MERGED_FILL_MIN:
+        yield Problem(name, "crowded", f"counters, sets, maps and siblings use {fill:.0%} of their share")
     if status.get("storage_distrusted") is True:
         yield Problem(name, "distrusted", "it set aside a database that was damaged or lacked writes, and began empty")
     if status.get("open_files_short") is True:

@@ -30,7 +30,11 @@ _NODE_NUMBERS: Final[dict[StatusField, tuple[str, str]]] = {
     "forwarded": ("forwarded_entries_total", "Entries forwarded in mode primary."),
     "entries": ("entries", "Entries that the node stores."),
     "evicted": ("evicted_entries_total", "Entries evicted for lack of room."),
-    "merged_evicted": ("merged_evicted_keys_total", "Counters, sets, maps and siblings evicted for lack of room."),
+    "merged_evicted": (
+        "merged_evicted_keys_total",
+        "Counters, sets, maps and siblings with a quota that were evicted.",
+    ),
+    "merged_fill": ("merged_fill_ratio", "How much of their share those without a quota use. At 1, no new key fits."),
     "merged_bytes": ("merged_memory_bytes", "Memory that counters, sets, maps and siblings take."),
     "reaped": ("reaped_entries_total", "Expired entries and tombstones that were removed."),
     "bytes_used": ("memory_bytes", "Memory that entries take."),
