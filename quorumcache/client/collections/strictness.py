@@ -1,17 +1,12 @@
 """The deprecated argument `strict` of the reads of counters, sets, maps and siblings."""
 
-from __future__ import annotations
-
 import functools
 import warnings
 from collections.abc import Callable, Coroutine
-from typing import Any, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-R = TypeVar("R")
+from typing import Any
 
 
-def always_strict(read: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+def always_strict[**P, R](read: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Coroutine[Any, Any, R]]:
     """Return a read that warns a caller who asks for `strict=False`."""
 
     @functools.wraps(read)

@@ -4,17 +4,13 @@ uWSGI forks without taking Python's global lock. If another thread has that lock
 ever: https://github.com/unbit/uwsgi/issues/2387. The timers of an idle client would take it many times a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import sys
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar, copy_context
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 #: True in a call, and in the tasks that it starts, such as a lock's renewal. The sessions' tasks have an empty context.
 _is_for_call: Final = ContextVar("quorumcache call", default=False)
@@ -50,7 +46,7 @@ class SleepingSelector(selectors.DefaultSelector):
         self.loop = asyncio.SelectorEventLoop(self)
         self.loop.set_task_factory(self._new_task)
 
-    def waking(self, schedule: Callable[[], T]) -> T:
+    def waking[T](self, schedule: Callable[[], T]) -> T:
         """Call `schedule`, which gives the loop something to do, and wake the loop."""
         context = copy_context()
         context.run(_is_for_call.set, True)

@@ -1,21 +1,19 @@
 """A connection to a Redis server or a gateway. It sends pipelines, and repeats them after temporary errors."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
 import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any, Final, Self, TypeAlias, cast
+from typing import Any, Final, Self, cast
 
 import hiredis
 
 from quorumcache.errors import Misuse, PermissionDenied, QuorumCacheError
 from quorumcache.ops.transfer.address import Address
 
-Command: TypeAlias = tuple[str | int | bytes, ...]
+type Command = tuple[str | int | bytes, ...]
 #: Returns the bytes of a command. The stub of hiredis allows only one word.
 packed: Final = cast("Callable[[Command], bytes]", hiredis.pack_command)
 
