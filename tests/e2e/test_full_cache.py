@@ -114,11 +114,11 @@ async def test_pages_push_out_no_cart_and_no_counter(storage: str, size: int) ->
         assert await client.counter("sales").value() == 601
 
 
-async def test_the_status_says_that_merged_data_is_evicted() -> None:
+async def test_the_status_warns_before_crdts_fill_their_share() -> None:
     async with small_cluster() as cluster:
         client = await cluster.client()
-        for number in range(100):
-            await client.counter(f"k{number}").add()
-            await asyncio.sleep(0.01)
+        number = 0
+        while (await cluster.status(0))["merged_fill"] < 0.85:
+            await client.counter(f"k{(number := number + 1)}").add()
         health = judge(cluster.configuration, await survey(cluster.configuration, timeout_s=2))
-        assert [note.kind for note in health.notes] == ["evicting"] * 4
+        assert [note.kind for note in health.notes] == ["crowded"] * 4

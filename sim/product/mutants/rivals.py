@@ -7,6 +7,7 @@ from quorumcache.core.client.exact.draft import ExactItem
 from quorumcache.core.client.exact.queue import ExactQueue
 from quorumcache.core.client.outcome import Outcome
 from quorumcache.core.client.pending_write import PendingWrite
+from quorumcache.core.client.write import abandoned
 from quorumcache.core.turns import Turns
 from quorumcache.driver.exact import locks
 from quorumcache.driver.runtime import handlers
@@ -50,3 +51,8 @@ def _write_never_ends(patches: Patches) -> None:
         self.deadline_us = deadline_us
 
     patches.set(PendingWrite, "begin_attempt", begin_attempt)
+
+
+@add("4, write 8: an abandoned put outbids later writes", workload="whole", has_late_writes=True)
+def _abandoned_put_outbids(patches: Patches) -> None:
+    patches.set(abandoned, "is_abandoned", lambda context, write: False)

@@ -1,6 +1,6 @@
 """Keeps the nodes full of values that no checker reads, as a cache normally is.
 
-A full node may evict any key that is not exact. So beside other keys, the ballast fills only a quota.
+A full node may evict any plain key. So beside other keys, the ballast fills only a quota.
 """
 
 import asyncio

@@ -118,8 +118,6 @@ class LastingFault:
         return (configuration.n - 1) * max(sizes)
 
     async def _check_catch_up(self, number: int, slot: bytes) -> None:
-        if self._stage.plan.ballast_kib:
-            return  # Full nodes may evict the map.
         keys = self._cluster.nodes[number].node.slots.keys
         for _ in range(round(4 * _CATCH_UP_S)):
             await asyncio.sleep(0.25)

@@ -1,7 +1,8 @@
-"""Ends some runs with plain writes whose callers have left. After the promised time, none may replace a later write.
+"""Ends some runs with plain writes whose callers have left. None may replace a write that began much later.
 
 Ada reaches three nodes, of which one refuses everything, so her writes stay open for as long as they can. She begins
-two writes of another key in each second. Then Bob writes all keys, and her fourth link heals.
+two puts and two deletes of other keys in each second. Then Bob writes all keys, and her fourth link heals. Her deletes
+go on for the promised time. Of her puts, only the messages that were already sent may land.
 """
 
 import asyncio
@@ -25,7 +26,8 @@ async def play_late_writes(stage: Stage) -> None:
     cluster = Cluster(stage, "late", has_real_times=True)
     await cluster.recovered()
     configuration = cluster.signed.configuration
-    bound_us = 2 * configuration.op_time_us + 2 * configuration.max_skew_us
+    put_bound_us = 2 * configuration.max_skew_us
+    bound_us = 2 * configuration.op_time_us + put_bound_us
     ada, bob = stage.process("ada"), stage.process("bob")
     liar = cluster.nodes[0].machine
     ended_us: dict[str, int] = {}  # key -> when Ada's last call ended
@@ -36,12 +38,12 @@ async def play_late_writes(stage: Stage) -> None:
         liar.behaviour = RefusesEverything(liar.key.sign)
         cut_off(stage, ada, cluster.nodes[-1:], round((_KEYS_COUNT + _HEALS_AFTER_S) * 1e6))
         hasty = client.namespace("default", call_timeout=_TIMEOUT_S)
-        for key in map(str, range(_KEYS_COUNT)):
-            for _ in range(2):
+        for number in range(_KEYS_COUNT):
+            for key in [f"put {number}", f"delete {number}"] * 2:
                 with suppress(OutcomeUnknown, Unavailable):
-                    await hasty.set(key, b"ada")
-            ended_us[key] = stage.world.now_us
-            await asyncio.sleep(1 - 2 * _TIMEOUT_S)
+                    await (hasty.set(key, b"ada") if key.startswith("put") else hasty.delete(key))
+                ended_us[key] = stage.world.now_us
+            await asyncio.sleep(1 - 4 * _TIMEOUT_S)
 
     async def overwrite_and_check() -> None:
         began_us = stage.world.now_us
@@ -54,7 +56,8 @@ async def play_late_writes(stage: Stage) -> None:
                 text = f"Ada's write replaces that of Bob, which began {late_us / 1e6:.1f} s after her call had ended"
                 if is_replaced and late_us > configuration.op_time_us:
                     stage.report.event(text, "late writes that won after op_time")
-                stage.report.verdict("late-writes", text if is_replaced and late_us > bound_us else "")
+                is_late = late_us > (put_bound_us if key.startswith("put") else bound_us)
+                stage.report.verdict("late-writes", text if is_replaced and is_late else "")
 
     await stage.run_in(ada, write_and_leave)
     await stage.run_in(bob, overwrite_and_check)

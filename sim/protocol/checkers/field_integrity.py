@@ -4,28 +4,24 @@ All entries must belong to the key and to one generation, and each field may app
 expired key, or a value, member or share of a writer that was revoked before the read started.
 
 If a write failed for certain, nobody may read its value. A write takes effect at most once, even if its key is
-deleted meanwhile (§6, writer 8). Only a generation that loses a race of creators may show it before that (§6, "What a
-generation does not promise").
+deleted meanwhile (§6, writer 8).
 """
 
-from quorumcache.core import messages as m
 from quorumcache.core.model import (
     VALUE_HASH_AT,
     header_expires_at,
-    header_is_delete,
     header_slot,
     header_stamp,
     header_writer,
     value_hash_of,
 )
-from quorumcache.core.types.base import base_slot_of, generation_of, is_base_slot, tombstone_of
+from quorumcache.core.types.base import base_slot_of, generation_of, tombstone_of
 from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.core.types.counter import writers_of
 from sim.base.record import FAILED, OK, Op
 from sim.protocol.checkers.base import Checker, View, describe, ms_of
 from sim.protocol.checkers.waste import checkpoints_of
 from sim.protocol.world.field_client import named
-from sim.protocol.world.nodes import NodeProcess
 
 
 class WholeKeys(Checker):
@@ -39,26 +35,6 @@ class WholeKeys(Checker):
         super().__init__(view)
         self.seen: dict[int, tuple[bytes, Op]] = {}
         self.failed: dict[int, Op] = {}
-        #: By base slot: each new generation that a correct node has granted, with the one that it had then.
-        self._granted: dict[bytes, set[tuple[bytes, bytes]]] = {}
-
-    def promised(self, node: NodeProcess, request: m.Prepare, reply: m.PrepareReply) -> None:
-        """Record the grants of new generations."""
-        slots = node.node.slots
-        refused = {refusal.position for refusal in reply.refusals}
-        for position, raw in enumerate(request.headers):
-            if position in refused or header_is_delete(raw):
-                continue
-            slot = header_slot(raw)
-            if slots.type_of(slot) is not None and is_base_slot(slot):
-                key = slots.keys.get(slot)
-                self._granted.setdefault(slot, set()).add((generation_of(raw), b"" if key is None else key.generation))
-
-    def _had_rival(self, raw: bytes) -> bool:
-        """Return whether a correct node has granted a later generation without knowing that of the field `raw`."""
-        granted = self._granted.get(base_slot_of(header_slot(raw)), ())
-        is_raced = any(held < generation_of(raw) < new for new, held in granted)
-        return self._leave_out_if(is_raced, "writes that showed in a generation which lost a race of creators")
 
     def ended(self, op: Op) -> None:
         """Check the entries of a read, or check that nobody read those of a failed write."""
@@ -119,10 +95,9 @@ class WholeKeys(Checker):
             return
         for author in authors[-1:]:
             before, reader = self.seen.setdefault(author.id, (raw, op))
-            is_in_two = generation_of(before) != generation_of(raw)
             if author.id in self.failed:
                 self.fail(f"{describe(op)} found the value of a write that failed for certain: {describe(author)}")
-            elif before != raw and not (is_in_two and self._had_rival(min(before, raw, key=generation_of))):
+            elif before != raw:
                 self.fail(
                     f"{describe(op)} found a write that took effect twice: {describe(author)}; {describe(reader)}"
                 )

@@ -2,8 +2,8 @@
 
 A node only drops entries that are older than 2 max_skew, and promises that are older still. So its floor stays at least
 2 max_skew behind its clock, unless the node raised the floor when it started or began an epoch. While all shards of a
-node recover, the node must not drop any entry. It evicts only cold keys, if it has enough of them. The check runs
-whenever an operation ends.
+node recover, the node must not drop any entry. It evicts only cold keys, if it has enough of them, and never merged
+data without a quota. The check runs whenever an operation ends.
 """
 
 from sim.base.record import Op
@@ -25,7 +25,9 @@ class Floors(Checker):
     def ended(self, op: Op) -> None:
         """Check all correct nodes, because any operation may have made them drop something."""
         while wrong := self.view.room.wrongly_evicted:
-            self.fail(f"a node evicted {wrong.pop()[-8:]!r}, which is in use, or merged data within its half")
+            self.fail(f"a node evicted {wrong.pop()[-8:]!r}, which is in use")
+        while wrongs := self.view.room.wrongs:
+            self.fail(wrongs.pop())
         for process in self.view.nodes:
             if not process.is_byzantine and not process.down:
                 self._check(process, op)

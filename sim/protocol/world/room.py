@@ -7,6 +7,7 @@ from unittest.mock import patch
 from quorumcache.core.node.handlers.reports import time_at
 from quorumcache.core.node.lifecycle import membership
 from quorumcache.core.node.store.exact.instances import Instances
+from quorumcache.core.node.store.memory import Pool
 from quorumcache.core.node.store.removal.evictor import Evictor
 from quorumcache.core.node.store.removal.reaper import Reaper
 from quorumcache.core.node.store.slots import Slots
@@ -31,7 +32,11 @@ class Room:
         self.is_ample = False
         #: The keys that a correct node has evicted although they were not cold.
         self.wrongly_evicted: list[bytes] = []
+        #: What correct nodes have done against the rules for merged data without a quota.
+        self.wrongs: list[str] = []
         self._refused_us: dict[bytes, int] = {}
+        #: When a node last refused a write while such data took more than the share for new keys.
+        self.above_share_us = -1
         #: The highest floor that a node has set to make room, and the keys for which another time holds.
         self._floors_us: dict[_Area, int] = {}
         self._own_us: dict[_Area, dict[bytes, int]] = {}
@@ -58,6 +63,8 @@ class Room:
         give_up = Reaper.give_up
         has_caught_up = Instances.has_caught_up
         free_memory = Evictor.make_room
+        make_share = Evictor.make_share
+        note_eviction = Evictor.note_eviction
         carry = vars(membership)["carry"]
         make_fit = epoch_state._make_fit
 
@@ -80,6 +87,24 @@ class Room:
                 return has_room
 
             return making_room
+
+        def making_share(evictor: Evictor, slot: bytes, cost: int, size: int, share: int, now_us: int) -> bool:
+            slots = _store_of(evictor)
+            if slots.frozen or any(each is slots for each in self._of_liars()):
+                return make_share(evictor, slot, cost, size, share, now_us)
+            with self.noting_drops(slots):
+                has_room = make_share(evictor, slot, cost, size, share, now_us)
+            if not has_room and _is_above_share(slots, cost, size):
+                self._refuse(slots, slot)
+                self.above_share_us = self._world.now_us
+            elif not has_room:
+                self.wrongs.append(f"a node refused {slot[-8:]!r}, although merged data is within its share")
+            return has_room
+
+        def noting_eviction(evictor: Evictor, pool: Pool, now_us: int) -> None:
+            if pool.is_merged and not pool.bytes_max and all(x.evictor is not evictor for x in self._of_liars()):
+                self.wrongs.append("a node evicted merged data without a quota")
+            note_eviction(evictor, pool, now_us)
 
         def making_fit(slots: Slots, now_us: int) -> None:
             is_overfull = slots.memory.bytes_used > slots.memory.bytes_max
@@ -106,6 +131,7 @@ class Room:
 
         with (
             patch.multiple(Evictor, make_room=watching(choosing), make_stored_room=watching(Evictor.make_stored_room)),
+            patch.multiple(Evictor, make_share=making_share, note_eviction=noting_eviction),
             patch.object(membership, "carry", carrying),
             patch.object(Reaper, "give_up", giving_up),
             patch.object(Instances, "has_caught_up", catching_up),
@@ -135,6 +161,8 @@ class Room:
 
     def _refuse(self, slots: Slots, slot: bytes) -> None:
         self._refused_us[slot] = self._world.now_us
+        if 4 * slots.memory.kept.bytes_used > 3 * slots.memory.bytes_max:
+            self.above_share_us = self._world.now_us
         if slot not in slots.current or slots.shard(slot).recovering:
             self._lose(slot, slots.floor_of(slot))
 
@@ -149,6 +177,15 @@ class Room:
 
     def _shard_of(self, slot: bytes) -> int:
         return self._nodes[0].configuration.shard_of(slot)
+
+
+def _is_above_share(slots: Slots, cost: int, size: int) -> bool:
+    """Return whether merged data without a quota would exceed 3/4 of a node, or 15/16 together with exact keys."""
+    memory = slots.memory
+    uses = [(memory.kept.bytes_used + cost, memory.exact_bytes, memory.bytes_max)]
+    if (values := slots.values) is not None:
+        uses.append((values.merged_bytes + size, values.exact_bytes, values.stored_bytes_max))
+    return any(4 * kept > 3 * most or 16 * (kept + exact) > 15 * most for kept, exact, most in uses)
 
 
 def _store_of(part: Evictor | Reaper) -> Slots:

@@ -15,7 +15,13 @@ def test_no_rival_starves_and_no_call_of_a_burst_fails(call: str) -> None:
     assert "rivals" in result.verdicts
 
 
-def test_a_write_behind_another_wins_late_but_within_its_bound() -> None:
+def test_a_delete_behind_another_wins_late_but_within_its_bound() -> None:
     result = run_seed(0, "whole", **QUIET | {"has_late_writes": True})
     assert not result.violations, result.replay
     assert result.counts["late writes that won after op_time"]
+
+
+def test_nodes_that_crdts_have_filled_lose_none() -> None:
+    result = run_seed(0, "whole", **QUIET | {"fills_share": True})
+    assert not result.violations, result.replay
+    assert "kept" in result.verdicts
