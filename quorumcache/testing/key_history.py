@@ -65,6 +65,7 @@ class KeyHistory:
         self.name = name
         self.kind = kind
         self.is_judged = True
+        self.may_be_evicted = False
         #: A call that began earlier cannot be judged, because the writes of that time may be forgotten.
         self.horizon_us = 0
         self.ends = PossibleEnds()

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from weakref import WeakMethod
 
 from quorumcache.core.client import outcome as o
+from quorumcache.core.client.failures import CALLER_LEFT
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.tokens import Probe
 from quorumcache.telemetry.timings import Timings
@@ -190,7 +191,8 @@ class Statistics:
             if type(outcome) is found:  # Hits are the fastest operations, so counting them must cost least.
                 found_count += 1
             elif type(outcome) is o.Failed:
-                self._failures[outcome.kind] = self._failures.get(outcome.kind, 0) + 1
+                is_failure = CALLER_LEFT not in outcome.detail
+                self._failures[outcome.kind] = self._failures.get(outcome.kind, 0) + is_failure
             else:
                 self._types[type(outcome)] += outcome.count if type(outcome) is o.Confirmed else 1
             if timed and token in timed:
