@@ -20,6 +20,6 @@ ENV PATH=/opt/quorumcache/bin:$PATH \
 USER 10001:10001
 WORKDIR /var/lib/quorumcache
 EXPOSE 7411
-HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["python", "/opt/quorumcache/healthcheck.py"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=300s CMD ["python", "/opt/quorumcache/healthcheck.py"]
 ENTRYPOINT ["quorumcache"]
 CMD ["--help"]

@@ -21,7 +21,10 @@ def pytest_addoption(parser: Any) -> None:
 
 def pytest_load_initial_conftests(early_config: Any) -> None:
     """Hide the shell's cluster before `conftest.py` runs. Only the plugins of `-p` and of entry points come earlier."""
-    if early_config.getini(HIDE_OPTION) and TEST_VARIABLE not in os.environ:
+    is_hidden = early_config.getini(HIDE_OPTION)
+    if is_hidden is None:  # Only a project that loads our plugin has asked for anything.
+        is_hidden = early_config.pluginmanager.has_plugin("quorumcache.testing.pytest_plugin")
+    if is_hidden and TEST_VARIABLE not in os.environ:
         os.environ[TEST_VARIABLE] = NO_CLUSTER
         early_config.add_cleanup(lambda: os.environ.pop(TEST_VARIABLE, None))
         earlier_clients = getattr(sys.modules.get("quorumcache.client.environment"), "FOLLOWERS", ())

@@ -93,11 +93,11 @@ spec:
           resources:
             requests: {cpu: "1", memory: 1Gi}
             limits: {memory: 1Gi}
-          startupProbe:  # A node listens only after it has loaded its entries.
+          startupProbe:  # A node listens only after it has loaded its entries, and perhaps rewritten its database.
             httpGet: {path: /healthz, port: node, scheme: HTTPS}
             periodSeconds: 5
             timeoutSeconds: 5
-            failureThreshold: 120
+            failureThreshold: 180
           livenessProbe:
             httpGet: {path: /healthz, port: node, scheme: HTTPS}
             periodSeconds: 10

@@ -12,7 +12,7 @@ from quorumcache.cli.durations import duration_option
 from quorumcache.cli.options import ClusterOption, KeyOption, bytes_of, cluster_path, follow_epochs
 from quorumcache.cli.output import console_of, escape, say
 from quorumcache.cli.reading_keys import key_for_reading
-from quorumcache.errors import InvalidProof, Misuse, Unavailable
+from quorumcache.errors import InvalidProof, Misuse, PermissionDenied, Unavailable
 
 if TYPE_CHECKING:
     from quorumcache.core.config import Configuration, SignedConfiguration
@@ -53,7 +53,8 @@ def audit(
 
     A proof consists of two signatures that no correct node or writer ever makes. So you need not trust the node that
     sent it, and anybody can check its file with quorumcache evidence verify. Exit status 6 if a convicted writer or
-    node is still in the cluster and not revoked. Otherwise 3 if more than f nodes of a group could not be asked.
+    node is still in the cluster and not revoked. Otherwise 3 if more than f nodes of a group could not be asked, and
+    5 if the key may not read some namespace, because nodes then leave out its proofs.
 
     Example: [bold]quorumcache audit --cluster my-cluster --probe --out evidence[/bold]
     """
@@ -85,6 +86,11 @@ def audit(
         raise Unavailable(
             f"the audit is incomplete: {len(findings.silent)} of {len(configuration.nodes)} nodes could not be asked, "
             f"and it needs {configuration.q} nodes of every group"
+        )
+    if findings.unreadable:
+        raise PermissionDenied(
+            f"the audit is incomplete: it may not read {', '.join(findings.unreadable)}, and nodes show no proofs "
+            "about such keys. Give it a --key that reads all namespaces"
         )
 
 
@@ -165,7 +171,7 @@ def _print(history: list[Configuration], findings: Findings) -> None:
         console.print(f"  [dim]{verdict.key.hex()}[/dim]")
         remedy = _remedy(configuration, verdict.key) or "It can do no further harm. You need not do anything."
         console.print(f"  {escape(remedy)}")
-    if not findings.proofs and findings.is_complete(configuration):
+    if not (findings.proofs or findings.unreadable) and findings.is_complete(configuration):
         console.print("No node or writer is convicted.")
         console.print("False answers to reads leave no proof. To look for them: quorumcache status --deep")
     for node in findings.silent:

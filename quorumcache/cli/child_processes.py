@@ -30,6 +30,7 @@ class Children:
         self._logs = logs
         self._processes: dict[str, asyncio.subprocess.Process] = {}
         self._watchers: list[asyncio.Task[None]] = []
+        self._restarting: set[str] = set()
         #: Set when a child is not started again, because it failed too often.
         self.troubled = asyncio.Event()
         self.given_up: list[str] = []
@@ -42,6 +43,14 @@ class Children:
         """Start a command as the child `name`, and start it again whenever it ends."""
         await self._spawn(name, arguments)
         self._watchers.append(asyncio.create_task(self._watch(name, arguments), name=f"watch over {name}"))
+
+    async def restart(self, name: str) -> None:
+        """Ask the child `name` to end, and wait until it has. It is then started again."""
+        process = self._processes[name]
+        assert process.stdin is not None
+        self._restarting.add(name)
+        process.stdin.close()
+        await self._ended(process)
 
     async def stop(self) -> None:
         """Ask all children to end, and wait until they have."""
@@ -86,6 +95,10 @@ class Children:
         while True:
             began_s = loop.time()
             code = await self._processes[name].wait()
+            if name in self._restarting:
+                self._restarting.remove(name)
+                await self._spawn(name, arguments)
+                continue
             failures = failures + 1 if loop.time() - began_s < FAILED_S else 0
             how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with exit code {code}"
             if failures >= START_FAILURES_MAX or code == 2:

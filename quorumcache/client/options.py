@@ -24,7 +24,7 @@ class ConnectionOptions(TypedDict, total=False):
     call_timeout: Duration | None
     compress: bool
     data_keys: DataKeysSource | None
-    strict: bool
+    strict: bool | None
     verify: bool
     outage_loaders_max: int
 

@@ -183,7 +183,7 @@ class OutageProbe:
         return (shows_no_value and has_failure) or all(map(self._lacks_quorum, outcomes))
 
     def _counts_as_miss(self, outcome: Outcome) -> bool:
-        return type(outcome) is Missed and not self._space.settings.strict
+        return type(outcome) is Missed and not self._space.is_strict
 
     def _lacks_quorum(self, outcome: Outcome) -> bool:
         if type(outcome) is Missed:

@@ -25,20 +25,22 @@ from quorumcache.wire.keys import SigningKey
 KEY_FILE: Final = Path(KEYS_DIRECTORY, "writer-default.key")
 #: Has the key of each writer. Beside `KEY_FILE`, these would leave commands without a default.
 WRITERS_DIRECTORY: Final = Path("writers")
+_HIDDEN: Final = (
+    f"the environment's cluster is hidden by {HIDE_OPTION}, or by a test. Set that option to false, or give a Path"
+)
 #: They protect only the data of tests.
 DATA_KEYS: Final = DataKeys([bytes(32)], names=bytes(32))
 
 
 @dataclass
 class Sandbox:
-    """A test's cluster, its default writer, and the directory for outboxes. `reason` explains a missing cluster."""
+    """A test's cluster, its default writer, and the directory for outboxes."""
 
     signed: SignedConfiguration | None = None
     key: SigningKey | None = None
     directory: Path = Path(NO_CLUSTER)
     #: The event loop of the nodes, if the test runs in it too.
     nodes_loop: asyncio.AbstractEventLoop | None = None
-    reason: str = f"the environment's cluster is hidden by {HIDE_OPTION}, or by a test. To name another, give a Path"
     #: The keys of all writers, by the usual name of their file.
     key_files: Mapping[str, SigningKey] = field(default_factory=dict)
     #: Parts of clients. If a test drops a client without closing it, the test's end does that.
@@ -47,7 +49,7 @@ class Sandbox:
     def connection(self, key: object, limits: tuple[float, int], verifies: bool) -> Connection:
         """Return a connection to the cluster. It writes as the writer that `key` names, if the cluster has that."""
         if self.signed is None:
-            return without_cluster(self.reason, limits)
+            return without_cluster(_HIDDEN, limits)
         own = self.key
         if isinstance(key, SigningKey) and self.signed.configuration.is_client(key.public):
             own = key

@@ -29,7 +29,7 @@ class EmptyStarts:
         if self._lifecycle.resumed:
             self._last = self._storage.last_empty_start()
         elif self._has_served:
-            self._keep(EmptyStart(now_us))
+            self._keep(EmptyStart(now_us, epoch=self._lifecycle.membership.configuration.epoch))
 
     def update(self, now_us: int) -> None:
         """Note if the recovery has ended, or has given up entries."""

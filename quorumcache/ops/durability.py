@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from quorumcache.core.config import Configuration
+from quorumcache.core.config.formats import last_drop_of
 from quorumcache.ops.survey import NodeReport, number_of, record_of
 from quorumcache.telemetry.node_status import NodeStatus
 
@@ -16,9 +17,14 @@ from quorumcache.telemetry.node_status import NodeStatus
 Event = Literal["nothing", "restart", "crash", "power cut"]
 EVENTS: Final[tuple[Event, ...]] = ("nothing", "restart", "crash", "power cut")
 
-#: For this long, a loss of data is part of the verdict. Later it is only mentioned.
+#: For this long, a loss of data is part of the verdict, unless administrators accept it. Later it is only mentioned.
 LOSS_RECENT_US: Final = 24 * 3600 * 1_000_000
 LOSS_REMEDY: Final = "If you have a backup, restore it: quorumcache restore FILE --key WRITER_KEY_FILE"
+ACCEPT_REMEDY: Final = "To end this report: quorumcache admin accept-loss"
+DROPPED_REMEDY: Final = (
+    "Restart these nodes one at a time, with quorumcache admin wait --ready in between. Each then rewrites its "
+    "database. The nodes of quorumcache up do that by themselves. Old backups have these values too."
+)
 NAMES_SHOWN_MAX: Final = 8
 #: A later time cannot be shown on every system.
 _TIME_US_MAX: Final = 1 << 54
@@ -95,10 +101,13 @@ def loss_of(configuration: Configuration, reports: Sequence[NodeReport], now_us:
     """Return the latest loss of data that the nodes remember. Up to f nodes cannot invent one, or make it later."""
     began: dict[int, float] = {}
     ended: dict[int, float] = {}
+    accepted: set[int] = set()
     for report in reports:
         start = record_of(report.status or {}, "empty_start")
         if 0 < number_of(start, "started_us") < _TIME_US_MAX:
             began[report.node.index] = start["started_us"]
+            if 0 < number_of(start, "epoch") < configuration.loss_accepted_epoch:
+                accepted.add(report.node.index)
             # The clocks differ, so a recovery may seem to end after a start that really followed it.
             ended[report.node.index] = (number_of(start, "recovered_us") or _TIME_US_MAX) - configuration.max_skew_us
     found: list[tuple[float, list[int]]] = []
@@ -113,7 +122,21 @@ def loss_of(configuration: Configuration, reports: Sequence[NodeReport], now_us:
         return None
     time_us = int(max(before_us for before_us, _ in found))
     nodes = sorted({node for _, empty in found for node in empty})
-    return Loss(tuple(configuration.nodes[node].name for node in nodes), time_us, now_us - time_us < LOSS_RECENT_US)
+    is_open = any(len(set(empty) - accepted) > configuration.f for _, empty in found)
+    is_recent = is_open and now_us - time_us < LOSS_RECENT_US
+    return Loss(tuple(configuration.nodes[node].name for node in nodes), time_us, is_recent)
+
+
+def holders_of_dropped(configuration: Configuration, reports: Sequence[NodeReport]) -> tuple[str, ...]:
+    """Return the answering nodes whose files may still have values that an epoch has dropped."""
+    epoch = last_drop_of(configuration)
+    on_disk = ((x.node.name, x.status) for x in reports if x.status and x.status.get("storage") == "sqlite")
+    return tuple(name for name, status in on_disk if number_of(status, "storage_erased_epoch") < epoch)
+
+
+def dropped_text(holders: Collection[str]) -> str:
+    """Return for people that the files of `holders` still have dropped values."""
+    return f"The files of {_listed(holders)} still have the values of removed or newly encrypted namespaces."
 
 
 def _listed(names: Collection[str]) -> str:

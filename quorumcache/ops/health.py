@@ -15,7 +15,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed
 from quorumcache.core.testimony import Board, Case, Testimony, cases_in, has_correct_node, open_testimony
 from quorumcache.driver.runtime.reporter import figure_name
-from quorumcache.ops.durability import Loss, Survival, loss_of, survival_of
+from quorumcache.ops.durability import Loss, Survival, holders_of_dropped, loss_of, survival_of
 from quorumcache.ops.survey import NodeReport, number_of, record_of, table_of
 from quorumcache.telemetry.node_status import NodeStatus, RecordField, StatusField
 from quorumcache.version import BRIDGE_VERSION, PROTOCOL_MIN
@@ -187,6 +187,8 @@ class Health:
     #: None if too few nodes answer to tell.
     survival: Survival | None = None
     loss: Loss | None = None
+    #: The nodes whose files still have dropped values.
+    holders_of_dropped: tuple[str, ...] = ()
     #: Why a client could not connect with the same cluster file, or an empty string.
     client_problem: str = ""
 
@@ -211,7 +213,8 @@ class Health:
         if self.client_problem:
             return f"It does not work for a client with this cluster file: {self.client_problem}"
         left = self.failures_left
-        works = "It works, but it has lost data." if self.has_lost_data else "It works."
+        works = "It works, but dropped values are still on disk." if self.holders_of_dropped else "It works."
+        works = "It works, but it has lost data." if self.has_lost_data else works
         behind = [note.node for note in self.notes if note.kind == "behind"]
         if 0 < left <= len(behind):
             return f"{works} Stop no node yet: {', '.join(behind)} may lack keys in use."
@@ -306,6 +309,7 @@ def judge(
         now_us=now_us,
         survival=survival_of(configuration, reports),
         loss=loss,
+        holders_of_dropped=holders_of_dropped(configuration, reports),
     )
 
 

@@ -1,12 +1,12 @@
 """pytest fixtures. Put `pytest_plugins = ["quorumcache.testing.pytest_plugin"]` into conftest.py.
 
 In a test with one of these fixtures, clients that take their cluster from the environment get the fixture's.
+Other tests get no cluster from the environment, unless `quorumcache_hide_shell` is false.
 The async fixtures need pytest-asyncio. The plugin warns if a lying node of any `LocalCluster` told no lie.
 The word PYTEST_DONT_REWRITE allows an import of this module before pytest loads it.
 """
 
 import asyncio
-import threading
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from importlib.util import find_spec
@@ -26,22 +26,19 @@ pytest_plugins: Final = ["quorumcache.early_clients"]
 _CLUSTERS: Final = ("quorumcache_sync_cluster", "quorumcache_cluster")
 #: The redirects of the running test.
 _REDIRECTS: Final[list[Redirect]] = []
-#: The redirect of an ended test that still hides the shell's cluster, with the threads that tests have left running.
-_LINGERING: Final[list[tuple[Redirect, list[threading.Thread]]]] = []
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Begin to judge the lying nodes of all clusters, and hide the shell's cluster if the project wants that."""
+    """Begin to judge the lying nodes of all clusters, and hide the shell's cluster unless the project wants it."""
     LIAR_JUDGES.append(warn_if_no_lie)
     config.add_cleanup(lambda: LIAR_JUDGES.remove(warn_if_no_lie))
-    if config.getini(HIDE_OPTION):
+    if config.getini(HIDE_OPTION) is not False:
         config.add_cleanup(Redirect().begin().end)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Start the test's cluster before its other fixtures. Their setup and cleanup would reach the shell's cluster."""
-    _stop_lingering()
     if isinstance(item, pytest.Function | pytest.DoctestItem) and any(name in item.fixturenames for name in _CLUSTERS):
         wider = _wider_fixtures(item)
         item.fixturenames.sort(key=lambda name: (name not in wider, name not in _CLUSTERS))
@@ -66,40 +63,14 @@ def pytest_runtest_call() -> None:
         redirect.set_variables()
 
 
-def pytest_fixture_post_finalizer() -> None:
-    """Show the shell's cluster again as soon as the threads of earlier tests have ended."""
-    _stop_lingering()
-
-
 def _begin(redirect: Redirect) -> Redirect:
     _REDIRECTS.append(redirect.begin())
     return redirect
 
 
-def _end(redirect: Redirect, threads_before: list[threading.Thread], config: pytest.Config) -> None:
-    """End `redirect`. If the test has left threads running, it goes on hiding the shell's cluster from them."""
+def _end(redirect: Redirect) -> None:
     _REDIRECTS.remove(redirect)
-    left = [each for each in threading.enumerate() if each not in threads_before and not _is_own(each)]
-    if _LINGERING:
-        _LINGERING[0][1].extend(left)
-    is_decided = _LINGERING or config.getini(HIDE_OPTION) is not None
-    if is_decided or not (left and redirect.hides_any):
-        redirect.end()
-        return
-    redirect.hide_instead(
-        f"the shell's cluster is hidden while a thread of an earlier test runs ({left[0].name}). End that thread, "
-        f"or set {HIDE_OPTION} = false"
-    )
-    _LINGERING.append((redirect, left))
-
-
-def _is_own(thread: threading.Thread) -> bool:
-    return thread.name.startswith("quorumcache") and thread.name != "quorumcache loader"
-
-
-def _stop_lingering() -> None:
-    if _LINGERING and not _REDIRECTS and not any(thread.is_alive() for thread in _LINGERING[0][1]):
-        _LINGERING.pop()[0].end()
+    redirect.end()
 
 
 @pytest.fixture
@@ -109,14 +80,12 @@ def quorumcache_options() -> dict[str, Any]:
 
 
 @pytest.fixture
-def quorumcache_sync_cluster(
-    quorumcache_options: dict[str, Any], request: pytest.FixtureRequest
-) -> Iterator[LocalCluster]:
+def quorumcache_sync_cluster(quorumcache_options: dict[str, Any]) -> Iterator[LocalCluster]:
     """Provide a new cluster of four nodes (f = 1) in a thread. It serves both blocking and async clients."""
     with LocalCluster(**quorumcache_options) as cluster:
-        threads, redirect = threading.enumerate(), _begin(Redirect(cluster.signed, cluster.writers))
+        redirect = _begin(Redirect(cluster.signed, cluster.writers))
         yield cluster
-        _end(redirect, threads, request.config)
+        _end(redirect)
 
 
 @pytest.fixture
@@ -129,19 +98,14 @@ if find_spec("pytest_asyncio"):
     import pytest_asyncio
 
     @pytest_asyncio.fixture
-    async def quorumcache_cluster(
-        quorumcache_options: dict[str, Any], request: pytest.FixtureRequest
-    ) -> AsyncIterator[LocalCluster]:
+    async def quorumcache_cluster(quorumcache_options: dict[str, Any]) -> AsyncIterator[LocalCluster]:
         """Provide a new cluster of four nodes (f = 1) in this process for each test."""
         async with LocalCluster(**quorumcache_options) as cluster:
-            threads, redirect = (
-                threading.enumerate(),
-                _begin(Redirect(cluster.signed, cluster.writers, asyncio.get_running_loop())),
-            )
+            redirect = _begin(Redirect(cluster.signed, cluster.writers, asyncio.get_running_loop()))
             yield cluster
             # Closing a client needs the nodes, which run in this loop.
             with ThreadPoolExecutor(1, "quorumcache teardown") as own:
-                await asyncio.get_running_loop().run_in_executor(own, _end, redirect, threads, request.config)
+                await asyncio.get_running_loop().run_in_executor(own, _end, redirect)
 
     @pytest_asyncio.fixture
     async def quorumcache_client(quorumcache_cluster: LocalCluster) -> AsyncIterator[Client]:

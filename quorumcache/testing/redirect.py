@@ -18,7 +18,7 @@ from typing import Any, Final, Self
 from weakref import WeakKeyDictionary
 
 from quorumcache.client.connecting import VARIABLES
-from quorumcache.client.environment import FOLLOWERS, HIDDEN_VARIABLE, names_cluster
+from quorumcache.client.environment import FOLLOWERS, HIDDEN_VARIABLE
 from quorumcache.client.outbox.couriers import Couriers
 from quorumcache.client.sandbox import DATA_KEYS, KEY_FILE, SANDBOXES, WRITERS_DIRECTORY, Sandbox
 from quorumcache.core.config import SignedConfiguration, to_toml
@@ -53,8 +53,6 @@ class Redirect:
         self._before: WeakKeyDictionary[Connection, dict[str, Any]] = WeakKeyDictionary()
         self._variables: dict[str, str] = {}
         self._undo = ExitStack()
-        #: Whether clients can reach a cluster outside the test.
-        self.hides_any = names_cluster() or any(not each.problem for each in list(FOLLOWERS))
 
     def pause_outboxes(self) -> None:
         """Stop the deliveries to the previous cluster, whose changes must not go to this one."""
@@ -85,14 +83,6 @@ class Redirect:
                 connection.restart(self._before.get(connection) or vars(connect()))
             self.sandbox.kept.clear()
             self._before.clear()
-
-    def hide_instead(self, reason: str) -> None:
-        """Close the connections to this cluster, and leave the clients without any until `end`."""
-        self._close_clients()
-        self.sandbox.signed, self.sandbox.reason = None, reason
-        shutil.rmtree(self.sandbox.directory, ignore_errors=True)
-        for connection, connect in list(FOLLOWERS.items()):
-            connection.restart(vars(connect()))
 
     def set_variables(self) -> None:
         """Give subprocesses this cluster, in place of those that the environment names at the moment."""

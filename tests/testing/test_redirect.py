@@ -175,7 +175,7 @@ def test_clients_of_modules_follow_the_fixtures(request, where, workers):
     Path("conftest.py").write_text(CONFTEST)
     Path("test_app.py").write_text(USERS_TESTS)
     plugins = ("-p", "pytest_asyncio.plugin", "-p", "xdist.plugin", f"-n{workers}")
-    run_pytest(*plugins, "-Werror", "-oasyncio_default_fixture_loop_scope=function")
+    run_pytest(*plugins, "-Werror", "-oasyncio_default_fixture_loop_scope=function", "-oquorumcache_hide_shell=false")
 
 
 @pytest.mark.thorough
@@ -204,11 +204,6 @@ from app import cache
 def empty_cache(request):
     if "quorumcache_sync_cluster" in request.fixturenames:
         cache.delete("price")
-
-@pytest.fixture(scope="module")
-def price_outside():
-    yield cache.get("price")
-    assert cache.get("price") == 42
 """
 LEFT_THREAD = """
 import threading, pytest
@@ -219,14 +214,14 @@ go, errors = threading.Event(), []
 
 def late_job():
     go.wait()
-    with pytest.raises(Misuse, match="thread of an earlier test") as raised:
+    with pytest.raises(Misuse, match="is hidden") as raised:
         cache.set("price", 0)
     errors.append(raised)
 
 job = threading.Thread(target=late_job, daemon=True)
 
-def test_first(price_outside, quorumcache_sync_cluster):
-    assert (price_outside, cache.get("price")) == (42, None)
+def test_first(quorumcache_sync_cluster):
+    assert cache.get("price") is None
     job.start()
 
 def test_second(quorumcache_sync_cluster):
@@ -238,7 +233,8 @@ def test_third():
     assert errors
 
 def test_fourth():
-    assert cache.get("price") == 42
+    with pytest.raises(Misuse, match="is hidden"):
+        cache.clear()
 """
 HIDDEN = """
 import subprocess, sys, pytest
@@ -267,20 +263,9 @@ def test_neither_an_earlier_plugin_nor_a_thread_that_outlasts_its_test_reaches_t
 
 
 @pytest.mark.thorough
-def test_the_plugins_own_thread_does_not_hide_the_shell_if_the_event_loop_outlasts_its_test(shell):
-    Path("test_app.py").write_text(
-        "from quorumcache import SyncClient\n"
-        "async def test_unit(quorumcache_client): await quorumcache_client.set('price', b'0')\n"
-        "def test_staging(): assert SyncClient().get('price') == b'42'\n"
-    )
-    loops = [f"-oasyncio_default_{each}_loop_scope=session" for each in ("fixture", "test")]
-    run_pytest("-p", "pytest_asyncio.plugin", "-p", PLUGIN, "-oasyncio_mode=auto", *loops)
-
-
-@pytest.mark.thorough
-def test_one_setting_hides_the_shell_for_the_whole_run(shell):
+def test_the_plugin_hides_the_shell_for_the_whole_run(shell):
     Path("app.py").write_text(APP)
-    Path("pytest.ini").write_text(f"[pytest]\naddopts = -p {PLUGIN}\nquorumcache_hide_shell = true\n")
+    Path("pytest.ini").write_text(f"[pytest]\naddopts = -p {PLUGIN}\n")
     Path("conftest.py").write_text("import app, pytest\nwith pytest.raises(Exception):\n    app.cache.set('price', 0)")
     Path("test_app.py").write_text(HIDDEN)
     run_pytest()

@@ -8,7 +8,9 @@ import atexit
 import inspect
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from multiprocessing import parent_process
+from multiprocessing.util import Finalize
 from types import TracebackType
 from typing import Any, Final, Self, overload
 
@@ -20,10 +22,11 @@ from quorumcache.client.bulk_writes import bulk_write
 from quorumcache.client.sync.client import SyncClient
 from quorumcache.client.sync.uwsgi import is_uwsgi_master
 from quorumcache.client.sync.wrappers import blocking, documented_as
+from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.values.arguments import Duration, Key
 from quorumcache.driver.values.serialized import Serialized
 from quorumcache.driver.values.serializers import Serializer
-from quorumcache.errors import Misuse, QuorumCacheError
+from quorumcache.errors import DeadLettered, Misuse, QuorumCacheError
 
 #: How long a process that exits waits for the database.
 EXIT_FLUSH_S: Final = 5.0
@@ -172,19 +175,31 @@ class SyncWriteBehind(SyncReadThrough):
         async def make_in_loop() -> WriteBehind:
             return make()
 
-        self._run = client._run
+        self._client = client
+        #: The process whose exit waits for the database, if it is a worker of `multiprocessing`.
+        self._worker = 0
+        self._flushed_process = 0
         # In the loop, it begins to save at once. No thread may run in uWSGI's master, so there the workers begin.
         self._twin = make() if is_uwsgi_master() else client._run(make_in_loop())
         atexit.register(self._flush_at_exit)
+
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:  # type: ignore[override]
+        if self._worker != this_process() and parent_process() is not None:
+            self._worker = this_process()
+            Finalize(None, self._flush_at_exit, exitpriority=10)  # Such a worker clears `atexit`.
+        return self._client._run(work)
 
     def close(self, *, timeout: Duration = 10.0) -> None:
         self._run(self._twin.close(timeout=timeout))
         atexit.unregister(self._flush_at_exit)
 
     def _flush_at_exit(self) -> None:
-        if self._twin._has_work_here:
+        if self._twin._has_work_here and self._flushed_process != this_process():
+            self._flushed_process = this_process()
             try:
                 self.flush(EXIT_FLUSH_S)
+            except DeadLettered as error:
+                _log.warning("%s", error)
             except QuorumCacheError as error:
                 _log.warning("writes stay in the queue, for another process or the next start: %s", error)
 

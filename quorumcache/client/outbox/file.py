@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from quorumcache.client.outbox.incarnations import mount_of
-from quorumcache.client.outbox.presence import DATABASE_RANGE, INDEX_RANGE, set_presence
 from quorumcache.client.outbox.tables import OUTBOX_FORMAT, OUTBOX_SCHEMA, Tables
+from quorumcache.client.sqlite_presence import Presence
 from quorumcache.client.sqlite_thread import SqliteThread
 from quorumcache.driver.runtime.backoff import backoff_s
 from quorumcache.driver.runtime.process import this_process
@@ -49,7 +49,7 @@ class OutboxFile:
         self._path = os.path.join(directory, OUTBOX_FILE)
         self._progress_path = os.path.join(directory, "progress")
         self._database: sqlite3.Connection | None = None
-        self._presences: list[FileIO] = []
+        self._presence = Presence()
         self._inode = 0
         self._syncs: bool | None = None
         self._turn: FileIO | None = None
@@ -139,17 +139,7 @@ class OutboxFile:
 
     def _disconnect(self) -> None:
         database, self._database, self._syncs, self._inode = self._database, None, None, 0
-        presences, self._presences = self._presences, []
-        with contextlib.ExitStack() as files:
-            for presence in map(files.enter_context, presences):
-                if self.thread.process == this_process():  # A fork shares these locks with its parent.
-                    set_presence(presence, None)
-            if database is not None:
-                database.close()
-
-    def _be_present(self, path: str, span: tuple[int, int]) -> None:
-        self._presences.append(FileIO(path))
-        set_presence(self._presences[-1], span)
+        self._presence.leave(database)
 
     def _open_progress(self) -> FileIO:
         try:
@@ -191,10 +181,10 @@ class OutboxFile:
             f"PRAGMA page_size={_PAGE_BYTES}; PRAGMA journal_mode=WAL; PRAGMA journal_size_limit={_LOG_BYTES_MAX};"
             f"PRAGMA wal_autocheckpoint={_LOG_BYTES_MAX // _PAGE_BYTES * 9 // 10}; PRAGMA temp_store=MEMORY"
         )
-        self._be_present(self._path, DATABASE_RANGE)
+        self._presence.enter_database(self._path)
 
         def prepare(tables: Tables) -> None:
-            self._be_present(f"{os.path.realpath(self._path)}-shm", INDEX_RANGE)
+            self._presence.enter_index(self._path)
             if is_new:
                 self._create(database, inode)
             elif version < OUTBOX_FORMAT:

@@ -42,3 +42,8 @@ def ended_formats(before: Configuration, after: Configuration) -> set[bytes]:
 def namespace_of(slot: bytes) -> bytes:
     """Return the name of the slot's namespace."""
     return slot[1 : 1 + slot[0]]
+
+
+def last_drop_of(configuration: Configuration) -> int:
+    """Return the last epoch that has removed or encrypted a namespace, or has dropped older entries. 0 means none."""
+    return max(configuration.removal_epoch, configuration.oldest_epoch if configuration.oldest_epoch > 1 else 0)

@@ -151,7 +151,8 @@ class FakeOperations:
     own_bytes_max = 1 << 20
     configuration = SimpleNamespace(max_skew_us=10**9, q=3, rights_table=SimpleNamespace(may=lambda *right: True))
     writer = b"writer"
-    settings = SimpleNamespace(attempts=1)
+    settings = SimpleNamespace(attempts=1, ttl=None)
+    paging = SimpleNamespace(entry_bytes_max=1 << 20)
 
     def __init__(self, client: FakeClient) -> None:
         self._client = client

@@ -4,7 +4,7 @@ from unittest import mock
 
 import pytest
 
-from quorumcache import Unavailable, WriteBehind, WriteThrough
+from quorumcache import Change, Unavailable, WriteBehind, WriteThrough
 from quorumcache.client.backing import ReadThrough, order
 from quorumcache.client.backing.copies import CachedRows
 from tests.client.database_workers import Table
@@ -85,12 +85,17 @@ def test_the_number_of_keys_with_guessed_versions_is_limited(monkeypatch):
     assert clock.next_version(b"0", 5) > guesses[0]
 
 
-@pytest.mark.parametrize("ahead_s", [3600, -3600, 0])
+@pytest.mark.parametrize("is_saved_first", [True, False], ids=["saved", "waiting"])
 @pytest.mark.usefixtures("unconnected")
-async def test_write_behind_warns_once_that_it_has_used_a_wrong_time(cluster, tmp_path, caplog, ahead_s):
-    client = client_with_wrong_clock(cluster, ahead_s)
-    async with new_worker(WriteBehind, client, {}, tmp_path / "queue") as worker:
-        await worker.set("k", b"first")
-        await worker.set("k", b"second")
-    await client.close()
-    assert caplog.text.count("write-behind used it") == bool(ahead_s)
+async def test_a_write_with_a_fast_clock_costs_no_later_write(cluster, client, tmp_path, is_saved_first):
+    rows = {"k": Change("k", b"first", False, client.time_us + 3600 * 10**6)} if is_saved_first else {}
+    fast_client = client_with_wrong_clock(cluster, 3600)
+    await client.get("k")
+    async with WriteBehind(fast_client, Table(rows), queue=tmp_path / "fast", delay=600) as fast:
+        if not is_saved_first:
+            await fast.set("k", b"first")
+        async with new_worker(WriteBehind, client, rows, tmp_path / "right") as right:
+            await right.set("k", b"second")
+            assert await right.get("k") == b"second"
+    await fast_client.close()
+    assert rows["k"].value == b"second"
