@@ -18,6 +18,7 @@ import msgspec
 import networkx as nx
 
 from quorumcache.errors import Misuse
+from sim.base.fibre import FIBRE, fibre_round_trip_ms, position_of
 from sim.base.graph_files import read_graph
 from sim.base.latencies import PLACES_MAX, ROUND_TRIP_MS_MAX
 from sim.base.no_effect import NoEffectWarning
@@ -71,10 +72,10 @@ class Topology:
         return self.name or f"graph {tag} of {len(self.places)} places"
 
 
-def topology_of(source: Any) -> Topology | str:
+def topology_of(source: Any, *, is_fibre: bool = False) -> Topology | str:
     """Return the topology of a networkx graph, of its file, or of its form in a recipe. Raises Misuse.
 
-    A name stays as it is.
+    A name stays as it is. With `is_fibre`, an edge without a time gets that of light in fibre.
     """
     if isinstance(source, PathLike) or (isinstance(source, str) and Path(source).suffix):
         source = read_graph(Path(source))
@@ -90,7 +91,7 @@ def topology_of(source: Any) -> Topology | str:
     places = tuple(map(str, source))
     if not 1 <= len(places) <= PLACES_MAX or len(set(places)) < len(places):
         raise Misuse(f"topology: the graph needs 1 to {PLACES_MAX} places with different names")
-    edges = tuple(_quickest_edge(source, a, b) for a in source for b in source[a])
+    edges = tuple(_quickest_edge(source, a, b, is_fibre) for a in source for b in source[a])
     topology = Topology(str(source.name), places, edges)
     graph = topology.graph()
     for here, there in (pair for other in places[1:] for pair in ((places[0], other), (other, places[0]))):
@@ -115,16 +116,26 @@ def _unused_in(graph: nx.Graph) -> str:
     return alike and f"these attributes have no effect: {alike:.200}. {advice}"
 
 
-def _quickest_edge(graph: nx.Graph, here: object, there: object) -> Edge:
+def _quickest_edge(graph: nx.Graph, here: object, there: object, is_fibre: bool) -> Edge:
     parallel = graph[here][there].values() if graph.is_multigraph() else [graph[here][there]]
     defaults = graph.graph.get("edge_default", {})  # networkx keeps GraphML's defaults there.
     given = [{**defaults, **attributes} for attributes in parallel]
     if any("round_trip_ms" not in attributes for attributes in given):
-        advice = 'Give it one, as in networkx.set_edge_attributes(graph, 20, "round_trip_ms")'
-        if unused := _unused_in(graph):
-            advice += f"; {unused}"
-        raise Misuse(f"topology: the edge from {here} to {there} has no time. {advice}")
+        fibre_ms = fibre_round_trip_ms(graph.nodes[here], graph.nodes[there])
+        if fibre_ms is None or not is_fibre:
+            raise Misuse(f"topology: the edge from {here} to {there} has no time. {_advice_on_times(graph, is_fibre)}")
+        given = [{"round_trip_ms": fibre_ms} | attributes for attributes in given]
     return min((_edge_of(str(here), str(there), attributes) for attributes in given), key=_slowness)
+
+
+def _advice_on_times(graph: nx.Graph, is_fibre: bool) -> str:
+    advice = 'Give it one, as in networkx.set_edge_attributes(graph, 20, "round_trip_ms")'
+    lacking = [str(place) for place, attributes in graph.nodes(data=True) if position_of(attributes) is None]
+    if is_fibre:
+        return f"{advice}. Or give these places a latitude and a longitude in degrees: {', '.join(lacking):.200}"
+    if len(lacking) < len(graph):
+        advice += f'. Or give `latencies="{FIBRE}"` for the time of light in fibre between the coordinates of places'
+    return f"{advice}; {unused}" if (unused := _unused_in(graph)) else advice
 
 
 def _slowness(edge: Edge) -> tuple[float, ...]:

@@ -71,3 +71,30 @@ def test_a_bad_file_is_refused(tmp_path, name, text, problem):
 def test_an_attribute_that_looks_like_ours_is_named():
     with pytest.warns(sim.NoEffectWarning, match="no effect: 'delay', 'packet_loss'\\."):
         topology_of(ring(round_trip_ms=20, packet_loss=0.1, delay=3, mapping="x", colour="red"))
+
+
+GML = """# graph [ 1e3
+graph [ node [ id 0 label "Paris 1e3" Latitude 48.85 Longitude 2.35 ]
+  node [ id 1 label "New York" Latitude 40.71 Longitude -74.01 ]
+  edge [ source 0 target 1 round_trip_ms 90 loss 5e-1 ]
+  edge [ source 0 target 1 round_trip_ms 2E1 bandwidth 1e+06 loss 5e-1 ] ]"""
+GRAPHML = """<?xml version="1.0" encoding="UTF-16"?><graphml xmlns="http://graphml.graphdrawing.org/xmlns">
+<key id="n" for="node" attr.name="label" attr.type="string"/>
+<key id="t" for="edge" attr.name="round_trip_ms" attr.type="double"/>
+<key id="b" for="edge" attr.name="bandwidth" attr.type="double"/>
+<key id="l" for="all" attr.name="loss" attr.type="double"><default>0.5</default></key>
+<graph edgedefault="undirected">
+<node id="0"><data key="n">Paris 1e3</data></node><node id="1"><data key="n">New York</data></node>
+<edge source="0" target="1"><data key="t">90</data></edge>
+<edge source="0" target="1"><data key="t">20</data><data key="b">1e+06</data></edge></graph></graphml>"""
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("a.gml", GML), ("a.graphml", GRAPHML), ("a.graphml", GRAPHML.replace('for="all" ', ""))],
+    ids=["gml", "graphml", "all is the default"],
+)
+def test_both_formats_give_one_result(tmp_path, name, text):
+    (tmp_path / name).write_text(text)
+    there, back = topology_of(tmp_path / name).edges
+    assert (there, back[:2]) == (("Paris 1e3", "New York", 20, 0.5, 1e6, None), ("New York", "Paris 1e3"))
