@@ -26,6 +26,15 @@ from quorumcache.ops.health import OVERLOAD_REMEDY
 from quorumcache.ops.survey import NodeReport, number_of, table_of
 from quorumcache.telemetry.node_status import StatusField
 
+#: The words in a command that the operator has to replace, each with its explanation.
+PLACEHOLDERS: Final = {
+    "ADMIN_KEY_FILE": "the file with an administrator's key. init has written one to keys/admin.key.",
+    "WRITER_KEY_FILE": "the file with a writer's key. init has written one to keys/writer-default.key.",
+    "FILE": "the file of the backup.",
+    "NEW_PUBLIC_KEY": "the new node's public key.",
+    "HOST:PORT": "the address at which the new node will listen. The old node may keep running at its own.",
+}
+
 _templates: Final = jinja2.Environment(
     loader=jinja2.PackageLoader("quorumcache", "dashboard"),
     autoescape=True,
@@ -35,6 +44,7 @@ _templates: Final = jinja2.Environment(
 )
 _templates.filters["text"] = lambda value: printable(str(value)[:300])
 _templates.filters["quoted"] = lambda path: shlex.quote(printable(str(path)))
+_templates.filters["placeholders"] = lambda line: {x: PLACEHOLDERS[x] for x in shlex.split(line) if x in PLACEHOLDERS}
 _templates.filters["utc"] = lambda time_s: time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(time_s))
 _templates.filters["number"] = lambda value: f"{value:,.1f}".removesuffix(".0") if value < 100 else f"{value:,.0f}"
 

@@ -13,6 +13,8 @@ from quorumcache.wire.keys import SigningKey
 KEY_ROLES: Final = ("admin", "node", "writer")
 
 _KEY_FILE_FORMAT: Final = "quorumcache key file 1"
+#: A new key could sign nothing, because the configuration does not name it.
+_ADMIN_HINT: Final = "Name the file with an administrator's key. quorumcache init has written one to keys/admin.key"
 
 
 def write_key_file(path: str | os.PathLike[str], key: SigningKey, *, role: str) -> None:
@@ -36,7 +38,8 @@ def read_key_file(path: str | os.PathLike[str], *, role: str | None = None) -> S
     regular file, another role, and on POSIX a file that other users can access.
     """
     file = Path(path)
-    key, problem = read_secret(file, partial(key_from, file, role=role), hint="Make a key with: quorumcache keygen")
+    hint = _ADMIN_HINT if role == "admin" else "Make a key with: quorumcache keygen"
+    key, problem = read_secret(file, partial(key_from, file, role=role), hint=hint)
     if key is None:
         del path, file  # A user may have given the key itself as the path. Keep it out of the traceback.
         raise KeyFileError(problem)

@@ -40,6 +40,16 @@ while (walker.nextNode()) {
 }
 return broken;
 """
+#: Returns the least distance between the texts of two neighbours in the tables of Redis commands.
+GAP = """
+function box(cell) {
+  const range = new Range();
+  range.selectNodeContents(cell);
+  return range.getBoundingClientRect();
+}
+const cells = [...document.querySelectorAll("#commands :is(td, th):not(:first-child)")];
+return Math.min(...cells.map((cell) => box(cell).left - box(cell.previousElementSibling).right));
+"""
 
 
 def page_with_long_names() -> str:
@@ -70,5 +80,7 @@ def test_only_names_wrap(browser: webdriver.Chrome, tmp_path: Path, width: int) 
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", device)
     browser.get((tmp_path / "page.html").as_uri())
     assert "<td>28.6 %</td>" in page
+    assert "<td>GEORADIUSBYMEMBER_RO</td>" in page
     assert browser.execute_script(BROKEN) == []
+    assert browser.execute_script(GAP) >= 8
     assert browser.execute_script("return document.documentElement.scrollWidth") <= width
