@@ -36,10 +36,8 @@ OFFENCES: Final = {
 MINUTE_US: Final = 60_000_000
 #: An accusation ends this long after its last lie.
 ACCUSATION_LIFE_US: Final = 15 * MINUTE_US
-#: A witness with something to report testifies every `TESTIFY_US`. Its counts are shown for `COUNTS_LIFE_US`, so they
-#: outlast two lost testimonies.
+#: A witness with something to report testifies this often.
 TESTIFY_US: Final = 10_000_000
-COUNTS_LIFE_US: Final = 35_000_000
 ACCUSATIONS_MAX: Final = 16
 FIGURES_MAX: Final = 32
 TESTIMONY_BYTES_MAX: Final = 4096
@@ -89,8 +87,8 @@ class Testimony(msgspec.Struct, frozen=True, array_like=True):
     commands: Annotated[dict[_Word, CommandFigures], Meta(max_length=FIGURES_MAX)] = {}
 
     def is_fresh(self, now_us: int) -> bool:
-        """Return whether the counts still describe the present."""
-        return -MINUTE_US <= now_us - self.time_us < COUNTS_LIFE_US
+        """Return whether the testimony is from the last minute, so that its counts are shown."""
+        return -MINUTE_US <= now_us - self.time_us < MINUTE_US
 
     def standing(self, now_us: int) -> list[Accusation]:
         """Return the accusations that have not ended. A date in the future does not prolong an accusation."""

@@ -19,8 +19,7 @@ def scraped(collector: PrometheusCollector) -> dict[str, float]:
     return series_of(generate_latest(registry).decode())
 
 
-async def test_outcomes_and_durations_count_each_key(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(statistics, "SAMPLE_US_MIN", 0)
+async def test_outcomes_and_durations_count_each_key() -> None:
     async with LocalCluster(tls=False, grace=2) as cluster:
         client = await cluster.client()
         await client.set_many({f"k{i}": b"v" for i in range(20)})
@@ -37,15 +36,32 @@ async def test_outcomes_and_durations_count_each_key(monkeypatch: pytest.MonkeyP
     assert not client._engine.statistics._timed
 
 
-def test_a_sampled_batch_also_counts_for_the_skipped_batches() -> None:
-    now_us, token = 0, Future()
+def test_a_slow_call_does_not_stand_for_the_quick_calls_before_it() -> None:
+    now_us = 0
     counted = statistics.Statistics(lambda: now_us)
-    while now_us <= 2 * statistics.SAMPLE_US_MIN:
-        counted.sending("read", 3, lambda _: (slot_of(b"users", b"k"), [token]))
-        now_us += 1000
+    for took_us in ([100] * 200 + [300_000]) * 5:
+        token = Future()
+        counted.sending("read", 1, lambda _, token=token: (slot_of(b"users", b"k"), [token]))
+        now_us += took_us
         counted.ended([(token, Missed(3))])
-    assert counted.namespaces == {"users": 123}
-    assert counted.timings.histograms["read"].sum_s == pytest.approx(0.123)
+    histogram = counted.timings.histograms["read"]
+    assert (sum(histogram.counts), histogram.bound_s(0.99), histogram.bound_s(1)) == (1005, 0.0001, 0.5)
+
+
+async def test_each_operation_counts_for_its_own_namespace() -> None:
+    async with LocalCluster(tls=False) as cluster:
+        client = await cluster.client()
+        exact = client.namespace("exact")
+        for number in range(5):
+            await client.get_many([f"k{i}" for i in range(20)])
+            await client.set("k", b"v")
+            await exact.incr("n")
+            await exact.add(f"seat {number}", b"v")
+            await exact.get("n")
+        counted = client._engine.statistics
+    assert counted.namespaces == {b"default": 105, b"exact": 15}
+    assert sum(counted.outcomes.values()) == sum(sum(x.counts) for x in counted.timings.histograms.values()) == 120
+    assert not counted._timed
 
 
 def test_a_client_before_its_first_call_reports_no_lost_quorum() -> None:

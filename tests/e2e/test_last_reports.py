@@ -8,12 +8,14 @@ import pytest
 
 from quorumcache.cli import up
 from quorumcache.core.config import to_toml
+from quorumcache.core.testimony import open_testimony
 from quorumcache.dashboard.figures import client_figures
 from quorumcache.driver.runtime import reporter
 from quorumcache.driver.runtime.clock import now_us
 from quorumcache.files.key_files import write_key_file
 from quorumcache.ops.examination import examine
 from quorumcache.testing import LocalCluster
+from quorumcache.wire.keys import verify
 
 
 async def reported_count(cluster: LocalCluster) -> int:
@@ -66,3 +68,14 @@ async def test_the_first_writes_of_up_are_not_reported(tmp_path) -> None:
         write_key_file(tmp_path / "writer.key", cluster.writers["default"], role="writer")
         await up._write_once(cluster.signed, tmp_path / "writer.key", with_redis=True)
         assert await reported_count(cluster) == 0
+
+
+async def test_counts_are_shown_for_a_minute_and_an_idle_client_withdraws_them() -> None:
+    async with LocalCluster(f=0, tls=False) as cluster, await cluster.client() as client:
+        await client.set("k", b"v")
+        engine = client._engine
+        signed = [engine._reporter._signed_testimony(engine._core, now_us()) for _ in range(8)]  # One for each 10 s.
+        reports = [open_testimony(cluster.configuration, each, verify) for each in signed[:7]]
+    assert [each.counts.get("operations") for each in reports] == [1] * 6 + [None]
+    assert signed[7] is None
+    assert [reports[0].is_fresh(reports[0].time_us + age_s * 10**6) for age_s in (59, 60)] == [True, False]

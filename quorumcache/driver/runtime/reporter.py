@@ -20,7 +20,6 @@ from typing import Final, NamedTuple
 from quorumcache.core.client.coordinator import Coordinator
 from quorumcache.core.client.inquiry import Inquiry
 from quorumcache.core.testimony import (
-    COUNTS_LIFE_US,
     MINUTE_US,
     TESTIFY_US,
     CommandFigures,
@@ -38,6 +37,8 @@ from quorumcache.wire.keys import SigningKey
 HOT_NAMESPACES_MAX: Final = 10
 #: A gateway reports this many of its busiest commands, and as many of its slowest.
 REPORTED_COMMANDS_MAX: Final = 12
+#: If the nodes are crowded, a client sends only one of so many testimonies.
+_CROWDED_PERIODS: Final = 3
 
 _random: Final = random.SystemRandom()
 
@@ -61,7 +62,7 @@ _NO_FIGURES: Final = _Figures(Counter(), Counter(), Counter(), Counter(), Counte
 
 
 class Reporter:
-    """Testifies for one client with its writer's `key`. An idle client sends nothing."""
+    """Testifies for one client with its writer's `key`. After an idle minute, it withdraws its counts and stops."""
 
     def __init__(self, key: SigningKey, statistics: Statistics, http: Http, now_us: int) -> None:
         self._key = key
@@ -70,6 +71,7 @@ class Reporter:
         self._process = _random.getrandbits(61)
         self._lies = LieLog()
         self._has_unreported = False
+        self._has_shown_counts = False
         #: Recent snapshots of the totals. The first of them is a minute old.
         self._totals = deque([_NO_FIGURES], MINUTE_US // TESTIFY_US)
         self._due_us = now_us + TESTIFY_US
@@ -86,7 +88,7 @@ class Reporter:
         self._take_lies(core, now_us)
         if now_us >= self._due_us:
             self._due_us += TESTIFY_US * (1 + (now_us - self._due_us) // TESTIFY_US)
-            is_own_period = (self._process + self._due_us // TESTIFY_US) % (COUNTS_LIFE_US // TESTIFY_US) == 0
+            is_own_period = (self._process + self._due_us // TESTIFY_US) % _CROWDED_PERIODS == 0
             if is_own_period or self._has_unreported or not is_crowded:
                 self._testify(core, links, now_us)
             else:
@@ -129,8 +131,9 @@ class Reporter:
         accusations = self._lies.accusations(time_us)
         counts, namespaces, hits, misses, latencies_us, calls, durations = self._last_minute(core)
         counts += Counter(client_hits=hits.total(), client_misses=misses.total())
-        if not (accusations or counts):
+        if not (accusations or counts or self._has_shown_counts):
             return None
+        self._has_shown_counts = bool(counts)
         hottest = dict(namespaces.most_common(HOT_NAMESPACES_MAX))
         for name, _ in (hits + misses).most_common(HOT_NAMESPACES_MAX):
             hottest |= {figure_name("hits", name): hits[name], figure_name("misses", name): misses[name]}
@@ -151,7 +154,7 @@ class Reporter:
         latencies_us = Counter[int]()
         for histogram in statistics.timings.histograms.copy().values():  # Another thread may add to the original.
             latencies_us.update(dict(zip(bounds_us, histogram.counts, strict=True)))
-        namespaces = Counter(statistics.namespaces.copy())
+        namespaces = Counter({name.decode(): count for name, count in statistics.namespaces.copy().items()})
         hits = Counter(statistics.calls.hits.copy())
         misses = Counter(statistics.calls.misses.copy())
         calls = Counter[str]()

@@ -1,7 +1,7 @@
 """Counts a client's operations. Its metrics and the dashboard show the counts.
 
-Every outcome is counted. Timing every operation would cost too much. So durations and counts by namespace are
-estimates. One random operation of a batch stands for all operations that were sent since the previous sample.
+All counts are exact. Timing every operation would cost too much, so one random operation of each batch is timed, and
+stands for that batch.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import copy
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from random import Random
 from typing import Final, NamedTuple
 from weakref import WeakMethod
@@ -19,8 +18,6 @@ from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.runtime.tokens import Probe
 from quorumcache.telemetry.timings import Timings
 
-#: The shortest time between two samples of one kind of operation.
-SAMPLE_US_MIN: Final = 20_000
 #: A worker's calls carry its `CallCounts` to its agent after this time.
 REPORT_US_MIN: Final = 100_000
 #: A worker reports at once if its agent lacks more than this share of its keys, because `os._exit` gives no warning.
@@ -115,20 +112,14 @@ class CallCounts:
                 table.clear()
 
 
-@dataclass(slots=True)
-class _Sampler:
-    next_us: int = 0
-    skipped_count: int = 0
-
-
 class Statistics:
     """The totals of one engine since it began. `now_us` is its monotonic clock."""
 
     def __init__(self, now_us: Callable[[], int]) -> None:
         #: The time from sending an operation to its outcome, by "read", "write", "compare_and_set" and "commit".
         self.timings = Timings()
-        #: The estimated number of operations in each namespace.
-        self.namespaces: defaultdict[str, int] = defaultdict(int)
+        #: The operations that have begun in each namespace. The engine's handlers count them.
+        self.namespaces: defaultdict[bytes, int] = defaultdict(int)
         #: Set by a Redis gateway that uses the engine.
         self.served: Callable[[], Served] | None = None
         #: The calls that were refused because of overload. They began no operation.
@@ -139,14 +130,12 @@ class Statistics:
         self._random = Random().random  # A separate generator, because the application may have seeded the global one.
         self._types: defaultdict[type, int] = defaultdict(int)
         self._failures = dict.fromkeys((o.UNAVAILABLE, o.UNKNOWN, o.NO_PERMISSION, o.MISMATCH), 0)
-        self._samplers: defaultdict[str, _Sampler] = defaultdict(_Sampler)
         #: Token -> operation, slot, how many operations it stands for, and the time when it was sent.
         self._timed: dict[object, tuple[str, bytes, int, int]] = {}
 
     def beside(self) -> Statistics:
         """Return the statistics for an engine in another thread. They add to the totals of these."""
         other = copy.copy(self)
-        other._samplers = defaultdict(_Sampler)
         other._timed = {}
         return other
 
@@ -160,22 +149,20 @@ class Statistics:
         return counts | self._failures | {o.UNAVAILABLE: unavailable_count}
 
     def sending(self, operation: str, count: int, queued_at: Callable[[int], tuple[bytes, Sequence[object]]]) -> int:
-        """Start to time one of `count` queued operations, if a sample is due. Return the time.
+        """Start to time one of `count` queued operations. Return the time.
 
         `queued_at(index)` returns a slot, and the tokens of the calls that share one operation on it.
         """
         now_us = self._now_us()
-        sampler = self._samplers[operation]
-        if now_us < sampler.next_us:
-            sampler.skipped_count += count
-            return now_us
         slot, tokens = queued_at(int(self._random() * count))
         # Do not time operations that the core started by itself, because their outcomes never reach `ended`.
         if tokens and hasattr(tokens[0], "set_result") and type(tokens[0]) is not Probe:
-            self._timed[tokens[0]] = (operation, slot, (sampler.skipped_count + count) * len(tokens), now_us)
-            sampler.next_us = now_us + SAMPLE_US_MIN
-            sampler.skipped_count = 0
+            self._timed[tokens[0]] = (operation, slot, count * len(tokens), now_us)
         return now_us
+
+    def count(self, slot: bytes) -> None:
+        """Count an operation in the namespace of `slot`."""
+        self.namespaces[slot[1 : 1 + slot[0]]] += 1
 
     def begins(self, operation: str, slot: bytes, token: object) -> None:
         """Start to time an operation that is in no batch. `slot` is one of its slots."""
@@ -198,6 +185,5 @@ class Statistics:
             if timed and token in timed:
                 operation, slot, count, sent_us = timed.pop(token)
                 namespace = slot[1 : 1 + slot[0]].decode()  # Faster than `slot_parts`, which validates the slot.
-                self.namespaces[namespace] += count
                 self.timings.add(operation, (self._now_us() - sent_us) / 1e6, count, namespace)
         self._types[found] += found_count
