@@ -4,15 +4,13 @@ Over TLS, the answer is known to come from the node. Its content is only the nod
 base no decision on it that needs proof.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import aiohttp
 
@@ -23,8 +21,6 @@ from quorumcache.net.tls import WrongNodeKey, pinned
 from quorumcache.telemetry.node_status import NodeStatus, StatusField, StatusRecord
 
 STATUS_BYTES_MAX: Final = 1 << 20
-#: The type of a dict's keys. For a status or a record, it limits a name to their fields.
-K = TypeVar("K", bound=str)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,13 +48,13 @@ async def survey(configuration: Configuration, *, timeout_s: float) -> list[Node
         )
 
 
-def number_of(status: dict[K, Any], name: K) -> float:
+def number_of[K: str](status: dict[K, Any], name: K) -> float:
     """Return a number from a node's status, or 0 if the node sent anything else."""
     value = status.get(name)
     return value if isinstance(value, int | float) and abs(value) < 1e18 else 0
 
 
-def record_of(status: dict[K, Any], name: K) -> StatusRecord:
+def record_of[K: str](status: dict[K, Any], name: K) -> StatusRecord:
     """Return a dict with fixed keys, such as "sessions", or an empty one if the node sent anything else."""
     value = status.get(name)
     return value if isinstance(value, dict) else {}

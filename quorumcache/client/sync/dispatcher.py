@@ -4,13 +4,11 @@ A call that is alone runs on the blocking driver, if that is open. All other cal
 those of several threads in one batch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import math
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from quorumcache.client.client import Client
 from quorumcache.client.sync.loop_thread import LoopThread
@@ -25,29 +23,27 @@ from quorumcache.driver.blocking.runner import (
     MemoryRunner,
     NeedsNodes,
 )
-from quorumcache.driver.namespace.operations import Operations
+from quorumcache.driver.namespace.operations import Operations, operations_of
 from quorumcache.driver.runtime.base import BaseEngine
 from quorumcache.driver.runtime.process import this_process
 from quorumcache.driver.scopes.scope import SCOPE, scope_of
 from quorumcache.driver.worker.engine import WorkerEngine
 
-T = TypeVar("T")
-
 
 def client_on(driver: Driver, client: Client, thread: LoopThread) -> Client:
     """Return a copy of `client` whose operations block on `driver`."""
-    connection = DriverConnection(client._operations.connection, driver.engine)
+    connection = DriverConnection(operations_of(client).connection, driver.engine)
     other = copy.copy(client)
-    other._operations = client._operations.through(connection, BlockingRunner(connection, driver, thread))
+    other._operations = operations_of(client).through(connection, BlockingRunner(connection, driver, thread))
     return other
 
 
 def client_in_memory(client: Client, thread: LoopThread) -> Client:
     """Return a copy of `client` that raises NeedsNodes in place of each wait."""
     other = copy.copy(client)
-    connection = client._operations.connection
-    other._operations = client._operations.through(connection, runner := MemoryRunner(connection, thread))
-    other._operations.runner = runner
+    connection = operations_of(client).connection
+    other._operations = operations_of(client).through(connection, runner := MemoryRunner(connection, thread))
+    operations_of(other).runner = runner
     return other
 
 
@@ -56,7 +52,7 @@ class Dispatcher:
 
     def __init__(self, client: Client, thread: LoopThread, keepers: dict[int, DriverKeeper] | None = None) -> None:
         self._client = client
-        self._connection = client._operations.connection
+        self._connection = operations_of(client).connection
         self.thread = thread
         #: Does `thread.run`. The simulator replaces that method later, and a bound one would not follow.
         self.in_loop: CoroutineRunner = lambda coroutine: thread.run(coroutine)
@@ -93,7 +89,9 @@ class Dispatcher:
 
         return NodeKeeper()
 
-    def run(self, call: Callable[[Client], Coroutine[Any, Any, T]], without_driver: Callable[[], T] | None = None) -> T:
+    def run[T](
+        self, call: Callable[[Client], Coroutine[Any, Any, T]], without_driver: Callable[[], T] | None = None
+    ) -> T:
         """Return the result of `call(client)`. It may await nothing but the operations of `client`.
 
         If the call cannot have the blocking driver, `without_driver` gives the result, or else the event loop.
@@ -121,18 +119,18 @@ class Dispatcher:
         finally:
             callers.pop()
 
-    def run_in_scope(self, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+    def run_in_scope[T](self, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         """Do `run` for a read that a scope may answer."""
         if SCOPE.get() is not None and (result := self.without_waiting(call)):
             return result[0]
         return self.run(call)
 
-    def without_waiting(self, call: Callable[[Client], Coroutine[Any, Any, T]], is_write: bool = False) -> list[T]:
+    def without_waiting[T](self, call: Callable[[Client], Coroutine[Any, Any, T]], is_write: bool = False) -> list[T]:
         """Return the result of a read or write in a list, if the scope answers or defers it. Otherwise do nothing.
 
         That needs no driver, so it also works beside the calls of other threads.
         """
-        scope = scope_of(self._client._operations)
+        scope = scope_of(operations_of(self._client))
         engine = self._connection.engine
         if scope is None or (is_write and not scope.defers) or engine.closed:
             return []
@@ -146,7 +144,7 @@ class Dispatcher:
             return []
         raise AssertionError("a call in a scope's memory awaited something else than an operation")
 
-    def _run_on(self, driver: Driver, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+    def _run_on[T](self, driver: Driver, call: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         on_driver = self._on_driver
         if on_driver is None or on_driver[0] is not driver:
             on_driver = self._on_driver = driver, client_on(driver, self._client, self.thread)

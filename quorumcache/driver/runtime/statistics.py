@@ -4,8 +4,6 @@ All counts are exact. Timing every operation would cost too much, so one random 
 stands for that batch.
 """
 
-from __future__ import annotations
-
 import copy
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence

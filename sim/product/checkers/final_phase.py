@@ -5,8 +5,6 @@ lets the nodes repair each other, and then stops f nodes, the most that the clus
 then be readable and writable.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from functools import partial
@@ -15,6 +13,7 @@ from typing import Final
 from quorumcache.client import Client
 from quorumcache.core.model import DELETE, header_expires_at, header_is_delete, slot_parts
 from quorumcache.core.types.base import base_slot_of
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from quorumcache.redis_store.database import Database
 from quorumcache.redis_store.executor.store import change_record, raise_if_failed, read_record
@@ -105,7 +104,7 @@ async def _unwritable(cluster: Cluster, slots: list[bytes]) -> list[tuple[bytes,
 
 async def _read_and_delete(client: Client, slot: bytes) -> None:
     """A deletion needs the same votes as any write, and a full namespace takes it too."""
-    operations = client.namespace(slot_parts(slot)[0].decode())._operations
+    operations = operations_of(client.namespace(slot_parts(slot)[0].decode()))
     await operations.open()
     if operations.is_exact:
         database = Database(0, operations, None, None, shared=False)

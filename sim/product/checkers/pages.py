@@ -4,11 +4,10 @@ A large value is stored in pieces: a *root* record under its key, and the *pages
 must have all its pages. Pages that no root points to must be deleted in the end, by the gateways' background sweeps.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final, NamedTuple
 
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import Unavailable
 from quorumcache.redis_store.database import Database, databases_of
 from quorumcache.redis_store.executor.checks import pages_below
@@ -48,7 +47,7 @@ class Stored(NamedTuple):
 
 async def open_database(cluster: Cluster) -> Database:
     """Return database 0 for the running process. Reads through it pass all the checks and repairs of a gateway by."""
-    operations = cluster.client()._operations
+    operations = operations_of(cluster.client())
     await until_available(operations.open, _LOOK_S)
     return databases_of(operations, {}, {})[0]
 

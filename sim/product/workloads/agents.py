@@ -4,25 +4,22 @@ Checker `agent`: a dead, sleeping or greedy party harms no other. sim/product/mu
 trap.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorumcache.client import Client
 from quorumcache.core.client.write_queue import WriteQueue
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.core.model import slot_parts
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import CannotOpen, ConfigurationMismatch, OutcomeUnknown, Unavailable
 from sim.product.plan import CLOCK_SKEW_US, OP_TIME_US
 from sim.product.world.agents import SimulatedAgent
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import HEALING_S_MAX, Died, Stage
-
-T = TypeVar("T")
 
 _SPACES: Final = (NamespaceInfo("siblings", type="siblings"), NamespaceInfo("secret", encryption="client"))
 _OP_TIME_S: Final = OP_TIME_US / 1e6
@@ -37,7 +34,7 @@ class _Worker:
         self.process = stage.process(f"worker{len(stage.processes)}", _WORKER_OFFSET_US)
         self._cache: Client | None = None
 
-    async def call(self, work: Callable[[Client], Awaitable[T]]) -> T:
+    async def call[T](self, work: Callable[[Client], Awaitable[T]]) -> T:
         def begin() -> Awaitable[T]:
             self._cache = self._cache or self.agent.worker(serializer="json", strict=True)
             return work(self._cache)
@@ -51,7 +48,7 @@ class _Worker:
         with contextlib.suppress(Died, Unavailable, OutcomeUnknown):
             await self.call(work)
 
-    async def insist(self, work: Callable[[Client], Awaitable[T]]) -> T:
+    async def insist[T](self, work: Callable[[Client], Awaitable[T]]) -> T:
         async with asyncio.timeout(HEALING_S_MAX):
             while True:
                 with contextlib.suppress(Unavailable, OutcomeUnknown):
@@ -138,7 +135,7 @@ async def _dead_worker(stage: Stage, one: _Worker, other: _Worker, distant: _Wor
         stage.kill(worker.process)
     await asyncio.sleep(_OP_TIME_S / 2)
     assert one.agent._agent is not None
-    agents_own = one.agent._agent.client.namespace("exact")._operations
+    agents_own = operations_of(one.agent._agent.client.namespace("exact"))
     if agents_own.engine.knowledge.is_crowded(agents_own.slot("job")):
         return "a dead worker keeps its place in line"
     try:

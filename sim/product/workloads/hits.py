@@ -6,8 +6,6 @@ At the end, the hits and misses that clients and agent have counted are compared
 Checker `hits`: the loader of an unchanged key runs once, or four times if it is slower than its timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -21,6 +19,7 @@ from quorumcache.client import Client
 from quorumcache.client.loaders.get_or_set import CACHE_TIMEOUT_S, get_or_set, policy_of, read_cached
 from quorumcache.client.loaders.run import BlockingLoader
 from quorumcache.core.config import Configuration
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.errors import DeadlineExceeded
 from quorumcache.testing.behaviours import BEHAVIOURS
 from sim.product.world.agents import SimulatedAgent
@@ -49,8 +48,8 @@ class _Story:
 
     async def _call(self, loader: Any, *, timeout: float | None = None, has_read: bool = False) -> None:
         """With `has_read`, another connection reads the key first, as the blocking driver of a `SyncClient` does."""
-        own = self._cache._operations
-        other = self._other._operations
+        own = operations_of(self._cache)
+        other = operations_of(self._other)
         policy = policy_of(600, 0, 0, timeout, CACHE_TIMEOUT_S, "load", None, 30, True).checked(own)
         read = await read_cached(other, other.slot(self._key), policy) if has_read else None
         with contextlib.suppress(DeadlineExceeded):

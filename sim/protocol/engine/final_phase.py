@@ -4,8 +4,6 @@ First come single operations and a race, while Byzantine nodes go on lying. Then
 once more.
 """
 
-from __future__ import annotations
-
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
@@ -69,7 +67,7 @@ def with_fewer_nodes(cluster: Cluster) -> None:
         _reform_liars(cluster)
     members = [cluster.node_at(info.index) for info in cluster.configuration.nodes]
     honest = [node for node in members if is_honest(node)]
-    if cluster.config.over and len(members) - len(honest) > cluster.config.f:
+    if cluster.config.beyond_f and len(members) - len(honest) > cluster.config.f:
         return  # Without all these liars no quorum is left, so each run would fail, whatever their lies are.
     count = max(0, cluster.config.f - len(members) + len(honest))
     stopped = cluster.world.random("fewer nodes").sample(honest, count)

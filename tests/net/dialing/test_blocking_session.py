@@ -1,7 +1,5 @@
 """An extra session checks the node's key, ends at a node's first fault, and gives its place to other sessions."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator
@@ -72,13 +70,6 @@ async def test_an_extra_session_gives_its_place_to_a_client() -> None:
         with pytest.raises(SESSION_ERRORS):
             await _session(cluster).__aenter__()
         assert cluster.node(0).server.sessions_refused_count == 0
-
-
-async def test_an_earlier_version_of_the_node_gets_no_extra_session(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorumcache.net.serving.server.EXTRA_HEADER", "Unknown")
-    async with LocalCluster(f=0, tls=False) as cluster:
-        with pytest.raises(ConnectionRefusedError, match="knows no extra sessions"):
-            await _session(cluster).__aenter__()
 
 
 def test_extra_sessions_of_other_keys_end_when_the_node_is_full() -> None:

@@ -4,13 +4,11 @@ Each library has a record, and one *index* names all libraries and their functio
 A call only looks at these records, without making them part of its commit. Otherwise each FCALL would be a transaction.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from functools import lru_cache
 from hashlib import sha256
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -61,9 +59,6 @@ class LibraryEntry(msgspec.Struct, array_like=True, frozen=True):
 
 class _Index(msgspec.Struct, array_like=True, frozen=True, tag=1):
     libraries: dict[bytes, LibraryEntry]
-
-
-_Stored = TypeVar("_Stored", Library, _Index)
 
 
 class Libraries:
@@ -192,7 +187,7 @@ def _index_in(data: bytes) -> dict[bytes, LibraryEntry]:
     return libraries
 
 
-def _decoded(kind: type[_Stored], data: bytes) -> _Stored:
+def _decoded[Stored: (Library, _Index)](kind: type[Stored], data: bytes) -> Stored:
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except msgspec.DecodeError, RecursionError:
