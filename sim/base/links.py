@@ -4,8 +4,9 @@ The network of messages (network.py) and that of a program's connections (sim/pr
 """
 
 import math
-from collections.abc import Mapping, Sequence
-from itertools import cycle, pairwise
+import re
+from collections.abc import Collection, Mapping, Sequence
+from itertools import chain, cycle, pairwise, product
 from typing import Final, NamedTuple
 
 import networkx as nx
@@ -34,6 +35,7 @@ TOPOLOGIES: Final = ("rack", "zones", "regions")
 ZONES: Final = ("a", "b", "c")
 #: The mean jitter, as a share of the latency.
 _JITTER_SHARE: Final = 0.03
+_PROCESS: Final = re.compile(r"(n|client )\d+")
 
 
 class Route(NamedTuple):
@@ -114,13 +116,13 @@ class Links:
     def note_writer(self, client: str, writer: str) -> None:
         """Let the faults that name `writer` hold for `client`."""
         self._names[client] = client, writer
-        self._routes.clear()
+        self._update()
 
     def begin(self, fault: LinkFault) -> None:
         """Let a fault begin. Raises Misuse if it names an edge that the graph lacks."""
         if isinstance(self.distances, Topology) and fault.directions:
             edges = self._edges_of(fault)
-            if not any(edge[:2] in edges for edge in self.distances.edges):
+            if edges and not any(edge[:2] in edges for edge in self.distances.edges):
                 raise Misuse(
                     f"{fault.kind} {fault.target}: the graph has no edge from {edges[0][0]} to {edges[0][1]}. Name "
                     "the ends of an edge, or use split"
@@ -155,9 +157,16 @@ class Links:
     def _edges_of(self, fault: LinkFault) -> list[tuple[str, str]]:
         """Return the edges of a link, or all edges of a place. The fault of one process has none."""
         if fault.directions:
-            return list(dict.fromkeys((self.place_of(here), self.place_of(there)) for here, there in fault.directions))
+            pairs = (product(self._places_of([here]), self._places_of([there])) for here, there in fault.directions)
+            return list(dict.fromkeys(chain.from_iterable(pairs)))
         assert isinstance(self.distances, Topology)
         return [edge for edge in self.distances.graph().edges if fault.names[0] in map(label_of, edge)]
+
+    def _places_of(self, names: Collection[str]) -> list[str]:
+        """Return the places of the names in a fault. A writer stands for those of its clients that have connected."""
+        located = [name for name in names if name in self._fixed or _PROCESS.fullmatch(name)]
+        located += [client for client, writer in self._names.values() if writer in names]
+        return list(map(self.place_of, located))
 
     def _separates(self, split: LinkFault, first: str, second: str) -> bool:
         sides = self._side_of(split, first), self._side_of(split, second)
@@ -166,8 +175,10 @@ class Links:
     def _side_of(self, split: LinkFault, name: str) -> tuple[str, ...] | None:
         """Return the side that names `name`. On a graph, an unnamed process or place follows its named residents."""
         sides = [side for side in split.sides if name in side]
+        if not sides and isinstance(self.distances, Topology) and name in self._names:
+            sides = [side for side in split.sides if self._names[name][-1] in side]
         if not sides and isinstance(self.distances, Topology):
-            sides = [side for side in split.sides if self.place_of(name) in map(self.place_of, side)]
+            sides = [side for side in split.sides if self.place_of(name) in self._places_of(side)]
         return sides[0] if len(sides) == 1 else None
 
     def _find(self, source: str, target: str) -> Route | None:
@@ -207,7 +218,7 @@ class Links:
 
 def graph_of(links: Links, names: Mapping[int, str], loss: float = 0.0, **edge: float) -> nx.DiGraph:
     """Return the complete graph over the processes in `names`. Each edge has at least this `loss`, and `edge`."""
-    graph = nx.DiGraph(loss=loss)
+    graph = nx.DiGraph(loss=loss, **edge)
     for process, name in names.items():
         graph.add_node(process, name=name, place=links.place_of(name))
     edge = {"duplication": 0.0, "reordering": 0.0, "late_us": 0} | edge

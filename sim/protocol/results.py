@@ -88,6 +88,8 @@ class Run:
     fault_ends_us: dict[int, int] = field(default_factory=dict)
     #: The name of each writer, by its public key.
     writer_names: dict[bytes, str] = field(default_factory=dict)
+    #: The public keys of the writers that attack. Their writes are in no row of `ops`.
+    attacker_keys: frozenset[bytes] = frozenset()
     #: By the number of a program's client: the name of its writer.
     callers: dict[int, str] = field(default_factory=dict)
     #: The verdict on the calls of the program, if the run has one.
@@ -211,5 +213,6 @@ def result_of(engine: Engine, start_us: int, began: float, checkers: tuple[type[
         evil_writers=frozenset(engine.evil_writers),
         calls=record.calls(),
         fault_ends_us=record.fault_ends_us,
+        attacker_keys=frozenset(engine.evil_writers),
         exact_loss_us=loss_us if loss_us < TIME_US_MAX else None,
     )

@@ -7,6 +7,12 @@ _UNITS: Final = {"ms": "ms", "s": "s", "mib": "MiB", "percent": "%"}
 _WORDS: Final = {"available": "availability", "p50": "median latency", "p99": "p99 latency", "ops": "calls"}
 _LABELS: Final = {
     "hit": "hit ratio",
+    "lost_update_share": "share of lost updates",
+    "conflict_share": "share of refused writes",
+    "siblings_mean": "siblings in a read",
+    "wrong_read_share": "share of wrong reads",
+    "stale_max_ms": "longest staleness (ms)",
+    "writes_per_s": "writes a second",
     "lie_percent": "answers with a lie (%)",
     "op_time_ms": "timeout of a call (ms)",
     "grace_ms": "grace time (ms)",

@@ -53,7 +53,8 @@ def replay(
         for recipe, old, new in zip(recipes, old_rows, table.to_dict("records"), strict=True)
     ]
     if before is not None:
-        for at, name in enumerate(before.columns.difference(table.columns, sort=False)):
+        lacking = before.columns.difference(table.columns, sort=False)
+        for at, name in enumerate(name for name in lacking if not str(name).startswith("config_")):
             table.insert(at, name, before[name].to_numpy())
     return table
 

@@ -11,6 +11,7 @@ from sim.protocol.engine.features import HINDERING
 from sim.study.labels import label_for
 from sim.study.percentiles import samples_needed
 from sim.study.run_text import AVAILABILITY, LATENCIES, aligned, figure
+from sim.study.sweep import with_defaults
 from sim.study.tables import pandas
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ def sweep_text(table: pd.DataFrame, varied: Sequence[str]) -> str:
         violated = runs["violated"][runs["violations"] > 0].map(promise_of).value_counts()
         verdict = ", ".join(f"{name} in {count}" for name, count in violated.items()) or "nothing"
         rows.append([*map(_text_of, values), str(len(runs)), *shares, *_means(runs), verdict])
-    return "\n".join([*aligned(rows), "", *_type_lines(table, varied), *_notes(table)])
+    return "\n".join([*aligned(rows), "", *_type_lines(table, varied), *_notes(with_defaults(table))])
 
 
 def _groups(table: pd.DataFrame, names: Sequence[str]) -> Any:
@@ -106,7 +107,7 @@ def _notes(table: pd.DataFrame) -> Iterator[str]:
     if disturbed["config_liars"].isna().any():
         yield "Seeds chose how many nodes lie. --liars sets that."
     has_names = table["config_liars"].astype(str).str.match(r"n\d")
-    if ((table["liar_nodes"] != "") & ~has_names & table["config_timeline"].isna()).any():
+    if ((table.get("liar_nodes", "") != "") & ~has_names & table["config_timeline"].isna()).any():
         yield "Seeds chose which nodes lie. Names set that, as in --liars n0, and --out shows it."
     if disturbed["config_byzantine_writers"].isna().any():
         yield "Seeds chose how many writers attack. --byzantine-writers sets that."
@@ -127,7 +128,7 @@ def save_plot(table: pd.DataFrame, varied: Sequence[str], path: Path) -> None:
 
     from sim.study import canvas, plots
 
-    if _mixes_types(table) and table["config_features"].notna().all() and "key_type" not in varied:
+    if _mixes_types(table) and with_defaults(table)["config_features"].notna().all() and "key_type" not in varied:
         table, varied = _by_type(table), [*(varied or ["seed"]), "key_type"]
     x, *others = _with_number_first(table, varied, plots.LINES_MAX) or ["seed"]
     by = "combination" if others else None

@@ -39,7 +39,7 @@ def test_it_is_linearizable_under_crashes_and_a_bad_network(seed: int) -> None:
 
 def test_the_checkers_catch_a_write_that_ignores_the_highest_stamp(monkeypatch: pytest.MonkeyPatch) -> None:
     following = majority._following
-    monkeypatch.setattr(majority, "_following", lambda op, _newest: following(op, None))
+    monkeypatch.setattr(majority, "_following", lambda op, _newest, time_us_min: following(op, None, time_us_min))
     assert any(crashing(seed).violations for seed in range(5))
 
 

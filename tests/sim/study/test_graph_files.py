@@ -1,5 +1,8 @@
 """A graph counts with all that it says, also if it comes from a file."""
 
+import asyncio
+import re
+
 import networkx as nx
 import pytest
 
@@ -98,3 +101,36 @@ def test_both_formats_give_one_result(tmp_path, name, text):
     (tmp_path / name).write_text(text)
     there, back = topology_of(tmp_path / name).edges
     assert (there, back[:2]) == (("Paris 1e3", "New York", 20, 0.5, 1e6, None), ("New York", "Paris 1e3"))
+
+
+def test_light_in_fibre_gives_the_missing_times_only_on_request(tmp_path):
+    """Paris and New York are 5,837 km apart."""
+    (path := tmp_path / "a.gml").write_text(re.sub(r"round_trip_ms \w+|loss \S+", "", GML))
+    with pytest.raises(sim.BadSetting, match=r'has no time.*latencies="fibre"'):
+        sim.SimConfig(topology=path)
+    assert sim.SimConfig(topology=path, latencies="fibre").topology.edges[0].round_trip_ms == pytest.approx(
+        58.4, abs=0.1
+    )
+    graph = nx.Graph([("Paris", "hub"), ("hub", "Lyon", {"round_trip_ms": 5})])
+    graph.add_node("Paris", lat=48.85, lon=2.35)
+    with pytest.raises(sim.BadSetting, match="a latitude and a longitude in degrees: hub, Lyon"):
+        sim.SimConfig(topology=graph, latencies="fibre")
+    graph.add_node("hub", lat=47.85, lon=2.35)
+    table = sim.sweep({"topology": [graph]}, [0], latencies="fibre", faults=0, clients=1, operations=20, jobs=1)
+    assert not sim.replay(table, jobs=1)["differs"].any()
+    with pytest.raises(sim.BadSetting, match="needs a graph with coordinates"):
+        sim.SimConfig(latencies="fibre")
+
+
+@pytest.mark.parametrize("fault", ["split Ada n0 | n1 n2 n3 Bob", "cut Ada - n0", "cut Ada"])
+def test_a_fault_on_a_graph_can_name_writers(fault):
+    async def program(cluster):
+        clients = [await cluster.client(name, strict=True) for name in ("Ada", "Bob")]
+        await asyncio.sleep(2)
+        ends = await asyncio.gather(*(each.set("k", b"v") for each in clients), return_exceptions=True)
+        return [isinstance(end, Exception) for end in ends]
+
+    graph = nx.path_graph(["client 1", "n0", "n1", "n2", "n3", "client 2"])
+    nx.set_edge_attributes(graph, 20, "round_trip_ms")
+    timeline = f"at 1 s {fault}; never heal"
+    assert sim.run(program=program, writers=["Ada", "Bob"], topology=graph, timeline=timeline).value == [True, False]

@@ -281,7 +281,7 @@ def test_a_sweep_has_the_settings_the_result_and_the_busy_shares():
     table = sim.sweep(grid, [7], jobs=1, program=partial(ten_writes, seconds=2), costs=costs, faults=0)
     for row in table.itertuples():
         assert (row.node_busy, row.client_busy, row.virtual_s) == pytest.approx((0.01, 0.02, 2), rel=0.01)
-        assert (row.seed, row.seconds, row.value, row.config_nodes) == (7, 2, 4, 4)
+        assert (row.seed, row.seconds, row.value) == (7, 2, 4)
         assert (row.version_quorumcache, row.version_python) == (VERSION, platform.python_version())
         assert row.digest in row.recipe
         assert row.code in row.recipe

@@ -60,7 +60,7 @@ def for_german_excel(table: Any, path: Path) -> None:
 def test_a_saved_table_is_read_back_and_replayed(table: Any, tmp_path: Path, name: str, save: Callable) -> None:
     save(table, tmp_path / name)
     read = sim.read_table(tmp_path / name)
-    for column in ("lies", "seed", "digest", "code", "recipe", "messages", "violated", "config_beyond_f"):
+    for column in ("lies", "seed", "digest", "code", "recipe", "messages", "violated", "config_lies"):
         assert list(read[column]) == list(table[column])
     fresh = sim.replay(tmp_path / name, jobs=1)
     assert list(fresh["differs"]) == ["", ""]

@@ -1,0 +1,37 @@
+"""A comparison with the majority quorum is fair to both sides."""
+
+import networkx as nx
+import pytest
+
+import sim
+
+WORLD = {"faults": 0, "clients": 1, "operations": 30}
+
+
+def test_a_base_with_a_majority_cannot_run_our_protocol_without_its_f():
+    with pytest.raises(sim.BadSetting, match="Take `majority` out of the base"):
+        sim.sweep({"majority": [False, True]}, [0], base=sim.SimConfig(majority=True), jobs=1)
+
+
+def test_f_gives_a_majority_2f_plus_1_nodes_and_our_protocol_3f_plus_1():
+    table = sim.sweep({"majority": [False, True]}, [0], f=2, jobs=1, **WORLD)
+    assert list(table["config_nodes"]) == [7, 5]
+    assert table["write_messages"][1] == 5 * 4
+    assert sim.SimConfig(majority=True, f=2).nodes == sim.SimConfig().but(f=2).but(majority=True).nodes == 5
+    with pytest.raises(sim.BadSetting, match="needs 2f\\+1 = 7 nodes"):
+        sim.SimConfig(majority=True, f=3, nodes=5)
+
+
+def test_a_majority_sends_no_certificates():
+    baseline = sim.run(majority=True, nodes=3, **WORLD).summary()
+    assert 6 * 8 < baseline["read_bytes"] < 200 < sim.run(**WORLD).summary()["read_bytes"]
+
+
+def test_a_lost_message_costs_a_majority_as_much_as_our_protocol():
+    graph = nx.complete_graph(5)
+    nx.set_edge_attributes(graph, 10, "round_trip_ms")
+    nx.set_edge_attributes(graph, 0.15, "loss")
+    calls = [sim.Call(tick / 10, "read", "key") for tick in range(60)]
+    for majority in (True, False):
+        run = sim.run(majority=majority, topology=graph, faults=0, clients=1, workload=lambda draw: calls)
+        assert run.ops["latency_ms"][lambda ms: ms > 100].min() == pytest.approx(260, abs=25)
