@@ -35,7 +35,7 @@ class Lab(LiveCluster):
     Without ipywidgets, or in a saved notebook, the lab shows only its picture.
 
     `base` and further keywords describe the cluster, as for `check`. In a timeline, Ada is client 1, Bob client 2, and
-    the reader client 3.
+    the reader client 3. Their names work too: Ada, Bob and reader.
     """
 
     _panel: _Panel | None = None
@@ -112,8 +112,9 @@ class _Panel:
             lie.tooltip = f'The lie "{node.lie}": {BEHAVIOURS[node.lie].lie}' if node.lie in BEHAVIOURS else node.lie
 
     def _move(self, node: str, is_with_bob: bool) -> None:
-        others = [each for each in self._cluster.with_bob if each != node]
-        self._cluster.split(*others, *[node] * is_with_bob)
+        with_bob = set(self._cluster.with_bob)
+        if (node in with_bob) != is_with_bob:  # `refresh` sets the ticks too.
+            self._cluster.split(with_bob ^ {node})
 
 
 def _on_change(control: Any, action: Callable[[Any], None]) -> None:

@@ -11,7 +11,7 @@ from matplotlib.patches import FancyArrowPatch, FancyBboxPatch
 
 from sim.lab.keys import NOTHING
 from sim.lab.lies import deed_of
-from sim.lab.live import DONE, LAB_WRITERS, LiveCluster, NodeView, Write
+from sim.lab.live import DONE, LAB_WRITERS, READER, LiveCluster, NodeView, Write
 from sim.lab.vote import AGREES, OUTVOTED, REJECTED, REPAIRED, Answer, Vote
 
 #: All lengths are pixels on the screen, from the top left corner. The file has twice as many.
@@ -52,13 +52,14 @@ def figure_of(cluster: LiveCluster) -> Figure:
     ax.axis("off")
     in_order = sorted(nodes, key=lambda name: name in cluster.with_bob)
     rows = {name: _FIRST_NODE_Y + _ROW_HEIGHT * row for row, name in enumerate(in_order)}
+    links = cluster.links
     if cluster.with_bob:
-        _draw_split(ax, rows[cluster.with_bob[0]] - _ROW_HEIGHT / 2, height)
+        _draw_split(ax, rows[cluster.with_bob[0]] - _ROW_HEIGHT / 2, height, cluster)
     for writer, y in zip(LAB_WRITERS, _WRITERS_Y, strict=True):
-        _draw_writer(ax, y, writer, cluster.writes.get(writer), rows)
+        _draw_writer(ax, y, writer, cluster.writes.get(writer), rows, links[writer])
     for name, node in nodes.items():
         _draw_node(ax, rows[name], name, node, vote.answers[name])
-        _draw_answer(ax, rows[name], node, vote.answers[name], vote.is_wrong)
+        _draw_answer(ax, rows[name], node, vote.answers[name], vote.is_wrong, is_linked=name in links[READER])
     _draw_reader(ax, vote, cluster.verifies, cluster.calls[-1].latency_ms)
     headline = vote.reason + " The read is wrong." * vote.is_wrong
     _write(ax, _WRITERS_X[0], 16, headline, _RED if vote.is_wrong else _INK, 16, ha="left", weight="bold")
@@ -71,23 +72,32 @@ def figure_of(cluster: LiveCluster) -> Figure:
     return figure
 
 
-def _draw_split(ax: Axes, y: float, height: int) -> None:
-    """Draw a border around Bob and the nodes below `y`."""
+def _draw_split(ax: Axes, y: float, height: int, cluster: LiveCluster) -> None:
+    """Draw a border above Bob and the nodes below `y`. It goes on around the side that the reader cannot reach."""
     between_y = sum(_WRITERS_Y) / 2
     right = _NODES_X[1] + 14
-    xs = [0, _WRITERS_X[1] + 8, _NODES_X[0] - 8, right, right]
-    ys = [between_y, between_y, y, y, height]
-    ax.plot(xs, ys, color=_RED, lw=2, ls="--")
+    reached = set(cluster.links[READER])
+    reaches_bob, reaches_ada = bool(reached & set(cluster.with_bob)), bool(reached - set(cluster.with_bob))
+    looks: dict[str, Any] = {"color": _RED, "lw": 2, "ls": "--"}
+    ax.plot([0, _WRITERS_X[1] + 8, _NODES_X[0] - 8, right], [between_y, between_y, y, y], **looks)
+    ax.plot(
+        [right, right], [y if reaches_ada else _FIRST_NODE_Y - _ROW_HEIGHT / 2, y if reaches_bob else height], **looks
+    )
     _write(ax, _WRITERS_X[0], _WRITERS_Y[1] + 56, "Bob's side\nof the split", _RED, ha="left")
+    if reaches_ada and reaches_bob:
+        _write(ax, sum(_READER_X) / 2, _READER_Y - 82, "reaches both sides", _RED)
 
 
-def _draw_writer(ax: Axes, y: float, name: str, write: Write | None, rows: dict[str, int]) -> None:
+def _draw_writer(
+    ax: Axes, y: float, name: str, write: Write | None, rows: dict[str, int], linked: tuple[str, ...]
+) -> None:
+    """Draw a writer with its last write. An arrow is left out if its link has broken after that write."""
     colour = _GREY if write is None else _BLUE if write.outcome == DONE else _ORANGE
     lines = ["is idle"] if write is None else [f"writes {write.label}", write.outcome]
     _box(ax, _WRITERS_X, y, 66, colour)
     _write(ax, sum(_WRITERS_X) / 2, y - 19, name, colour, 15, weight="bold")
     _write(ax, sum(_WRITERS_X) / 2, y + 11, "\n".join(lines), _INK)
-    for node in write.reached if write else ():
+    for node in (each for each in linked if write and each in write.reached):
         _arrow(ax, (_WRITERS_X[1], y), (_NODES_X[0], rows[node] + (y - _READER_Y) / 6), colour, 0.9)
 
 
@@ -104,7 +114,7 @@ def _draw_node(ax: Axes, y: float, name: str, node: NodeView, answer: Answer) ->
     _write(ax, _NODES_X[0] + 8, y + 11, f"{verb} {_short(node.holds)}", _GREY if is_away else _INK, ha="left")
 
 
-def _draw_answer(ax: Axes, y: float, node: NodeView, answer: Answer, is_wrong: bool) -> None:
+def _draw_answer(ax: Axes, y: float, node: NodeView, answer: Answer, is_wrong: bool, *, is_linked: bool) -> None:
     left = _NODES_X[1]
     middle = (_NODES_X[1] + _BEND_X) / 2
     has_lost = answer.verdict in (OUTVOTED, REJECTED)
@@ -117,7 +127,7 @@ def _draw_answer(ax: Axes, y: float, node: NodeView, answer: Answer, is_wrong: b
         _write(ax, middle, y - 12, _quoted(answer.value), colour, 14, weight="bold")
     _write(ax, middle, y + 13, ", ".join(filter(None, (answer.flaw, answer.verdict))), colour)
     width = 2.6 if answer.verdict == AGREES else 1.4
-    if answer.value is None and node.is_cut and not node.is_stopped:
+    if answer.value is None and not is_linked and not node.is_stopped:
         ax.plot([left, left + 26], [y, y], color=colour, lw=width)
         _write(ax, left + 32, y, "//", colour, 20, weight="bold")
         left += 42
