@@ -1,13 +1,13 @@
 """Shows the progress of a command: a bar on a terminal, or else a line on stderr every few seconds.
 
-A command that ends before the first line is due prints nothing.
+A command that ends before the first line is due prints nothing. In a notebook, each line replaces the previous one.
 """
 
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 #: Reports how many items are done, with a remark.
@@ -40,16 +40,21 @@ def _lines(what: str, total: int | None, every_s: float) -> Iterator[Tell]:
         nonlocal state
         state = done, remark
 
+    def line() -> str:
+        done, remark = state
+        of = f" of {total:,} ({100 * done // max(total, 1)} %)" if total is not None else ""
+        extra = f", {remark}" if remark else ""
+        return f"{what}: {done:,}{of}{extra}, {time.monotonic() - began:.0f} s"
+
     def speak() -> None:
-        while not over.wait(every_s):
-            done, remark = state
-            of = f" of {total:,} ({100 * done // max(total, 1)} %)" if total is not None else ""
-            extra = f", {remark}" if remark else ""
-            line = f"{what}: {done:,}{of}{extra}, {time.monotonic() - began:.0f} s"
-            try:
-                print(line, file=sys.stderr, flush=True)
-            except OSError:
-                return  # The reader has closed stderr. The work goes on.
+        is_notebook = type(sys.stderr).__module__.startswith("ipykernel.")
+        has_spoken = False
+        with suppress(OSError):  # The reader has closed stderr. The work goes on.
+            while not over.wait(every_s):
+                print(f"\r{line()}" if is_notebook else f"{line()}\n", end="", file=sys.stderr, flush=True)
+                has_spoken = True
+            if is_notebook and has_spoken:
+                print(f"\r{line()}", file=sys.stderr, flush=True)
 
     # Use a thread, because one item may take minutes.
     thread = threading.Thread(target=speak, name="progress", daemon=True)
