@@ -134,3 +134,11 @@ def test_a_fault_on_a_graph_can_name_writers(fault):
     nx.set_edge_attributes(graph, 20, "round_trip_ms")
     timeline = f"at 1 s {fault}; never heal"
     assert sim.run(program=program, writers=["Ada", "Bob"], topology=graph, timeline=timeline).value == [True, False]
+
+
+def test_the_order_of_a_files_edges_does_not_count(tmp_path):
+    nodes = "node [ id 0 ] node [ id 1 ] node [ id 2 ]"
+    edges = [f"edge [ source {a} target {b} round_trip_ms 5 ]" for a, b in ("01", "02", "21")]
+    for name, listed in (("a.gml", edges), ("b.gml", edges[::-1])):
+        (tmp_path / name).write_text(f"graph [ {nodes} {' '.join(listed)} ]")
+    assert topology_of(tmp_path / "a.gml") == topology_of(tmp_path / "b.gml")
