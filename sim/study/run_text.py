@@ -185,7 +185,7 @@ def _promises(found: Run) -> Iterator[str]:
         violated = dict.fromkeys(promise_of(violation.checker) for violation in found.violations)
         yield from (f"VIOLATED: {_explained(name)}" for name in violated)
         if others := [name for name in excuses if name not in violated]:
-            yield f"no verdict, because the run stopped there: {', '.join(others)}"
+            yield f"no verdict, because the checks stopped there: {', '.join(others)}"
         return
     held = [name for name, excuse in excuses.items() if not excuse]
     yield from (f"held: {_explained(name)}" for name in MEANINGS if name in held)
