@@ -27,6 +27,12 @@ FOREIGN_COUNT: Final = "values_foreign"
 _log: Final = logging.getLogger("quorumcache.frameworks")
 
 
+def secrets_of(secret: str | bytes | None, fallbacks: str | bytes | Secrets | None) -> Secrets:
+    """Return a site's SECRET_KEY and its SECRET_KEY_FALLBACKS. One text is one secret, and no list of letters."""
+    earlier = [fallbacks] if isinstance(fallbacks, str | bytes) else fallbacks or ()
+    return [each for each in (secret, *earlier) if each]
+
+
 def dump(key: bytes, value: Any, secrets: Secrets, operations: Operations) -> bytes:
     """Return the bytes to store under `key`. `secrets` has the site's secret key, and then its earlier ones.
 

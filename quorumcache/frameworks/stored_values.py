@@ -11,6 +11,8 @@ from quorumcache.driver.values import envelope
 
 #: Takes the header and the stored bytes of an entry, both empty if there is none. Returns None to change nothing.
 EntryChanger = Callable[[bytes, bytes], Replacement | None]
+#: Returns whether the backend can read serialized bytes. For all its calls, other bytes are no value.
+Readable = Callable[[bytes], bool]
 
 
 def entry_in(operations: Operations, slot: bytes, seen: Outcome) -> tuple[bytes, bytes]:
@@ -23,6 +25,8 @@ def entry_in(operations: Operations, slot: bytes, seen: Outcome) -> tuple[bytes,
     return seen.header, operations.bytes_of(slot, seen)
 
 
-def is_value(operations: Operations, header: bytes, stored: bytes) -> bool:
-    """Return whether `get` would return a value for this entry."""
-    return bool(header) and envelope.present(stored, 0, operations.cluster_us()).exists
+def is_value(operations: Operations, header: bytes, stored: bytes, is_readable: Readable = lambda data: True) -> bool:
+    """Return whether a backend's `get` would return a value for this entry. The root of a large value counts."""
+    if not header or not (held := envelope.present(stored, 0, operations.cluster_us())).exists:
+        return False
+    return held.kind is not envelope.Kind.VALUE or held.data is None or is_readable(held.data)
