@@ -77,6 +77,8 @@ class Mirror[V = Any](Mapping[Key, V]):
             self.close()
             raise
         self._has_begun = True
+        if self._on_change is not None:
+            self._operations.connection.on_fork(self._resume)
         return self
 
     async def __aexit__(self, *_error: object) -> None:
@@ -106,8 +108,7 @@ class Mirror[V = Any](Mapping[Key, V]):
         """
         if self._is_closed:
             raise Misuse("this mirror is closed")
-        if self._running().is_copied:
-            self._begin_again()
+        self._resume()
         await self._running().sync()
 
     def copy(self) -> dict[Key, V]:
@@ -150,6 +151,11 @@ class Mirror[V = Any](Mapping[Key, V]):
             raise Misuse("this mirror is from before a fork: await its sync() in this process first")
         replica.check()
         return self._content.held
+
+    def _resume(self) -> None:
+        """Follow the keys in this process, if it is a fork that does not do so yet."""
+        if not self._is_closed and self._running().is_copied:
+            self._begin_again()
 
     def _begin_again(self) -> None:
         """Follow the keys in the caller's event loop. The values stay until they are read again."""

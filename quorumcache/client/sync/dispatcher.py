@@ -75,7 +75,14 @@ class Dispatcher:
     def keeper(self) -> DriverKeeper:
         """The keeper of this process."""
         process = this_process()
-        return self._keepers.get(process) or self._keepers.setdefault(process, self._new_keeper())
+        return self._keepers.get(process) or self._first_keeper(process)
+
+    def _first_keeper(self, process: int) -> DriverKeeper:
+        keeper = self._keepers.setdefault(process, self._new_keeper())
+        connection = self._connection
+        if connection.resumed and connection.engine.is_copied and not connection.is_closed:
+            self.thread.submit(connection.open())  # The calls of an agent's worker may never need the event loop.
+        return keeper
 
     def drop_drivers(self) -> None:
         """Let the next call choose its driver again, because the connection leads to another cluster."""
