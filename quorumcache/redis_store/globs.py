@@ -20,6 +20,9 @@ class Glob:
             raise ErrorReply(f"ERR a pattern of {len(pattern)} bytes: at most {PATTERN_BYTES_MAX} are allowed")
         #: The prefix of all texts that the pattern matches.
         self.prefix = b""
+        #: The longest part that all these texts have after the prefix.
+        self.infix = b""
+        run = b""
         #: A *place* is an element of the pattern other than a star, or the pattern's end. `a*[bc]` has three: `a`,
         #: `[bc]` and the end. A set of places is an integer with one bit for each. `_stars` has the places that follow
         #: a star. `_fits[byte]` has the places that match `byte`.
@@ -37,6 +40,7 @@ class Glob:
             if byte == 0x2A:
                 self._stars |= place
                 is_prefix = False
+                run = b""
                 continue
             members = {byte}
             negated = False
@@ -53,9 +57,13 @@ class Glob:
                 named[member] |= place
             if negated:
                 others |= place
-            is_prefix = is_prefix and len(members) == 1 and not negated
+            is_literal = len(members) == 1 and not negated
+            is_prefix = is_prefix and is_literal
             if is_prefix:
                 self.prefix += bytes(members)
+            else:
+                run = run + bytes(members) if is_literal else b""
+                self.infix = max(self.infix, run[:KEY_BYTES_MAX], key=len)
             place <<= 1
         self._fits = [others ^ places for places in named]
         self._end = place

@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any
 
-from quorumcache.driver.loaders.single_flight import Abandoned
+from quorumcache.driver.loaders.single_flight import Abandoned, leave_inherited_calls
 from quorumcache.driver.runtime.process import for_threads, let_greenlets_run, may_let_greenlets_run
 from quorumcache.driver.values.interrupts import is_time_limit
 
@@ -26,6 +26,7 @@ def run_with_blocking_loader(ask: Ask, loader: Callable[..., Any], submit: Submi
 
     The loader cannot be interrupted.
     """
+    leave_inherited_calls()
     jobs: queue.SimpleQueue[_Job | None] = for_threads(queue, "SimpleQueue")()
     requested: list[asyncio.Future[Any]] = []
     is_gone = threading.Event()

@@ -4,16 +4,20 @@ import sys
 import typing
 from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import cached_property, partial
-from types import SimpleNamespace
-from typing import Any, NamedTuple
+from types import NoneType, SimpleNamespace
+from typing import Any, Final, NamedTuple
 
 import msgspec
+import msgspec.inspect
 
+from quorumcache.driver.values.arrays import NumpySerializer
 from quorumcache.driver.values.hints import TypeHints
 from quorumcache.driver.values.interrupts import is_interrupt
 from quorumcache.driver.values.records import records_in
 from quorumcache.driver.values.sameness import Place, differences, is_same
+from quorumcache.driver.values.tables import ArrowSerializer
 from quorumcache.driver.values.unknown_fields import (
     Found,
     drop_former_names,
@@ -25,6 +29,13 @@ from quorumcache.driver.values.unknown_fields import (
 )
 from quorumcache.driver.values.unset_fields import MARK, copy_unset, marked, without_marked
 from quorumcache.errors import InvalidValue, Misuse
+
+#: The serializers of the results that are no JSON, by the package and the name of their class.
+_SERIALIZERS: Final[dict[tuple[str, str], type[NumpySerializer | ArrowSerializer]]] = {
+    ("numpy", "ndarray"): NumpySerializer,
+    ("pandas", "DataFrame"): ArrowSerializer,
+    ("pyarrow", "Table"): ArrowSerializer,
+}
 
 
 def is_type(thing: object) -> bool:
@@ -174,30 +185,86 @@ class _Forms(NamedTuple):
 
 
 class ResultSerializer:
-    """Takes the type from a function's annotation. It does so late, because that may name a later class."""
+    """Chooses the serializer by a function's annotation: at the first call, if that names a later class."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
 
+    def check(self) -> None:
+        """Raise Misuse if the annotation is missing or no serializer fits it. A name that is unknown may follow."""
+        with suppress(NameError):
+            _ = self._annotation and self._typed
+
     @cached_property
-    def _typed(self) -> TypedSerializer:
+    def _annotation(self) -> Any:
         function = self._function
         try:
             # The parameters may have types that only a type checker imports.
             returned = get_annotations(function, format=Format.FORWARDREF)["return"]
             result = SimpleNamespace(__annotations__={"return": returned})
-            return TypedSerializer(typing.get_type_hints(result, function.__globals__, include_extras=True)["return"])
-        except (AttributeError, KeyError, NameError) as error:
+            return typing.get_type_hints(result, function.__globals__, include_extras=True)["return"]
+        except (AttributeError, KeyError) as error:
+            raise self._unknown(error) from None
+
+    @cached_property
+    def _typed(self) -> TypedSerializer | NumpySerializer | ArrowSerializer:
+        try:
+            kind = self._annotation
+        except NameError as error:
+            raise self._unknown(error) from None
+        parts = _alternatives_of(kind) - {NoneType}  # A loader's None needs no serializer.
+        fitting = {_SERIALIZERS.get(_name_of(part)) for part in parts}
+        if len(fitting) == 1 and (serializer := fitting.pop()) is not None:
+            return serializer()
+        typed = TypedSerializer(kind)
+        if not typed._hints.needs_pydantic and (unknown := _unknown_classes(msgspec.inspect.type_info(kind), set())):
             raise Misuse(
-                f"the type that {getattr(function, '__name__', 'the function')} returns is unknown ({error!r}): "
-                "annotate it, or give cached the type as its serializer"
-            ) from None
+                f"{self._name} returns a {unknown[0].__name__}, which JSON cannot hold. Return one array of NumPy, one "
+                'DataFrame of pandas, or plain data. Or use serializer="pickle", if all writers trust each other'
+            )
+        return typed
+
+    @property
+    def _name(self) -> str:
+        return getattr(self._function, "__name__", "the function")
+
+    def _unknown(self, error: Exception) -> Misuse:
+        return Misuse(
+            f"the type that {self._name} returns is unknown ({error!r}): annotate it, or give cached the type as its "
+            "serializer"
+        )
 
     def dumps(self, value: Any) -> bytes:
         return self._typed.dumps(value)
 
     def loads(self, data: bytes) -> Any:
         return self._typed.loads(data)
+
+
+def _alternatives_of(kind: Any) -> set[Any]:
+    """Return the classes of a union, without their parameters. `NDArray[float]` is an alias of a class."""
+    origin = typing.get_origin(kind)
+    if origin is typing.Union:
+        return {each for part in typing.get_args(kind) for each in _alternatives_of(part)}
+    if origin is typing.Annotated:
+        return _alternatives_of(kind.__origin__)
+    bare = origin or kind
+    return _alternatives_of(bare.__value__) if isinstance(bare, typing.TypeAliasType) else {bare}
+
+
+def _name_of(kind: Any) -> tuple[str, str]:
+    return getattr(kind, "__module__", "").partition(".")[0], getattr(kind, "__name__", "")
+
+
+def _unknown_classes(info: Any, seen: set[int]) -> list[type]:
+    """Return the classes in msgspec's description of a type that it cannot store."""
+    if isinstance(info, msgspec.inspect.CustomType):
+        return [info.cls]
+    if id(info) in seen or not isinstance(info, tuple | msgspec.inspect.Type | msgspec.inspect.Field):
+        return []
+    seen.add(id(info))
+    parts = info if isinstance(info, tuple) else msgspec.structs.astuple(info)
+    return [kind for part in parts for kind in _unknown_classes(part, seen)]
 
 
 def reads_as(serializer: Any, stored: bytes, expected: Any) -> bool:

@@ -12,6 +12,7 @@ from typing import Any
 from quorumcache.client.loaders import get_or_set
 from quorumcache.client.loaders.run import LoaderRun
 from quorumcache.core.client.outcome import Found
+from quorumcache.core.node.store.loads import Loads
 from quorumcache.driver.loaders.lease import Lease
 from quorumcache.driver.loaders.loader_limit import LoaderLimit
 from quorumcache.driver.loaders.single_flight import SingleFlight
@@ -105,3 +106,21 @@ def _large_result_ignores_tokens(patches: Patches) -> None:
         return cached_in(operations, slot, outcome, policy, label)
 
     patches.set(get_or_set, "_cached_in", with_own_label)
+
+
+_stopping = partial(add, workload="whole", action="stopped_loaders.load")
+
+
+@_stopping("3c, rule 4: a node names no loader to a bulk deletion")
+def _loaders_unlisted(patches: Patches) -> None:
+    patches.set(Loads, "slots_in", lambda self, shard: ())
+
+
+@_stopping("3c, rule 4: a node names no loader to a DEL")
+def _loader_hidden_from_del(patches: Patches) -> None:
+    patches.set(Loads, "loading_until_us", lambda self, slot, now_us: 0)
+
+
+@_stopping("3c, rule 3: a node tells a loader of no earlier deletion")
+def _deletion_hidden_from_loader(patches: Patches) -> None:
+    patches.set(Loads, "_last_deletion_us", lambda self, slot: 0)

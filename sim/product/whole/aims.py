@@ -21,6 +21,7 @@ from sim.product.whole import (
     outbox,
     redis,
     scopes,
+    stopped_loaders,
     tags,
     values,
 )
@@ -56,7 +57,9 @@ FEATURES: Final = {
     "redis": Feature(redis, ("exact", "exact", "exact", "exact", "default", *NAMED)),
     "http": Feature(http, ("default", "exact", "counters")),
 }
-_PARTS: Final = dict.fromkeys((*(each.part for each in FEATURES.values()), edges, duties, explanations, tags))
+_PARTS: Final = dict.fromkeys(
+    (*(each.part for each in FEATURES.values()), edges, duties, explanations, tags, stopped_loaders)
+)
 ACTIONS: Final[dict[str, Action]] = {each.name: each for part in _PARTS for each in part.ACTIONS}
 #: The actions that write nothing. A client with a read-only key makes some of their calls.
 READS: Final = frozenset(

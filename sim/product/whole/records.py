@@ -20,6 +20,8 @@ MORE_SPACES: Final = (
     NamespaceInfo("secret", encryption="client"),
     NamespaceInfo("locks", type="exact"),
     NamespaceInfo("guarded", writers=("app",), readers=("app",)),
+    NamespaceInfo("loaded-default"),
+    NamespaceInfo("loaded-exact", type="exact"),
     NamespaceInfo("tagged-default"),
     NamespaceInfo("tagged-secret", encryption="client"),
 )

@@ -25,7 +25,12 @@ from sim.product.world.gateways import Error, Gateways, Words, words
 from sim.product.world.stage import Died
 
 ACTIONS: Final = Actions()
-_DATABASES: Final = {0: DatabaseNames("exact"), 1: DatabaseNames("default", "maps", "sets")}
+_DATABASES: Final = {
+    0: DatabaseNames("exact"),
+    1: DatabaseNames("default", "maps", "sets"),
+    2: DatabaseNames("loaded-exact"),
+    3: DatabaseNames("loaded-default"),
+}
 
 
 class _Command(NamedTuple):
@@ -37,7 +42,7 @@ class _Command(NamedTuple):
     effect: Effect | None = None
 
 
-async def _send(run: ActionRun, first: Sequence[Words], *later: Sequence[Words]) -> list[Any]:
+async def _send(run: ActionRun, first: Sequence[Words], *later: Sequence[Words], base: int = 0) -> list[Any]:
     """Return the replies of any gateway. That may get SIGTERM meanwhile, and still has to answer."""
     records = run.records
     stage = run.records.stage
@@ -48,13 +53,19 @@ async def _send(run: ActionRun, first: Sequence[Words], *later: Sequence[Words])
         gateway.process.call_later(run.draw.uniform(0.0001, 8 * stage.plan.latency_us / 1e6), gateway.terminate)
     began_us = run.now_us
     try:
-        return (await gateway.call([words("SELECT", int(run.family.space != "exact")), *first], *later))[1:]
+        return (await gateway.call([words("SELECT", base + (run.family.space != "exact")), *first], *later))[1:]
     except Died:
         if first[0][0] in (b"BLPOP", b"BLMOVE") and not gateway.process.is_dead:
             raise Unavailable("in an orderly stop, a blocked command takes no item, and gets no reply") from None
         has_arrived = began_us + 100 <= gateway.terminated_us and not gateway.process.paused_until_us
         run.expect(later or gateway.process.is_dead or not has_arrived, f"an orderly stop drops the reply to {first}")
         raise
+
+
+async def send_to_loaded(run: ActionRun, *commands: Words) -> None:
+    """Send commands to the database of stopped_loaders.py, and raise their errors."""
+    for reply in map(_checked, await _send(run, commands, base=2)):
+        run.expect(not isinstance(reply, Error), f"{commands} get the reply {reply}")
 
 
 def _checked(reply: Any) -> Any:

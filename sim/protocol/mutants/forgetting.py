@@ -1,5 +1,6 @@
 """Mutants of the rules about when a node may forget. tests/sim/test_recovery_mutants.py catches them."""
 
+from collections.abc import Callable
 from typing import Any
 
 from msgspec.structs import replace
@@ -138,7 +139,14 @@ def _evicted_keeps_promises(patches: Patches) -> None:
 
 @add("18, rule 1: a deletion overwrites an expired value")
 def _expired_value_not_deleted(patches: Patches) -> None:
-    patches.set(commit, "may_revive", lambda header: False)
+    def without_deletions_of_missing_keys(real: Callable[..., Any]) -> Callable[..., Any]:
+        def attempt(self: commit.TransactionCommit, before: dict[bytes, Any], age_us: int) -> Any:
+            self._new = {slot: new for slot, new in self._new.items() if new or before[slot].content}
+            return real(self, before, age_us)
+
+        return attempt
+
+    patches.wrap(commit.TransactionCommit, "_attempt", without_deletions_of_missing_keys)
     # Rules 1 and 2 of the expiry in §17 guard against the same revival.
     histories._vote_without_hold(patches)
     histories._late_votes_count(patches)

@@ -1,10 +1,12 @@
-"""`clear` and `delete_prefix` stop the running loaders of their own client, as `delete` does."""
+"""Every deletion stops the running loaders of its keys, in all processes (§3c)."""
 
 import asyncio
 
 import pytest
 
 from quorumcache import ReadThrough
+from quorumcache.core import messages
+from quorumcache.core.node.store import loads
 from tests.support.slow_rows import Row, calmly, two_clients
 
 
@@ -45,3 +47,111 @@ def test_clear_stops_a_result_that_is_being_stored(after_ms):
         assert await client.get_or_set("user:7", lambda: "new") == "new"
 
     calmly(program, round_trip_ms=20)
+
+
+async def _transaction(client):
+    async with client.transaction() as t:
+        t.delete("user:7")
+        t.set("changes", 1)
+
+
+_DELETIONS = {
+    "clear": lambda client: client.clear(),
+    "prefix": lambda client: client.delete_prefix("user:"),
+    "pattern": lambda client: client.delete_pattern("u*r:?"),
+    "function": lambda client: client.cached(lambda number: 0, key="user:{number}").clear(),
+}
+
+
+@pytest.mark.parametrize(
+    ("namespace", "delete"),
+    [*((space, each) for space in ("default", "exact") for each in _DELETIONS.values()), ("exact", _transaction)],
+)
+def test_a_deletion_stops_the_loader_of_another_process(namespace, delete):
+    async def program(cluster):
+        web, admin = await two_clients(cluster, namespace)
+        row = Row()
+        running = await row.change_during(web.get_or_set("user:7", row.load), lambda: delete(admin))
+        assert await web.get_or_set("user:7", row.load) == "new", "a later caller has joined the old run"
+        await running
+        await asyncio.sleep(1)
+        assert await admin.get("user:7") == "new"
+
+    calmly(program)
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+@pytest.mark.parametrize("work_s", [0, 1])
+@pytest.mark.parametrize("after_s", [0, 0.15, 0.3, 0.45])
+def test_a_deletion_stops_a_distant_loader_at_each_of_its_steps(namespace, work_s, after_s):
+    """At 0 s, the deletion reaches the nodes before the loader's notice. Later, it meets the check or the write."""
+
+    async def program(cluster):
+        far, near = await two_clients(cluster, namespace)
+        cluster.inject("slow client 1 by 100 ms")
+        has_begun = asyncio.Event()
+        running = asyncio.ensure_future(far.get_or_set("user:7", lambda: has_begun.set() or Row(work_s).load()))
+        await has_begun.wait()
+        await asyncio.sleep(after_s and work_s + after_s)
+        await near.delete_prefix("user:")
+        for _ in range(30):
+            assert await near.get("user:7") is None
+            await asyncio.sleep(0.1)
+        await running
+
+    calmly(program)
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+def test_a_loader_without_a_record_makes_the_deletion_wait(namespace, monkeypatch):
+    async def program(cluster):
+        web, admin = await two_clients(cluster, namespace)
+        row = Row(20)
+        await web.get_or_set("stored", lambda: 1)
+        assert await admin.get("stored") == 1, "a node without room still takes results"
+        await (await row.change_during(web.get_or_set("user:7", row.load), lambda: admin.delete_prefix("user:")))
+        assert await admin.get_or_set("user:7", row.load) == "new"
+
+    monkeypatch.setattr(loads, "BYTES_MAX", 0)
+    calmly(program)
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+def test_a_loader_just_after_a_clear_stores_its_result_and_a_miss_gets_no_tombstone(namespace):
+    async def program(cluster):
+        web, admin = await two_clients(cluster, namespace)
+        await web.get_many([f"user:{number}" for number in range(9)])
+        await admin.clear()
+        assert admin.counts["write_attempts"] == 0
+        await web.get_or_set("user:7", Row(30).load)
+        await asyncio.sleep(1)
+        assert await admin.get("user:7") == "old"
+
+    calmly(program)
+
+
+def test_a_deletion_stops_more_loaders_than_one_page_lists(monkeypatch):
+    async def program(cluster):
+        web, admin = await two_clients(cluster)
+        row = Row()
+        calls = asyncio.gather(*(web.get_or_set(f"user:{number}", row.load) for number in range(30)))
+        await (await row.change_during(calls, admin.clear))
+        await asyncio.sleep(1)
+        assert (await admin.scan()).keys == []
+
+    monkeypatch.setattr(messages, "SCAN_KEYS_MAX", 4)
+    calmly(program)
+
+
+@pytest.mark.parametrize("lie", ["lying-listing", "lying-clock", "silent"])
+def test_a_liar_neither_hides_a_loader_nor_stops_one(lie):
+    async def program(cluster):
+        web, admin = await two_clients(cluster)
+        cluster.inject(f"let n0 lie {lie}")
+        row = Row()
+        await (await row.change_during(web.get_or_set("user:7", row.load), admin.clear))
+        await web.get_or_set("user:7", row.load)
+        await asyncio.sleep(1)
+        assert await admin.get("user:7") == "new"
+
+    calmly(program)

@@ -145,15 +145,17 @@ def test_a_second_closure_is_refused_if_its_object_cannot_be_part_of_a_key() -> 
         return report
 
     known = Known()
-    first, second = object(), SimpleNamespace()
-    mine = FunctionKeys(reports(first), None, known).key_of((1,), {})
-    assert FunctionKeys(reports(first), None, known).key_of((1,), {}) == mine
+    first, second = SimpleNamespace(), SimpleNamespace()
+    with pytest.raises(Misuse, match=r"outer variable database .* give cached\(\.\.\.\) a key"):
+        FunctionKeys(reports(first), None, known).check_closure()
+    mine = FunctionKeys(reports(first), None, known, "#v1").key_of((1,), {})
+    assert FunctionKeys(reports(first), None, known, "#v1").key_of((1,), {}) == mine
     for _ in range(2):
         with pytest.raises(Misuse, match=r"already decorated with another 'database'.* give cached\(\.\.\.\) a key"):
-            FunctionKeys(reports(second), None, known).key_of((1,), {})
+            FunctionKeys(reports(second), None, known, "#v1").key_of((1,), {})
     assert FunctionKeys(reports(second), "second:{day}", known).key_of((1,), {}) == "second:1"
-    # Another client knows nothing of the first function, so it accepts the second.
-    assert FunctionKeys(reports(second), None, Known()).key_of((1,), {}) == mine
+    # With a version, the program says that all its processes use the same database.
+    assert FunctionKeys(reports(second), None, Known(), "#v1").key_of((1,), {}) == mine
 
 
 def test_the_number_of_remembered_functions_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:

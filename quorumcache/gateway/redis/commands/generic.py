@@ -46,7 +46,7 @@ def expiry_reply(name: str, at_ms: int, now_ms: int, rounding_ms: int = 500) -> 
 @_generic("del", -2, "write divisible counts_keys", ALL_KEYS, summary="Deletes keys.")
 @_generic("unlink", -2, "write fast divisible counts_keys", ALL_KEYS, summary="Deletes keys: the same as DEL here.")
 def del_(call: CommandCall, keys: Keys) -> object:
-    found = [key for key in dict.fromkeys(call.arguments[1:]) if keys.delete(key)]
+    found = [key for key in dict.fromkeys(call.arguments[1:]) if keys.invalidate(key)]
     for key in found:
         keys.notify("del", key)
     return len(found)

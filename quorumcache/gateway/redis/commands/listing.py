@@ -30,6 +30,7 @@ from quorumcache.redis_store.listings import (
 )
 
 _TYPE_READS_MAX: Final = 16
+_DELETES_MAX: Final = 1000
 #: A SCAN cursor packs three numbers of this many bits each: the epoch, an index into `listings_of(...)`, and a shard.
 _CURSOR_BITS: Final = 17
 
@@ -72,6 +73,8 @@ def randomkey_inside(call: CommandCall, keys: Keys) -> object:
 @atomic("flushall", -1, "write", group="server", summary="Deletes all keys of all databases.")
 def flush_inside(call: CommandCall, keys: Keys) -> object:
     for each in map(keys.of, _flushed(call)):
+        for key in each.loading():
+            each.invalidate(key)
         for key in each.matching(b"*"):
             each.delete(key)
         each.notify("flushdb", b"")
@@ -144,12 +147,17 @@ async def flush(call: CommandCall) -> object:
     has_begun = False
     try:
         for database in _flushed(call):
-            for part, prefix, kind, space in listings_of(database):
+            for listing in listings_of(database):
+                part, prefix, kind, space = listing
+                loading = await listing.loading()
                 async for stored in stored_keys(space, prefix):
                     part.check_current()  # The listing may have led to a later epoch.
                     keys = part.keys_among(stored)
                     has_begun |= bool(keys)
                     await _delete_all(call, part, kind, space, keys)
+                for some in batched(loading, _DELETES_MAX, strict=False):
+                    has_begun = True
+                    await _delete_all(call, part, kind, space, list(some))
             call.session.gateway.notifications.committed([(database.number, b"", b"flushdb", call.session.id)], {})
     except (ErrorReply, QuorumCacheError) as error:
         if has_begun and is_unavailable(error if isinstance(error, ErrorReply) else error_reply_of(error)):
@@ -169,5 +177,5 @@ async def _delete_all(call: CommandCall, part: Database, kind: str, space: Opera
 async def _delete(call: CommandCall, part: Database, key: bytes) -> None:
     """Delete a key through the executor, which frees its pages."""
     await run_function(
-        call.session, names_of(part, [key]), lambda view: Keys(view, part, 0, 0).delete(key), is_write=True
+        call.session, names_of(part, [key]), lambda view: Keys(view, part, 0, 0).invalidate(key), is_write=True
     )

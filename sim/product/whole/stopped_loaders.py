@@ -1,0 +1,85 @@
+"""No deletion leaves the result of a loader that began before it, whichever process runs that loader (§3c).
+
+As in tags.py, each loader and each deletion draws a rising number at its start, and a loader returns its number. A
+`FLUSHDB` empties a whole namespace, so these actions have namespaces of their own, outside the model.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from quorumcache.client import Client
+from sim.machines.stops import log_uniform
+from sim.product.whole import redis
+from sim.product.whole.action_run import ActionRun, Actions
+from sim.product.world.blocking import is_in_thread
+from sim.product.world.gateways import words
+
+ACTIONS: Final = Actions()
+_SPACES: Final = ("default", "exact")
+
+
+def _client(run: ActionRun) -> Client:
+    return run.program.within(f"loaded-{run.family.space}")
+
+
+def _deleted(run: ActionRun, name: str) -> int:
+    """Return the number that the last finished deletion of a key drew at its start."""
+    return run.family.invalidated[f"loaded {name}"]
+
+
+def _judge(run: ActionRun, found: bytes | None, deleted: int) -> None:
+    if found is not None:
+        text = run.tell(f"{run.key.name} has the result of loader {int(found)}, after deletion {deleted}")
+        run.records.expect(int(found) > deleted, text, "invalidation")
+
+
+@ACTIONS.on(*_SPACES, weight=0.5)
+async def load(run: ActionRun) -> None:
+    """Get a result, and read it again. Often delete the key first, while other programs load it."""
+    name = run.key.name
+
+    async def loader() -> bytes:
+        number = next(run.records.numbers)
+        run.tell(f"loader {number} of {name} begins")
+        await run.work(log_uniform(run.draw, 0.0001, 0.5))
+        return b"%d" % number
+
+    if run.flip(0.5):
+        await delete(run)
+    deleted = _deleted(run, name)
+    options: dict[str, Any] = {"eagerness": run.draw.choice((0, 1e6)), "on_unavailable": "raise"}
+    _judge(run, await _client(run).get_or_set(name, loader, run.draw.choice((0.2, 600)), **options), deleted)
+    deleted = _deleted(run, name)
+    _judge(run, await _client(run).get(name), deleted)
+
+
+@ACTIONS.on(*_SPACES, weight=0.3)
+async def delete(run: ActionRun) -> None:
+    """Delete a key in one of the ways that do not write each key that they name."""
+    client = _client(run)
+    prefix = run.family.prefix
+    name = run.key.name
+
+    async def in_transaction() -> None:
+        async with client.transaction() as transaction:
+            transaction.delete(name)
+
+    ways: dict[str, Callable[[], Awaitable[object]]] = {
+        "clear": client.clear,
+        "delete_prefix": lambda: client.delete_prefix(prefix),
+        "delete_pattern": lambda: client.delete_pattern(f"*{name[1:]}"),
+        "the clear of a function": client.cached(lambda rest: b"", key=prefix + "{rest}").clear,
+    }
+    if not is_in_thread():
+        ways["DEL"] = lambda: redis.send_to_loaded(run, words("DEL", name))
+        ways["FLUSHDB"] = lambda: redis.send_to_loaded(run, words("FLUSHDB"))
+    if run.family.space == "exact":
+        ways["a transaction"] = in_transaction
+    if run.family.space == "exact" and not is_in_thread():
+        ways["MULTI"] = lambda: redis.send_to_loaded(run, words("MULTI"), words("FLUSHDB"), words("EXEC"))
+    way = run.draw.choice(list(ways))
+    number = next(run.records.numbers)
+    run.tell(f"deletion {number} of {name} by {way} begins")
+    await ways[way]()
+    run.tell(f"deletion {number} has ended")
+    run.family.invalidated[f"loaded {name}"] = max(_deleted(run, name), number)

@@ -1,0 +1,273 @@
+"""Two calls that a function can tell apart never share a result, and equal calls always do."""
+
+import asyncio
+import copy
+import enum
+import functools
+import logging
+import math
+import sys
+from datetime import UTC, datetime, timedelta, timezone
+from decimal import Decimal
+from types import ModuleType, SimpleNamespace
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from numpy.typing import NDArray
+
+from quorumcache import Misuse
+from quorumcache.client.loaders.function_keys import FunctionKeys, Known
+from tests.support.slow_rows import Row, calmly, two_clients
+
+_ZONES = (None, UTC, timezone(timedelta(hours=1)), timezone(timedelta(hours=1), "CET"))
+_ZONES += (ZoneInfo("Europe/Berlin"), ZoneInfo("Africa/Lagos"))
+_TIMES = [datetime(2024, 1, 2, 9, tzinfo=zone, fold=fold) for zone in _ZONES for fold in (0, 1)]
+_NUMBERS = [1, 1.0, True, Decimal(1), Decimal("1.0"), np.uint8(1), np.int64(1), 0.0, -0.0]
+_LENGTHS = [timedelta(1), pd.Timedelta(days=1), pd.Timedelta(days=1, nanoseconds=1)]
+_SCALARS = [None, "None", "1", b"1", *_NUMBERS, *_TIMES, *_LENGTHS]
+
+
+def _frames() -> list[Any]:
+    days = pd.date_range("2024", periods=2)
+    columns = [
+        *([1, 2], [1.0, 2.0], [1, math.nan], pd.array([1, None]), np.array([1, None]), np.array([1, pd.NA])),
+        *(pd.Categorical(["a", "a"], categories=list(names)) for names in ("a", "ab", "ba")),
+        *(pd.arrays.ArrowExtensionArray(pa.DictionaryArray.from_arrays([0, 0], list(names))) for names in ("a", "ab")),
+        *(days.tz_localize(zone) for zone in ("Europe/Berlin", "Africa/Lagos")),
+    ]
+    indexes = [None, days, pd.DatetimeIndex(list(days)), pd.MultiIndex.from_arrays([[1, 1, 2], [1, 2, 3]])[:2]]
+    indexes.append(indexes[-1].remove_unused_levels())
+    frames = [pd.DataFrame({"a": column}).iloc[:rows] for column in columns for rows in (0, 2)]
+    frames += [pd.DataFrame({"a": [1, 2]}, index=index) for index in indexes]
+    for unit in ("m", "km"):
+        frames.append(pd.DataFrame({"a": [1, 2]}))
+        frames[-1].attrs["unit"] = unit
+    return frames
+
+
+_ARRAYS = [np.arange(4, dtype=kind)[part] for kind in ("i8", "i1", "f8") for part in (np.s_[:0], np.s_[::2], np.s_[:2])]
+_TABLES = [*_frames(), *(frame["a"] for frame in _frames()), *_ARRAYS]
+
+
+def seen_in(value: Any) -> str:
+    """Return all that a function can learn about `value`."""
+    if isinstance(value, pd.DataFrame | pd.Series):
+        column = value if value.ndim == 1 else value["a"]
+        is_arrow = isinstance(column.dtype, pd.ArrowDtype)
+        categories = column.array.__arrow_array__().combine_chunks().dictionary.to_pylist() if is_arrow else None
+        labels = list(value.index), getattr(value.index, "freq", None), getattr(value.index, "levels", None)
+        return repr((value.ndim, list(column), column.dtype, categories, labels, value.attrs))
+    if isinstance(value, dict | list | tuple):
+        return f"{type(value)}{[seen_in(each) for each in (value.items() if type(value) is dict else value)]}"
+    return repr(value)
+
+
+def place_of(value: Any, template: str | None = None) -> tuple[Any, bytes]:
+    return FunctionKeys(load, template, Known()).place_of((value,), {})[:2]
+
+
+def load(value: Any) -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("template", "values"), [(None, _SCALARS + _TABLES), ("k:{value}", [None, "None", *_TIMES, *_TABLES])]
+)
+def test_only_arguments_that_look_the_same_share_a_result(template: str | None, values: list[Any]) -> None:
+    seen: dict[Any, str] = {}
+    for value in values:
+        assert seen.setdefault(place_of(value, template), seen_in(value)) == seen_in(value)
+        assert place_of(copy.deepcopy(value), template) == place_of(value, template)
+
+
+def _nestings(leaves: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
+    lists = st.lists(leaves, max_size=2)
+    return lists | lists.map(tuple) | st.dictionaries(st.sampled_from("ab"), leaves)
+
+
+@settings(max_examples=60)
+@given(st.lists(st.sampled_from(_SCALARS + _TABLES), min_size=2, max_size=2), st.data())
+def test_only_containers_that_look_the_same_share_a_result(leaves: list[Any], data: Any) -> None:
+    values = data.draw(st.lists(st.recursive(st.sampled_from(leaves), _nestings, max_leaves=3), min_size=8, max_size=8))
+    seen: dict[Any, str] = {}
+    for value in values:
+        assert seen.setdefault(place_of(value), seen_in(value)) == seen_in(value)
+        assert place_of(copy.deepcopy(value)) == place_of(value)
+
+
+@pytest.mark.parametrize("value", [7, "a", None, [1, [2]], {"a": 1, "b": 2}, {1, 2}, _TIMES[2], _TIMES[-2], np.eye(2)])
+def test_an_ordinary_call_has_no_label(value: Any) -> None:
+    assert not place_of(value)[1]
+    assert not FunctionKeys(lambda *args, **more: 0, None, Known()).place_of((value,), {"a": value}).label
+
+
+@pytest.mark.parametrize("pair", [([1], (1,)), ({1}, frozenset({1})), (7, np.int8(7)), ({1: 1, 2: 2}, {2: 2, 1: 1})])
+def test_one_invalidation_reaches_the_results_of_equal_arguments(pair: tuple[Any, Any]) -> None:
+    (key, label), (same_key, other_label) = map(place_of, pair)
+    assert key == same_key
+    assert label != other_label
+
+
+def test_a_class_of_a_script_has_one_name_in_its_workers_and_importers(monkeypatch: pytest.MonkeyPatch) -> None:
+    places = set()
+    for name in ("__main__", "__mp_main__", "job"):
+        monkeypatch.setitem(sys.modules, name, script := ModuleType(name))
+        script.__file__ = "/srv/job.py"
+        region = enum.Enum("Region", "EU", module=name)
+        places.add((place_of(region.EU), place_of(region)))
+    assert len(places) == 1
+
+
+def test_a_line_that_leaves_its_try_block_changes_the_code() -> None:
+    hashes = set()
+    for body in (" return a[1]\n except KeyError: return 0", "except KeyError: return 0\n else: return a[1]"):
+        exec(f"def load(rows):\n try:\n  a = rows[0]\n {body}", scope := {})
+        hashes.add(FunctionKeys(scope["load"], None, Known()).code_hash)
+    assert len(hashes) == 2
+
+
+# --- outer variables ---
+
+
+def check(program):
+    async def with_clients(cluster):
+        await program(*await two_clients(cluster))
+
+    calmly(with_clients)
+
+
+def test_an_outer_object_is_refused_at_decoration_or_at_the_first_call() -> None:
+    async def program(client, _):
+        tenant = SimpleNamespace(name="acme")
+        for function in (lambda: tenant.name, lambda get=tenant.__repr__: get(), lambda t=tenant: t.name):
+            with pytest.raises(Misuse, match="give cached"):
+                await client.cached(function)()
+        assert await client.cached(lambda: tenant.name, key=f"name:{tenant.name}")() == "acme"
+        assert await client.cached(lambda: tenant.name, version=1)() == "acme"
+        early = client.cached(lambda: later.name)
+        later = tenant
+        with pytest.raises(Misuse, match="outer variable later"):
+            await early()
+
+    check(program)
+
+
+def test_workers_share_hits_beside_clients_loggers_functions_and_their_own_state() -> None:
+    loads = []
+
+    def throttled(function, state):
+        @functools.wraps(function)
+        async def call(*args):
+            state.count += 1
+            return await function(*args)
+
+        return call
+
+    def create(client, now=datetime.now):
+        log, root, kind, connection = logging.getLogger("shop"), math.sqrt, Row, None
+
+        async def user(number):
+            nonlocal connection
+            connection = connection or kind()
+            log.debug("%s", (client, now(UTC), root(number)))
+            return await asyncio.sleep(0, next(iter(loads[:0]), None) or loads.append(number))
+
+        return client.cached(throttled(user, SimpleNamespace(count=0)))
+
+    async def program(*clients):
+        users = [create(each) for each in clients]
+        keys = {user.key_of(7) for user in users}
+        for user in users * 2:
+            await user(7)
+            await asyncio.sleep(1)
+        assert (len(keys), loads) == (1, [7])
+
+    check(program)
+
+
+def test_a_variable_that_is_bound_again_gets_its_own_result_under_the_same_key() -> None:
+    async def program(client, _):
+        language = "en"
+
+        @client.cached
+        async def greeting():
+            return await asyncio.sleep(1) or language
+
+        key = greeting.key_of()
+        running = asyncio.ensure_future(greeting())
+        await asyncio.sleep(0.5)
+        language = "de"
+        assert await running == "de"
+        language = "en"
+        assert await greeting() == "en", "the result of the other value was stored"
+        language = "de"
+        assert (await greeting(), greeting.key_of()) == ("de", key)
+        assert await greeting.proof() is not None
+
+    check(program)
+
+
+def test_another_array_as_a_default_or_an_outer_variable_gives_another_label() -> None:
+    def score(weights):
+        exec("def score(w=weights): ...", scope := {"weights": weights})
+        return scope["score"], lambda: weights
+
+    for one, same, other in zip(*map(score, (np.ones(2), np.ones(2), np.zeros(2))), strict=True):
+        first, second, third = (FunctionKeys(f, None, Known()).place_of((), {})[:2] for f in (one, same, other))
+        assert first == second != third
+
+
+def test_callers_with_different_labels_share_no_run() -> None:
+    async def inbox(user):
+        return await asyncio.sleep(1, "please log in" if user is None else f"the mail of {user}")
+
+    async def program(client, _):
+        cached = client.cached(inbox, key="inbox:{user}")
+        expected = ["the mail of None", "please log in"]
+        assert await asyncio.gather(cached("None"), cached(None)) == expected
+        assert [await cached("None"), await cached(None)] == expected
+
+    check(program)
+
+
+def test_clear_of_a_template_leaves_the_longer_keys_that_no_loader_has_stored() -> None:
+    async def program(cluster):
+        client, other = await two_clients(cluster, "exact")
+        user = client.cached(lambda name: name, key="user:{name}")
+        await asyncio.gather(user(7), user("a:b"), client.set("user:8", "primed"), client.set("user:7:cart", ["tea"]))
+        async with other.lock("user:7:import", ttl=60):
+            assert await user.clear() == 3
+            assert set((await client.scan()).keys) == {"user:7:cart", "user:7:import"}
+
+    calmly(program)
+
+
+# --- the serializer "annotation" ---
+
+
+def test_an_annotation_chooses_the_serializer_for_an_array_or_a_frame() -> None:
+    async def array(n: int) -> NDArray[np.float64] | None:
+        return np.ones(n)
+
+    async def frame(n: int) -> pd.DataFrame:
+        return pd.DataFrame({"a": range(n)})
+
+    async def series(n: int) -> pd.Series: ...
+
+    async def arrays(n: int) -> dict[str, np.ndarray]: ...
+
+    async def program(client, _):
+        for function in (array, frame):
+            cached = client.cached(function, serializer="annotation")
+            assert len(await cached(3)) == 3
+            assert await cached.proof(3) is not None
+        for function in (series, arrays):
+            with pytest.raises(Misuse, match="which JSON cannot hold"):
+                client.cached(function, serializer="annotation")
+
+    check(program)
