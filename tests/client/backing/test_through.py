@@ -193,7 +193,7 @@ async def test_an_invalid_source_is_refused(cluster: LocalCluster, client: Clien
     with pytest.raises(Misuse, match="derive it from Store"):
         WriteThrough(client, many)  # type: ignore[arg-type]
     with pytest.raises(Misuse, match="no writer's key"):
-        ReadThrough(await cluster.client(None), FakeStore())
+        WriteThrough(await cluster.client(None), FakeStore())
     async with ReadThrough(client, lambda key: b"at once") as cache:  # type: ignore[arg-type, return-value]
         with pytest.raises(Misuse, match="make it an async function"):
             await cache.get("k")
