@@ -10,6 +10,7 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from multiprocessing.synchronize import Event
 from pathlib import Path
 from typing import Any
@@ -23,7 +24,7 @@ from quorumcache.core.config import (
     SignedConfiguration,
     WriterInfo,
 )
-from quorumcache.core.config.amend import in_teams
+from quorumcache.core.config.first import new_configuration
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.files.founding import NAMESPACES
 from quorumcache.net.serving.http_server import free_ports
@@ -58,24 +59,20 @@ def make_cluster(
         NodeInfo(i, f"n{i}", key.public, f"127.0.0.1:{port}")
         for i, (key, port) in enumerate(zip(keys, free_ports(count), strict=True))
     )
-    configuration = Configuration(
-        cluster_id="bench",
-        epoch=1,
-        previous=None,
-        f=f,
+    configuration = new_configuration(
+        f,
+        listed,
+        namespaces=(*NAMESPACES, *(NamespaceInfo(f"ack{ack}", mode="primary", ack=ack) for ack in (1, 2)), *more),
+        writers=(WriterInfo("bench", writer.public), *writers),
+        reader=None,
         shards=shards,
+        cluster_id="bench",
         max_skew_us=100_000,
-        op_time_us=5_000_000,
-        grace_us=200_000,
-        valid_until_us=0,
-        oldest_epoch=1,
         tls=tls,
         admins=(admin.public,),
-        admins_needed=1,
-        nodes=in_teams(listed, 3 * f + 1) if teams and count > 3 * f + 1 else listed,
-        namespaces=(*NAMESPACES, *(NamespaceInfo(f"ack{ack}", mode="primary", ack=ack) for ack in (1, 2)), *more),
-        writers=(WriterInfo("bench", writer.public, "active"), *writers),
     )
+    if not teams:
+        configuration = replace(configuration, nodes=listed)
     unsigned = SignedConfiguration(configuration, ())
     signed = SignedConfiguration(configuration, ((admin.public, admin.sign(unsigned.signed_message)),))
     return signed, keys, writer

@@ -58,7 +58,7 @@ async def test_every_type_is_restored_in_another_cluster_despite_a_forging_node(
         assert "--data-keys" in await run_beside(*restore, "--from", old, code=exit_codes.EXIT_MISUSE)
         for options, count in (((), 9), ((), 0), (("--overwrite",), 9)):
             assert f"restored: {count}\n" in await run_beside(*restore, "--from", old, "--data-keys", secrets, *options)
-        async with Client(target.signed, data_keys=data_keys) as client:
+        async with Client(target.signed, key=target.founded.reader, data_keys=data_keys) as client:
             for name in PLAIN:
                 assert await client.within(name).get(b"\xff") == f"value in {name}".encode()
                 assert await client.within(name).ttl(b"\xff") < 1000

@@ -514,7 +514,7 @@ def test_a_miss_does_not_wait_for_the_last_f_nodes_if_all_others_are_recovering(
 
 
 def test_the_configuration_refuses_fields_in_mode_primary_and_invalid_values_of_ack() -> None:
-    with pytest.raises(ConfigurationError, match="only registers"):
+    with pytest.raises(ConfigurationError, match="only plain keys"):
         configuration_of(namespaces=(NamespaceInfo("test", "set", mode="primary"),))
     for ack, mode in ((0, "primary"), (5, "primary"), (2, "quorum")):
         with pytest.raises(ConfigurationError, match="ack"):

@@ -307,7 +307,7 @@ async def test_a_handle_refuses_a_namespace_of_another_type(cluster: LocalCluste
     handle = client.map_("key")
     await recreate(cluster, NamespaceInfo("maps", "set"), client)
     await client.namespace("default").get("key")
-    with pytest.raises(Misuse, match="has become one of type set"):
+    with pytest.raises(Misuse, match="now has keys of type set"):
         await handle.set("field", b"value")
     await client.set_("key").add(b"member")
     assert await client.set_("key").members() == {"member"}
@@ -374,7 +374,7 @@ async def test_both_gateways_follow(cluster: LocalCluster, received: bytearray) 
                 assert (b"SECRET" in received) == (space is PLAIN)
             await recreate(cluster, NamespaceInfo("sessions", "exact"), *clients)
             await clients[1].get("key")
-            assert gateway.why_outdated == "the namespace sessions has become one of type exact"
+            assert gateway.why_outdated == "the namespace sessions now has keys of type exact"
     finally:
         await gateway.stop()
         await http.stop()

@@ -125,7 +125,7 @@ async def test_a_callers_timeout_and_a_silent_quorum_leave_nothing_behind() -> N
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.05):
                     await work
-        with pytest.raises(Unavailable, match="answered in time"):
+        with pytest.raises(Unavailable, match="in time"):
             await client.get("k")
         with pytest.raises(QuorumCacheError):
             await client.set("k", b"2")

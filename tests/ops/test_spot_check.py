@@ -23,7 +23,7 @@ async def test_load_evictions_and_earlier_epochs_make_no_node_look_bad(tmp_path:
         slots = cluster.members()[0].node.slots
         slots.drop(next(slot for slot in slots.current if b"quiet" in slot))
         async with Load(client, client, pause_s=0.01):
-            found = await spot_check(cluster.configuration, None, timeout_s=10)
+            found = await spot_check(cluster.configuration, cluster.founded.reader, timeout_s=10)
         assert found.keys_count >= 4
         assert not found.problems
 

@@ -47,3 +47,8 @@ def namespace_of(slot: bytes) -> bytes:
 def last_drop_of(configuration: Configuration) -> int:
     """Return the last epoch that has removed or encrypted a namespace, or has dropped older entries. 0 means none."""
     return max(configuration.removal_epoch, configuration.oldest_epoch if configuration.oldest_epoch > 1 else 0)
+
+
+def keys_text(kind: str) -> str:
+    """Return the keys of a namespace of type `kind`, in the words of the manual."""
+    return "plain keys" if kind == "register" else f"keys of type {kind}"

@@ -117,11 +117,11 @@ def check_namespaces(namespaces: Sequence[NamespaceInfo], writers: Sequence[Writ
         _check_choice(f"{at}.type", namespace.type, TYPES)
         _check_choice(f"{at}.mode", namespace.mode, MODES)
         if namespace.mode == "primary" and namespace.type != "register":
-            raise fault(f"{at}.mode", "only registers can have the mode primary: the other types need a quorum")
+            raise fault(f"{at}.mode", "only plain keys can have the mode primary: the other types need a quorum")
         check_range(f"{at}.ack", namespace.ack, 1, n if namespace.mode == "primary" else 1)
         _check_choice(f"{at}.encryption", namespace.encryption, ENCRYPTIONS)
         if namespace.encryption != "none" and namespace.type != "register":
-            raise fault(f"{at}.encryption", "clients encrypt the values of registers only; the type has to be register")
+            raise fault(f"{at}.encryption", 'clients encrypt only plain keys, which have type = "register"')
         if namespace.hide_keys and namespace.encryption == "none":
             raise fault(f"{at}.hide_keys", 'keys can be hidden only if values are encrypted: encryption = "client"')
         check_range(f"{at}.value_bytes_max", namespace.value_bytes_max, 0, VALUE_LIMIT_BYTES_MAX)

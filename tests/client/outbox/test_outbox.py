@@ -598,7 +598,7 @@ async def test_a_file_of_each_format_is_delivered(cluster: LocalCluster, tmp_pat
 @pytest.mark.parametrize("kind", ["counter", "set", "map", "siblings"])
 def test_no_type_of_an_outbox_can_be_encrypted(kind: str) -> None:
     """If that changes, the outbox has to encrypt the values and keys in its file."""
-    with pytest.raises(ConfigurationError, match="registers only"):
+    with pytest.raises(ConfigurationError, match="only plain keys"):
         LocalCluster(namespaces=[NamespaceInfo("secret", type=kind, encryption="client")])
 
 

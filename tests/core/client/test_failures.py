@@ -96,5 +96,5 @@ def test_a_failed_read_names_the_silent_node_and_the_liar(is_field: bool) -> Non
     outcome = finish(reader, token)
     assert isinstance(outcome, Failed)
     assert outcome.detail.startswith(
-        "3 of 4 nodes answered in time, but 3 valid answers are needed; n3 sent an invalid answer; n0 did not answer"
+        "only 2 of 4 nodes gave a valid answer in time, and 3 are needed; n3 sent an invalid answer; n0 did not answer"
     )

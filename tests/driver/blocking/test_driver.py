@@ -272,7 +272,7 @@ async def test_the_limit_of_a_loaders_read_passes_through_repeated_attempts(pati
 
 
 async def test_closing_ends_a_call_that_waits_on_the_driver() -> None:
-    async with cut_cluster(0) as cluster, _opened(cluster.founded.signed) as cache:
+    async with cut_cluster(0) as cluster, _opened(cluster.founded.signed, key=cluster.founded.reader) as cache:
         used = await asyncio.to_thread(open_driver, cache)
         cluster.cut(True)
         reading = asyncio.create_task(asyncio.to_thread(cache.get, "k"))

@@ -217,6 +217,6 @@ async def test_plain_databases_are_there_when_asked_for(client: Client) -> None:
         assert await client.get("plain") == b"v"
         with refused("INCRBY needs compare-and-set"):
             await r.incr("plain")
-    with pytest.raises(Misuse, match="needs a namespace of type map, but 'sets' has type set"):
+    with pytest.raises(Misuse, match="with keys of type map, but 'sets' has keys of type set"):
         async with serving(client, databases={0: DatabaseNames("exact", "sets")}):
             pass
