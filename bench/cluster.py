@@ -70,6 +70,7 @@ def make_cluster(
         max_skew_us=100_000,
         tls=tls,
         admins=(admin.public,),
+        admins_needed=1,
     )
     if not teams:
         configuration = replace(configuration, nodes=listed)
