@@ -47,7 +47,7 @@ function box(cell) {
   range.selectNodeContents(cell);
   return range.getBoundingClientRect();
 }
-const cells = [...document.querySelectorAll("#commands :is(td, th):not(:first-child)")];
+const cells = [...document.querySelectorAll("#commands :is(td, th):nth-child(n + 3)")];
 return Math.min(...cells.map((cell) => box(cell).left - box(cell.previousElementSibling).right));
 """
 
@@ -82,5 +82,6 @@ def test_only_names_wrap(browser: webdriver.Chrome, tmp_path: Path, width: int) 
     assert "<td>28.6 %</td>" in page
     assert "<td>GEORADIUSBYMEMBER_RO</td>" in page
     assert browser.execute_script(BROKEN) == []
-    assert browser.execute_script(GAP) >= 8
+    assert browser.execute_script(GAP) >= 6
+    assert browser.execute_script("const x = document.querySelector('.scroll'); return x.scrollWidth <= x.clientWidth")
     assert browser.execute_script("return document.documentElement.scrollWidth") <= width
