@@ -4,9 +4,13 @@ import asyncio
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import Final
 from weakref import WeakKeyDictionary
 
 from quorumcache.errors import Unavailable
+
+#: A shorter wait gets no row of its own. On a real clock, even a free turn takes some microseconds.
+_ROW_US_MIN: Final = 1000
 
 
 @dataclass
@@ -60,7 +64,7 @@ class TurnWaits:
         """See `WaitListener.end`."""
         wait = self._by_turn.pop(turn, None) or _Wait()
         slot = min(wait.slots, default=wait.read_slot)
-        if not (wait.took_us and slot):
+        if wait.took_us < _ROW_US_MIN or not slot:
             return
         if error is None and not wait.read_slot:
             self._before_write_us[slot] = wait.took_us

@@ -71,3 +71,18 @@ def test_the_rows_of_drawn_calls_leave_no_gap():
     for _, own in run.ops[run.ops["phase"] == "faults"].groupby("client"):
         span_ms = (own["end_us"].max() - own["start_us"].min()) / 1000
         assert own["latency_ms"].sum() == pytest.approx(span_ms, rel=0.01)
+
+
+def test_tasks_of_one_client_count_their_wait_behind_each_other():
+    async def program(cluster):
+        cache = await cluster.client(namespace="exact", serializer="json")
+
+        async def timed(call):
+            began_s = time.monotonic()
+            await call(cache)
+            return 1000 * (time.monotonic() - began_s)
+
+        return sum(await asyncio.gather(*map(timed, [transact, update_in_turn, transact] * 3)))
+
+    run = sim.run(program=program, **WORLD)
+    assert run.ops["latency_ms"].sum() == pytest.approx(run.value, rel=0.03)
