@@ -15,11 +15,14 @@ from sim.protocol.settings import BadSetting
 from sim.study import saved
 from sim.study.recipe import Recipe, config_of
 from sim.study.sweep import Point, table_of
+from sim.study.tables import ADVERSARY_COLUMNS
 
 if TYPE_CHECKING:
     import pandas as pd
 
 _DIFFERENCES_SHOWN_MAX: Final = 10
+#: A fresh table has the columns with these beginnings itself, unless they say nothing.
+_OF_RUNS: Final = ("config_", "chosen_")
 
 
 def replay(
@@ -54,7 +57,8 @@ def replay(
     ]
     if before is not None:
         lacking = before.columns.difference(table.columns, sort=False)
-        for at, name in enumerate(name for name in lacking if not str(name).startswith("config_")):
+        own = [name for name in lacking if not (name in ADVERSARY_COLUMNS or str(name).startswith(_OF_RUNS))]
+        for at, name in enumerate(own):
             table.insert(at, name, before[name].to_numpy())
     return table
 
