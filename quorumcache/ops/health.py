@@ -15,7 +15,7 @@ from quorumcache.core.config import Configuration
 from quorumcache.core.model import Malformed
 from quorumcache.core.testimony import Board, Case, Testimony, cases_in, has_correct_node, open_testimony
 from quorumcache.driver.runtime.reporter import figure_name
-from quorumcache.ops.durability import Loss, Survival, loss_of, survival_of
+from quorumcache.ops.durability import Loss, Survival, holders_of_dropped, loss_of, survival_of
 from quorumcache.ops.survey import NodeReport, number_of, record_of, table_of
 from quorumcache.telemetry.node_status import NodeStatus, RecordField, StatusField
 from quorumcache.version import BRIDGE_VERSION, PROTOCOL_MIN
@@ -30,6 +30,8 @@ MUTE_CHECKS_MIN: Final = 2
 SLOW_ANSWER_S_MIN: Final = 0.25
 #: A node is overloaded if requests wait for this long. Clients limit their load a little above it.
 OVERLOADED_DELAY_S_MIN: Final = 0.15
+#: A node is crowded if the CRDTs that it never evicts use this part of their share.
+MERGED_FILL_MIN: Final = 0.75
 #: A node is also mute if it has not answered this many pings. Its peers send one a second. A peer's report is ignored
 #: until the peer has run for this many seconds, because it needs time to connect.
 MUTE_PINGS_MIN: Final = 10
@@ -53,7 +55,7 @@ Kind = Literal[
     "recovering",
     "lagging",
     "behind",
-    "evicting",
+    "crowded",
     "stranded",
     "incomplete",
     "distrusted",
@@ -97,7 +99,10 @@ REMEDIES: Final[dict[Kind, str]] = {
     "recovering": "It takes its entries from the other nodes. Wait for that: quorumcache admin wait --ready",
     "lagging": f"Check its network and its log. If this lasts for minutes, replace it: {_REPLACE}",
     "behind": "If another node stops now, keys in use may be lost. Wait: quorumcache admin wait --ready",
-    "evicting": "Raise --memory-mib, --stored-mib or the quota, or give such keys a time to live.",
+    "crowded": (
+        "Nodes never evict such keys. Delete some, give them a time to live, or raise --memory-mib or --stored-mib. "
+        "Or let nodes evict those of a namespace: quorumcache admin set-quota"
+    ),
     "stranded": (
         "Start all nodes. If this lasts for minutes, delete the keys that quorumcache status --deep names. "
         "Or keep their values: quorumcache admin accept-loss"
@@ -126,7 +131,7 @@ _STATES: Final[dict[Kind, str]] = {
     "floor": "its clock was ahead",
     "loss": "lost exact keys",
     "behind": "catches up",
-    "evicting": "evicts merged data",
+    "crowded": "fills up with CRDTs",
     "stranded": "cannot fetch some keys",
     "distrusted": "set its database aside",
     "files": "too many open files",
@@ -182,6 +187,8 @@ class Health:
     #: None if too few nodes answer to tell.
     survival: Survival | None = None
     loss: Loss | None = None
+    #: The nodes whose files still have dropped values.
+    holders_of_dropped: tuple[str, ...] = ()
     #: Why a client could not connect with the same cluster file, or an empty string.
     client_problem: str = ""
 
@@ -206,7 +213,8 @@ class Health:
         if self.client_problem:
             return f"It does not work for a client with this cluster file: {self.client_problem}"
         left = self.failures_left
-        works = "It works, but it has lost data." if self.has_lost_data else "It works."
+        works = "It works, but dropped values are still on disk." if self.holders_of_dropped else "It works."
+        works = "It works, but it has lost data." if self.has_lost_data else works
         behind = [note.node for note in self.notes if note.kind == "behind"]
         if 0 < left <= len(behind):
             return f"{works} Stop no node yet: {', '.join(behind)} may lack keys in use."
@@ -301,6 +309,7 @@ def judge(
         now_us=now_us,
         survival=survival_of(configuration, reports),
         loss=loss,
+        holders_of_dropped=holders_of_dropped(configuration, reports),
     )
 
 
@@ -437,10 +446,8 @@ def _own_notes(report: NodeReport) -> Iterator[Problem]:
     status = report.status or {}
     yield from stranded_at(report)
     yield from behind_at(report)
-    if status.get("evicts_merged") is True:
-        yield Problem(
-            name, "evicting", "it evicts counters, sets, maps or siblings: they exceed half of it, or a quota"
-        )
+    if (fill := number_of(status, "merged_fill")) >= MERGED_FILL_MIN:
+        yield Problem(name, "crowded", f"counters, sets, maps and siblings use {fill:.0%} of their share")
     if status.get("storage_distrusted") is True:
         yield Problem(name, "distrusted", "it set aside a database that was damaged or lacked writes, and began empty")
     if status.get("open_files_short") is True:
