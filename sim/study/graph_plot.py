@@ -44,6 +44,8 @@ def plot_graph(found: Run, ax: Axes | None, at_s: float | None, positions: Mappi
     spans = _spans_at(found, round(at_s * 1e6))
     whole = found.config.links()
     links = found.config.links()
+    for client, writer in found.callers.items():
+        links.note_writer(f"client {client}", writer)
     for span in spans:
         if isinstance(span, LinkSpan):
             links.begin(span.fault)

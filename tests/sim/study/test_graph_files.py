@@ -133,7 +133,10 @@ def test_a_fault_on_a_graph_can_name_writers(fault):
     graph = nx.path_graph(["client 1", "n0", "n1", "n2", "n3", "client 2"])
     nx.set_edge_attributes(graph, 20, "round_trip_ms")
     timeline = f"at 1 s {fault}; never heal"
-    assert sim.run(program=program, writers=["Ada", "Bob"], topology=graph, timeline=timeline).value == [True, False]
+    run = sim.run(program=program, writers=["Ada", "Bob"], topology=graph, timeline=timeline)
+    assert run.value == [True, False]
+    if "n0" in fault:
+        assert "cut" in [text.get_text() for text in run.plot_graph().get_legend().get_texts()]
 
 
 def test_the_order_of_a_files_edges_does_not_count(tmp_path):
