@@ -29,6 +29,8 @@ PLACEHOLDERS: Final = {
     "ADMIN_KEY_FILE": "the file with an administrator's key. init has written one to keys/admin.key.",
     "WRITER_KEY_FILE": "the file with a writer's key. init has written one to keys/writer-default.key.",
     "FILE": "the file of the backup.",
+    "NAMESPACE": "the namespace's name.",
+    "BYTES": "the most bytes that this namespace may take in each node's memory.",
     "NEW_PUBLIC_KEY": "the new node's public key.",
     "HOST:PORT": "the address at which the new node will listen. The old node may keep running at its own.",
 }

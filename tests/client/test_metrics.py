@@ -10,6 +10,7 @@ from quorumcache.core.client.outcome import Missed
 from quorumcache.core.model import slot_of
 from quorumcache.driver.runtime import statistics
 from quorumcache.testing import LocalCluster
+from tests.support.agents import with_sessions
 from tests.support.monitoring import series_of
 
 
@@ -58,7 +59,7 @@ async def test_each_operation_counts_for_its_own_namespace() -> None:
             await exact.incr("n")
             await exact.add(f"seat {number}", b"v")
             await exact.get("n")
-        counted = client._engine.statistics
+        counted = with_sessions(client)._engine.statistics
     assert counted.namespaces == {b"default": 105, b"exact": 15}
     assert sum(counted.outcomes.values()) == sum(sum(x.counts) for x in counted.timings.histograms.values()) == 120
     assert not counted._timed

@@ -76,6 +76,8 @@ def test_each_command_works(folder: Path, tmp_path: Path) -> None:
     values = {
         "ADMIN_KEY_FILE": folder / "keys/admin.key",
         "WRITER_KEY_FILE": folder / "keys/writer-default.key",
+        "NAMESPACE": "default",
+        "BYTES": 1 << 20,
         "FILE": tmp_path / "backup",
         "NEW_PUBLIC_KEY": re.findall(r"[0-9a-f]{64}", run("keygen", tmp_path / "new.key", "--role", "node")[1])[0],
         "HOST:PORT": f"127.0.0.1:{free_ports(1)[0]}",
