@@ -75,7 +75,7 @@ async def measure(signed: SignedConfiguration, writer: SigningKey) -> dict[str, 
         prefix = f"k{number}:"
         async with Client(signed, key=writer) as client:
             await client.set_many({f"{prefix}{key:07}": VALUE for key in range(count)})
-        async with Client(signed) as client:
+        async with Client(signed, key=writer) as client:
             took_s = median([await start_s(client, prefix) for _ in range(ROUNDS)])
             used = await memory_bytes(client, prefix)
             rate = await resting_bytes_per_s(client, prefix)

@@ -55,7 +55,7 @@ async def measure(signed: SignedConfiguration, writer: SigningKey, pids: list[in
         random.Random(0).shuffle(keys)
         costs: dict[tuple[str, bool], list[tuple[float, float]]] = {}
         for verify in shuffled((False, True) * ROUNDS):
-            async with Client(signed, verify=verify) as client:
+            async with Client(signed, key=writer, verify=verify) as client:
                 for turn in ("first", "second"):
                     costs.setdefault((turn, verify), []).append(await cost_us(client, keys, pids))
         for turn in ("first", "second"):

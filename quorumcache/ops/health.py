@@ -101,7 +101,7 @@ REMEDIES: Final[dict[Kind, str]] = {
     "behind": "If another node stops now, keys in use may be lost. Wait: quorumcache admin wait --ready",
     "crowded": (
         "Nodes never evict such keys. Delete some, give them a time to live, or raise --memory-mib or --stored-mib. "
-        "Or let nodes evict those of a namespace: quorumcache admin set-quota"
+        "Or let nodes evict those of a namespace: quorumcache admin set-quota NAMESPACE BYTES"
     ),
     "stranded": (
         "Start all nodes. If this lasts for minutes, delete the keys that quorumcache status --deep names. "

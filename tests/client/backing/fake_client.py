@@ -9,14 +9,24 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from quorumcache.client import Client
-from quorumcache.core.client.outcome import UNAVAILABLE, Failed, Found, Missed, Outcome, Unchanged, Written, header_of
+from quorumcache.core.client.outcome import (
+    UNAVAILABLE,
+    Doubted,
+    Failed,
+    Found,
+    Missed,
+    Outcome,
+    Unchanged,
+    Written,
+    header_of,
+)
 from quorumcache.core.model import PUT, encode_header, slot_of, stamp_of
 from quorumcache.driver.loaders.loader_limit import OUTAGE_LOADERS_MAX, LoaderLimit
 from quorumcache.driver.loaders.single_flight import SingleFlight
 from quorumcache.driver.namespace.operations import Fill
 from quorumcache.driver.runtime.outage import Outage
 from quorumcache.driver.runtime.outcomes import error_of
-from quorumcache.driver.runtime.requests import ReadEntry
+from quorumcache.driver.runtime.requests import AskLoads, ReadEntry
 from quorumcache.driver.values.arguments import Key, key_bytes
 from quorumcache.driver.values.envelope import DELETED, STALE_VALUE, present
 from quorumcache.driver.values.serializers import BytesSerializer
@@ -149,7 +159,13 @@ class FakeOperations:
     is_exact = is_primary = False
     knows_cluster = True
     own_bytes_max = 1 << 20
-    configuration = SimpleNamespace(max_skew_us=10**9, q=3, rights_table=SimpleNamespace(may=lambda *right: True))
+    configuration = SimpleNamespace(
+        max_skew_us=10**9,
+        load_notice_us=10**9,
+        q=3,
+        rights_table=SimpleNamespace(may=lambda *right: True),
+        group_of=lambda slot: SimpleNamespace(id=b"group"),
+    )
     writer = b"writer"
     settings = SimpleNamespace(attempts=1, ttl=None)
     paging = SimpleNamespace(entry_bytes_max=1 << 20)
@@ -170,6 +186,10 @@ class FakeOperations:
 
     def cluster_us(self) -> int:
         return self._client.cache.clock_us
+
+    async def one(self, request: AskLoads, *, is_write: bool) -> Outcome:
+        """Answer the notice of a loader. This cache has no bulk deletions."""
+        return Doubted([], {})
 
     def count_hits(self, hits_count: int, keys_count: int = 1) -> None:
         """Count nothing. tests/client/test_hit_ratio.py uses real clients."""
