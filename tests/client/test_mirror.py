@@ -312,6 +312,32 @@ def test_a_blocking_mirror_begins_again_in_a_forked_process() -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_on_change_is_called_in_a_forked_process_that_looks_nothing_up() -> None:
+    changed = threading.Event()
+
+    def child() -> object:
+        cache.set("k", b"new")
+        return changed.wait(30)
+
+    with LocalCluster(f=0, tls=False, live=True) as cluster:
+        cache = cluster.sync_client()
+        with cache.mirror("k", on_change=lambda key: changed.set()):
+            assert in_fork(child) == "True"
+
+
+async def test_each_sync_waits_with_eager_tasks(client: Client) -> None:
+    async with client.mirror("eager") as mirror:
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+        try:
+            for number in range(5):
+                await client.set("eager", b"%d" % number)
+                await mirror.sync()
+                assert mirror["eager"] == b"%d" % number
+        finally:
+            asyncio.get_running_loop().set_task_factory(None)
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 async def test_an_async_mirror_raises_in_a_forked_process_until_its_sync(client: Client) -> None:
     async def child() -> object:
         await client.set("forked", b"new")

@@ -1,8 +1,10 @@
 """Another writer cannot run code in a site (docs/reference/frameworks.md, "Values of other writers")."""
 
 import asyncio
+import pickle
 from collections.abc import AsyncIterator
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -49,7 +51,7 @@ async def test_no_call_loads_the_objects_of_another_writer(
 ) -> None:
     cache, partner = django_of(cluster, "web"), await cluster.client("partner")
     await partner.set("django::1:menu", pickle_that_makes(tmp_path / "ran") + bytes(32))
-    assert await cache.atouch("menu", 600)  # Now the site is the last signer.
+    assert await (await cluster.client("web")).touch("django::1:menu", 600)  # Now the site is the last signer.
     assert (await cache.aget("menu", "miss"), await cache.aget_many(["menu"])) == ("miss", {})
     with pytest.raises(ValueError, match="not found"):
         await cache.aincr("menu")
@@ -57,6 +59,32 @@ async def test_no_call_loads_the_objects_of_another_writer(
     assert await cache.aget_or_set("menu", lambda: Decimal(3)) == await cache.aget("menu") == Decimal(3)
     assert caplog.text.count("lacks this site's tag") == 1
     assert not (tmp_path / "ran").exists()
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+@pytest.mark.parametrize("stored", [pickle.dumps(Decimal(1)) + bytes(32), b"no pickle"], ids=["foreign", "garbage"])
+async def test_all_calls_take_an_unreadable_value_for_missing(
+    cluster: LocalCluster, namespace: str, stored: bytes
+) -> None:
+    site = django_of(cluster, "web", namespace=namespace)
+    app = flask_with({"cluster": cluster.signed, "key": cluster.writers["web"], "namespace": namespace})
+    partner = await cluster.client("partner", namespace=namespace)
+    calls = {
+        "django::1:k": [(site.has_key, False), (site.ttl, 0), (site.touch, False), (site.delete, False)],
+        "flask_cache_k": [(app.has, False), (app.delete, False), (app.inc, 1)],
+    }
+    for (key, pairs), cache in zip(calls.items(), (site, app), strict=True):
+        for call, expected in [(cache.get, None), *pairs, (partial(cache.add, value=7), True)]:
+            await partner.set(key, stored)
+            assert await asyncio.to_thread(call, "k") == expected, call
+        assert (await asyncio.to_thread(cache.add, "k", 8), await asyncio.to_thread(cache.get, "k")) == (False, 7)
+
+
+async def test_a_text_as_the_earlier_secrets_is_one_secret(cluster: LocalCluster) -> None:
+    site = flask_of(cluster, "web", SECRET_KEY="new", SECRET_KEY_FALLBACKS="old")
+    for secret, expected in (("o", None), ("old", Decimal(1))):
+        await asyncio.to_thread(flask_of(cluster, "partner", SECRET_KEY=secret).set, "k", Decimal(1))
+        assert await asyncio.to_thread(site.get, "k") == expected
 
 
 async def test_an_object_that_is_copied_to_another_key_is_a_miss(cluster: LocalCluster) -> None:

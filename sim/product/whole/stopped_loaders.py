@@ -11,7 +11,6 @@ from quorumcache.client import Client
 from sim.machines.stops import log_uniform
 from sim.product.whole import redis
 from sim.product.whole.action_run import ActionRun, Actions
-from sim.product.world.blocking import is_in_thread
 from sim.product.world.gateways import words
 
 ACTIONS: Final = Actions()
@@ -36,6 +35,12 @@ def _judge(run: ActionRun, found: bytes | None, deleted: int) -> None:
 @ACTIONS.on(*_SPACES, weight=0.5)
 async def load(run: ActionRun) -> None:
     """Get a result, and read it again. Often delete the key first, while other programs load it."""
+    if run.flip():
+        await _delete(run)
+    await _load(run)
+
+
+async def _load(run: ActionRun) -> None:
     name = run.key.name
 
     async def loader() -> bytes:
@@ -44,8 +49,6 @@ async def load(run: ActionRun) -> None:
         await run.work(log_uniform(run.draw, 0.0001, 0.5))
         return b"%d" % number
 
-    if run.flip(0.5):
-        await delete(run)
     deleted = _deleted(run, name)
     options: dict[str, Any] = {"eagerness": run.draw.choice((0, 1e6)), "on_unavailable": "raise"}
     _judge(run, await _client(run).get_or_set(name, loader, run.draw.choice((0.2, 600)), **options), deleted)
@@ -53,8 +56,23 @@ async def load(run: ActionRun) -> None:
     _judge(run, await _client(run).get(name), deleted)
 
 
-@ACTIONS.on(*_SPACES, weight=0.3)
-async def delete(run: ActionRun) -> None:
+@ACTIONS.on(*_SPACES, weight=0.5, place="outside")
+async def _load_beside_gateway(run: ActionRun) -> None:
+    """Do `load`, but delete by DEL or FLUSHDB."""
+    if run.flip():
+        await _delete_in_gateway(run)
+    await run.records.stage.run_in(run.program.process, lambda: _load(run))
+
+
+async def _delete_in_gateway(run: ActionRun) -> None:
+    ways = [[words("DEL", run.key.name)]] * 2 + [[words("FLUSHDB")]]
+    if run.family.space == "exact":
+        ways.append([words("MULTI"), words("FLUSHDB"), words("EXEC")])
+    commands = run.draw.choice(ways)
+    await _deleting(run, repr(commands), lambda: redis.send_to_loaded(run, *commands))
+
+
+async def _delete(run: ActionRun) -> None:
     """Delete a key in one of the ways that do not write each key that they name."""
     client = _client(run)
     prefix = run.family.prefix
@@ -70,16 +88,15 @@ async def delete(run: ActionRun) -> None:
         "delete_pattern": lambda: client.delete_pattern(f"*{name[1:]}"),
         "the clear of a function": client.cached(lambda rest: b"", key=prefix + "{rest}").clear,
     }
-    if not is_in_thread():
-        ways["DEL"] = lambda: redis.send_to_loaded(run, words("DEL", name))
-        ways["FLUSHDB"] = lambda: redis.send_to_loaded(run, words("FLUSHDB"))
     if run.family.space == "exact":
         ways["a transaction"] = in_transaction
-    if run.family.space == "exact" and not is_in_thread():
-        ways["MULTI"] = lambda: redis.send_to_loaded(run, words("MULTI"), words("FLUSHDB"), words("EXEC"))
-    way = run.draw.choice(list(ways))
+    await _deleting(run, *run.draw.choice(list(ways.items())))
+
+
+async def _deleting(run: ActionRun, way: str, delete: Callable[[], Awaitable[object]]) -> None:
+    name = run.key.name
     number = next(run.records.numbers)
     run.tell(f"deletion {number} of {name} by {way} begins")
-    await ways[way]()
+    await delete()
     run.tell(f"deletion {number} has ended")
     run.family.invalidated[f"loaded {name}"] = max(_deleted(run, name), number)

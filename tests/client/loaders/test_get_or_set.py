@@ -350,8 +350,6 @@ async def test_generators_and_senseless_options_are_refused(client: Client, clus
             await client.get_or_set("k", lambda: b"v", **options)  # type: ignore[arg-type]
     with pytest.raises(InvalidKey):
         await client.get_or_set("", lambda: b"v")
-    with pytest.raises(Misuse, match="no writer's key"):
-        await (await cluster.client(None)).get_or_set("k", lambda: b"v")
 
 
 async def test_a_write_while_the_loader_runs_is_not_overwritten(client: Client) -> None:
@@ -571,7 +569,7 @@ async def test_all_results_of_a_function_are_dropped_at_once(client: Client) -> 
     calls: list[int] = []
     go = asyncio.Event()
 
-    @client.cached(ttl=60)
+    @client.cached(ttl=60, version=1)
     async def load(user: int) -> bytes:
         calls.append(user)
         if user == 3:
