@@ -116,7 +116,7 @@ def _loaders_unlisted(patches: Patches) -> None:
     patches.set(Loads, "slots_in", lambda self, shard: ())
 
 
-@_stopping("3c, rule 4: a node names no loader to a DEL", action="stopped_loaders.load_beside_gateway")
+@_stopping("3c, rule 4: a node names no loader to a DEL")
 def _loader_hidden_from_del(patches: Patches) -> None:
     patches.set(Loads, "loading_until_us", lambda self, slot, now_us: 0)
 

@@ -8,10 +8,13 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from quorumcache.client import Client
+from quorumcache.errors import OutcomeUnknown
 from sim.machines.stops import log_uniform
 from sim.product.whole import redis
 from sim.product.whole.action_run import ActionRun, Actions
-from sim.product.world.gateways import words
+from sim.product.world.blocking import sleep
+from sim.product.world.gateways import Words, words
+from sim.product.world.stage import Died
 
 ACTIONS: Final = Actions()
 _SPACES: Final = ("default", "exact")
@@ -37,10 +40,6 @@ async def load(run: ActionRun) -> None:
     """Get a result, and read it again. Often delete the key first, while other programs load it."""
     if run.flip():
         await _delete(run)
-    await _load(run)
-
-
-async def _load(run: ActionRun) -> None:
     name = run.key.name
 
     async def loader() -> bytes:
@@ -56,20 +55,16 @@ async def _load(run: ActionRun) -> None:
     _judge(run, await _client(run).get(name), deleted)
 
 
-@ACTIONS.on(*_SPACES, weight=0.5, place="outside")
-async def _load_beside_gateway(run: ActionRun) -> None:
-    """Do `load`, but delete by DEL or FLUSHDB."""
-    if run.flip():
-        await _delete_in_gateway(run)
-    await run.records.stage.run_in(run.program.process, lambda: _load(run))
-
-
-async def _delete_in_gateway(run: ActionRun) -> None:
-    ways = [[words("DEL", run.key.name)]] * 2 + [[words("FLUSHDB")]]
-    if run.family.space == "exact":
-        ways.append([words("MULTI"), words("FLUSHDB"), words("EXEC")])
-    commands = run.draw.choice(ways)
-    await _deleting(run, repr(commands), lambda: redis.send_to_loaded(run, *commands))
+async def _in_gateway(run: ActionRun, *commands: Words) -> None:
+    """Send commands from outside all programs, and wait for them in this one."""
+    sending = run.records.stage.director.create_task(redis.send_to_loaded(run, *commands))
+    sending.add_done_callback(lambda task: task.cancelled() or task.exception())  # This caller may leave.
+    while not sending.done():
+        await sleep(0.0005)
+    try:
+        sending.result()
+    except Died:
+        raise OutcomeUnknown("the gateway has died") from None
 
 
 async def _delete(run: ActionRun) -> None:
@@ -87,14 +82,13 @@ async def _delete(run: ActionRun) -> None:
         "delete_prefix": lambda: client.delete_prefix(prefix),
         "delete_pattern": lambda: client.delete_pattern(f"*{name[1:]}"),
         "the clear of a function": client.cached(lambda rest: b"", key=prefix + "{rest}").clear,
+        "DEL": lambda: _in_gateway(run, words("DEL", name)),
+        "FLUSHDB": lambda: _in_gateway(run, words("FLUSHDB")),
     }
     if run.family.space == "exact":
         ways["a transaction"] = in_transaction
-    await _deleting(run, *run.draw.choice(list(ways.items())))
-
-
-async def _deleting(run: ActionRun, way: str, delete: Callable[[], Awaitable[object]]) -> None:
-    name = run.key.name
+        ways["MULTI"] = lambda: _in_gateway(run, words("MULTI"), words("FLUSHDB"), words("EXEC"))
+    way, delete = run.draw.choice(list(ways.items()))
     number = next(run.records.numbers)
     run.tell(f"deletion {number} of {name} by {way} begins")
     await delete()
