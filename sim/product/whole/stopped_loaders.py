@@ -8,11 +8,13 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from quorumcache.client import Client
+from quorumcache.errors import OutcomeUnknown
 from sim.machines.stops import log_uniform
 from sim.product.whole import redis
 from sim.product.whole.action_run import ActionRun, Actions
-from sim.product.world.blocking import is_in_thread
-from sim.product.world.gateways import words
+from sim.product.world.blocking import sleep
+from sim.product.world.gateways import Words, words
+from sim.product.world.stage import Died
 
 ACTIONS: Final = Actions()
 _SPACES: Final = ("default", "exact")
@@ -36,6 +38,8 @@ def _judge(run: ActionRun, found: bytes | None, deleted: int) -> None:
 @ACTIONS.on(*_SPACES, weight=0.5)
 async def load(run: ActionRun) -> None:
     """Get a result, and read it again. Often delete the key first, while other programs load it."""
+    if run.flip():
+        await _delete(run)
     name = run.key.name
 
     async def loader() -> bytes:
@@ -44,8 +48,6 @@ async def load(run: ActionRun) -> None:
         await run.work(log_uniform(run.draw, 0.0001, 0.5))
         return b"%d" % number
 
-    if run.flip(0.5):
-        await delete(run)
     deleted = _deleted(run, name)
     options: dict[str, Any] = {"eagerness": run.draw.choice((0, 1e6)), "on_unavailable": "raise"}
     _judge(run, await _client(run).get_or_set(name, loader, run.draw.choice((0.2, 600)), **options), deleted)
@@ -53,8 +55,19 @@ async def load(run: ActionRun) -> None:
     _judge(run, await _client(run).get(name), deleted)
 
 
-@ACTIONS.on(*_SPACES, weight=0.3)
-async def delete(run: ActionRun) -> None:
+async def _in_gateway(run: ActionRun, *commands: Words) -> None:
+    """Send commands from outside all programs, and wait for them in this one."""
+    sending = run.records.stage.director.create_task(redis.send_to_loaded(run, *commands))
+    sending.add_done_callback(lambda task: task.cancelled() or task.exception())  # This caller may leave.
+    while not sending.done():
+        await sleep(0.0005)
+    try:
+        sending.result()
+    except Died:
+        raise OutcomeUnknown("the gateway has died") from None
+
+
+async def _delete(run: ActionRun) -> None:
     """Delete a key in one of the ways that do not write each key that they name."""
     client = _client(run)
     prefix = run.family.prefix
@@ -69,17 +82,15 @@ async def delete(run: ActionRun) -> None:
         "delete_prefix": lambda: client.delete_prefix(prefix),
         "delete_pattern": lambda: client.delete_pattern(f"*{name[1:]}"),
         "the clear of a function": client.cached(lambda rest: b"", key=prefix + "{rest}").clear,
+        "DEL": lambda: _in_gateway(run, words("DEL", name)),
+        "FLUSHDB": lambda: _in_gateway(run, words("FLUSHDB")),
     }
-    if not is_in_thread():
-        ways["DEL"] = lambda: redis.send_to_loaded(run, words("DEL", name))
-        ways["FLUSHDB"] = lambda: redis.send_to_loaded(run, words("FLUSHDB"))
     if run.family.space == "exact":
         ways["a transaction"] = in_transaction
-    if run.family.space == "exact" and not is_in_thread():
-        ways["MULTI"] = lambda: redis.send_to_loaded(run, words("MULTI"), words("FLUSHDB"), words("EXEC"))
-    way = run.draw.choice(list(ways))
+        ways["MULTI"] = lambda: _in_gateway(run, words("MULTI"), words("FLUSHDB"), words("EXEC"))
+    way, delete = run.draw.choice(list(ways.items()))
     number = next(run.records.numbers)
     run.tell(f"deletion {number} of {name} by {way} begins")
-    await ways[way]()
+    await delete()
     run.tell(f"deletion {number} has ended")
     run.family.invalidated[f"loaded {name}"] = max(_deleted(run, name), number)
