@@ -148,8 +148,8 @@ async def test_backup_and_verify_name_the_keys_that_a_restore_would_leave_out(tm
         for key, count in (("crowded", 65), ("fitting", 64)):
             for number in range(count):
                 await clients[number % 2].siblings(key).write(b"%d" % number)
-        made = await run_beside("backup", file, *options_for(cluster, tmp_path / "cluster"))
-    for output in (made, await run_beside("verify", file, code=exit_codes.EXIT_MISUSE)):
+        made = await run_beside("backup", file, *options_for(cluster, tmp_path / "cluster"), code=exit_codes.EXIT_OTHER)
+    for output in (made, await run_beside("verify", file, code=exit_codes.EXIT_OTHER)):
         assert "siblings: 'crowded' in siblings. Merge" in output
 
 

@@ -9,6 +9,7 @@ import pytest
 import sim
 from quorumcache import DataKeys, InvalidValue, Store, WriteBehind
 from quorumcache.core.config import NamespaceInfo
+from tests.support.flushing import drained
 
 #: A timeline in which the first worker is far from all nodes.
 FAR = "; ".join(f"at 0 s slow client 1 -> n{node} by 50 ms" for node in range(4)) + "; at 60 s heal"
@@ -74,7 +75,7 @@ def with_workers(story, kind=WriteBehind, *, timeline=None, has_versions=True, n
 async def settle(*workers):
     for worker in workers:
         if isinstance(worker, WriteBehind):
-            await worker.flush()
+            await drained(worker)
         await asyncio.sleep(10)
 
 

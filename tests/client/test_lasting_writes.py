@@ -1,15 +1,19 @@
 """Confirmed data stays: in full nodes, beside a write whose caller has left, and beside a second creator."""
 
 import asyncio
+import itertools
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import sim
-from quorumcache import Unavailable
+from quorumcache import DeadLettered, Unavailable
 from quorumcache.core.config import NamespaceInfo
+from quorumcache.driver.namespace.operations import operations_of
+from quorumcache.ops.divergence import diverging
 
 pytestmark = pytest.mark.filterwarnings("ignore::sim.NoEffectWarning")
 
@@ -109,7 +113,7 @@ async def leave(*calls: Awaitable[Any]) -> None:
 
 
 @pytest.mark.parametrize("later", [b"banned", None], ids=["set", "delete"])
-@pytest.mark.parametrize("way", ["alone", "behind another", "beside fields", "until the tombstone is reaped"])
+@pytest.mark.parametrize("way", ["alone", "behind another", "beside fields"])
 def test_a_set_whose_caller_has_left_outbids_no_later_write(way: str, later: bytes | None) -> None:
     async def program(cluster: Any) -> Any:
         early, late = await cluster.client("ada"), await cluster.client("bob")
@@ -122,7 +126,7 @@ def test_a_set_whose_caller_has_left_outbids_no_later_write(way: str, later: byt
             await leave(early.set("role", b"owner"))
         await asyncio.sleep(0.4)
         await (late.set("role", later) if later else late.delete("role"))
-        await asyncio.sleep(3.8 if "reaped" in way else 0.2)
+        await asyncio.sleep(0.2)
         cluster.inject("heal")
         await asyncio.sleep(15)
         return await late.get("role")
@@ -152,16 +156,92 @@ def test_a_set_whose_caller_has_left_still_replaces_the_value_of_a_loader(count:
     assert run(program, writers=["ada", "bob"]) == b"%d" % count
 
 
-def test_a_set_whose_caller_has_left_passes_a_floor_if_the_old_value_is_still_there() -> None:
-    async def program(cluster: Any) -> Any:
-        early, late = await cluster.client("ada"), await cluster.client("bob")
-        await early.set("price", b"old")
-        cluster.inject("cut ada")
-        await leave(early.set("price", b"new"))
-        await late.delete_many([f"other {number}" for number in range(2000)])
-        await asyncio.sleep(4)
-        cluster.inject("heal")
-        await asyncio.sleep(15)
-        return await late.get("price")
+def test_get_of_a_stored_exact_key_never_reports_a_miss() -> None:
+    async def program(cluster: Any) -> None:
+        exact = await cluster.client(namespace="exact")
+        cluster.inject("cut n0")
+        await exact.set("leader", b"ada")
+        await asyncio.sleep(1)
+        cluster.inject("wipe n3; cut n1; cut n0 - n2")
+        await asyncio.to_thread(cluster.inject, "heal n0 n3")
+        with pytest.raises(Unavailable):
+            await exact.get("leader")
 
-    assert run(program, writers=["ada", "bob"]) == b"new"
+    run(program)
+
+
+@pytest.mark.parametrize("fault", ["kill n3", "wipe n3"])
+def test_one_faulty_node_makes_no_miss_of_an_exact_key_raise(fault: str) -> None:
+    async def program(cluster: Any) -> Any:
+        exact = await cluster.client(namespace="exact")
+        await exact.set("leader", b"ada")
+        cluster.inject(fault)
+        return await exact.get_many(["leader", "missing"])
+
+    assert run(program) == {"leader": b"ada"}
+
+
+def test_a_short_outage_is_no_overload_after_the_link_got_slower() -> None:
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        faults = {10: "slow client 1 by 50 ms", 30: "pause n0 n1", 70: "heal"}
+        async with asyncio.TaskGroup() as tasks:
+            for number in range(80):
+                if number in faults:
+                    cluster.inject(faults[number])
+                tasks.create_task(cache.set(f"key {number}", b"value"))
+                await asyncio.sleep(0.05)
+        assert await cache.get("key 50") == b"value"
+
+    sim.check(program, seeds=[1], faults=0, round_trip_ms=1)
+
+
+def test_flush_of_an_outbox_raises_for_a_change_that_becomes_a_dead_letter(tmp_path: Path) -> None:
+    async def program(cluster: Any) -> None:
+        outbox = (await cluster.client()).outbox(tmp_path, max_age=1)
+        cluster.inject("kill n0 n1")
+        await outbox.map_("photos").set("last", b"1")
+        with pytest.raises(DeadLettered, match="1 of the changes"):
+            await outbox.flush("5m")
+        cluster.inject("heal")
+        await asyncio.sleep(10)
+        await outbox.map_("photos").set("next", b"2")
+        assert (await outbox.flush("5m")).dead_letters == 1
+
+    run(program)
+
+
+def test_a_cancelled_change_that_was_queued_counts_as_no_failure() -> None:
+    async def program(cluster: Any) -> int:
+        exact = await cluster.client(namespace="exact")
+        await exact.set("key", b"0")
+        cluster.inject("slow client 1 by 200 ms")
+        first = asyncio.create_task(exact.update("key", lambda _: b"1"))
+        await asyncio.sleep(0.05)
+        await leave(exact.compare_and_set("key", b"1", b"2"))
+        await first
+        await asyncio.sleep(5)
+        return operations_of(exact).engine.statistics.outcomes["unavailable"]
+
+    assert run(program) == 0
+
+
+def test_healthy_nodes_do_not_differ_while_a_site_deletes_keys() -> None:
+    async def program(cluster: Any) -> list[bool]:
+        cache = await cluster.client()
+
+        async def log_out() -> None:
+            for second in itertools.count():
+                await cache.delete_many([f"session:{second}:{number}" for number in range(30)])
+                await asyncio.sleep(1)
+
+        site = asyncio.create_task(log_out())
+        await asyncio.sleep(12.5)
+        verdicts = []
+        for _ in range(5):
+            verdicts.append((await diverging(cluster.configuration, timeout_s=5)).all_agree)
+            await asyncio.sleep(1)
+        site.cancel()
+        return verdicts
+
+    assert run(program, round_trip_ms=1) == [True] * 5

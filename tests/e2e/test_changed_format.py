@@ -22,6 +22,7 @@ from quorumcache.net.serving.http_server import free_ports
 from quorumcache.redis_store.database import DatabaseNames
 from quorumcache.testing import LocalCluster
 from tests.support.agents import LocalAgent
+from tests.support.flushing import drained
 from tests.support.recreated import (
     ENCRYPTED,
     HIDDEN,
@@ -321,7 +322,7 @@ async def test_an_outbox_delivers_nothing_to_a_namespace_of_another_type(
         await recreate(cluster, NamespaceInfo("maps", encryption="client", hide_keys=True))
         outbox = client.outbox(tmp_path)
         await outbox.map_(NAMES[0]).set("field", VALUE)
-        await outbox.flush(10)
+        await drained(outbox, 10)
         assert len(await outbox.dead_letters()) == 1
     finally:
         await client.close()

@@ -67,7 +67,7 @@ def accept_loss(out: OutOption = None, apply_with: ApplyOption = None, cluster: 
     lock may get a second holder. A key that more than f other nodes have forgotten is dropped. All other keys stay.
 
     A node that started empty also stops waiting for peers that are gone, and goes on without its older plain keys.
-    A node that cannot fetch some keys takes them from f+1 nodes.
+    A node that cannot fetch some keys takes them from f+1 nodes. quorumcache status stops failing for the loss.
 
     First start all nodes that you can, and wait until quorumcache status --deep names the keys.
 

@@ -1,10 +1,11 @@
 """Changes of counters, sets and maps through an outbox. Each program has one directory."""
 
 import math
+from contextlib import suppress
 from typing import Any, Final
 
 from quorumcache.client.collections.counter import AMOUNT_MAX
-from quorumcache.errors import OutcomeUnknown
+from quorumcache.errors import DeadLettered, OutcomeUnknown
 from sim.product.whole import collections
 from sim.product.whole.action_run import ActionRun, Actions
 from sim.product.whole.model import FOR_EVER, Step
@@ -39,8 +40,9 @@ async def _deliver(run: ActionRun) -> None:
         for _ in range(2):
             run.beside(key, step, step.effects[key.name])
         await (handle.remove(name) if removes else handle.add(name) if space == "sets" else handle.set(name, content))
-    if (await outbox.flush(3)).dead_letters:
-        letters = await outbox.dead_letters()
+    with suppress(DeadLettered):
+        await outbox.flush(3)
+    if letters := await outbox.dead_letters():
         run.expect(program.writer not in run.records.writers, f"a writer with all rights has dead letters: {letters}")
         raise OutcomeUnknown("the changes may be dead letters")
     with run.writing(steps):

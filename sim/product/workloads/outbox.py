@@ -21,7 +21,7 @@ from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.core.types.counter import encode_totals
 from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime.requests import WriteSlot
-from quorumcache.errors import OutcomeUnknown, Unavailable
+from quorumcache.errors import DeadLettered, OutcomeUnknown, Unavailable
 from sim.machines.environment import FastKey
 from sim.machines.outbox_files import simulate_outboxes
 from sim.machines.process import AWAIT, Process, current
@@ -149,7 +149,7 @@ class _Site:
             await self.add(outbox)
             step, most = self.draw.choice(((AWAIT, 16), ("Prepare", 6), ("Commit", 6)))
             current().after(self.draw.randint(1, most), step, kill_all)
-            await outbox.flush()
+            await drain(outbox)
 
         await self.programs.call(deliver)
         kill_all()
@@ -157,7 +157,7 @@ class _Site:
     async def flush(self) -> None:
         """Deliver everything, and judge the further dead letters."""
         report = self.stage.report
-        await self.programs.insist(lambda outbox: outbox.flush())
+        await self.programs.insist(drain)
         for letter in (await self.programs.insist(lambda outbox: outbox.dead_letters()))[len(self.letters) :]:
             self.letters.append(letter)
             if letter.cause in self._excuses:
@@ -234,3 +234,9 @@ async def run(stage: Stage) -> None:
             await asyncio.sleep(2)
             with suppress(Unavailable):
                 return stage.report.verdict("outbox", "\n".join(await site.problems() + await clones.problems()))
+
+
+async def drain(outbox: Outbox) -> None:
+    """Wait until no change waits. The checker judges the dead letters by itself."""
+    with suppress(DeadLettered):
+        await outbox.flush()

@@ -1,11 +1,13 @@
 """The last part of the workload `outbox`: disks or whole machines are cloned, and all go on counting."""
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from quorumcache.client.outbox.outbox import Outbox
+from quorumcache.errors import DeadLettered
 from sim.machines.outbox_files import clone_outbox
 from sim.product.world.cluster import Cluster
 from sim.product.world.programs import Programs
@@ -58,7 +60,8 @@ class Clones:
 
     async def _race(self, disk: Path, key: str, outbox: Outbox) -> None:
         await self._add(disk, outbox, key)
-        await outbox.flush()
+        with suppress(DeadLettered):  # The checker judges the dead letters by itself.
+            await outbox.flush()
 
     async def _clone(self, disk: Path) -> None:
         clone_outbox(disk, clone := self._stage.directory(), with_memory=self._with_memory)

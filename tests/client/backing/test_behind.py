@@ -15,6 +15,7 @@ from quorumcache.client.backing import Change, SqliteStore, Store, WriteBehind
 from quorumcache.errors import ChangesFailed, InvalidValue, Misuse, QueueFull, StoreFailed, Unavailable
 from quorumcache.testing import LocalCluster
 from tests.client.backing.fake_client import FakeCache, FakeClient
+from tests.support.flushing import drained
 from tests.support.stores import FakeStore
 
 
@@ -117,7 +118,7 @@ async def test_a_refused_write_becomes_a_dead_letter_and_the_rest_is_saved(fake:
     async with opened(fake, store, tmp_path) as cache:
         await cache.set_many({f"k{i}": b"%d" % i for i in range(20)} | {"bad": b"!"} | {"last": b"x"})
         await cache.set("bad", b"!!")
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         assert len(store.rows) == 21
         letters = await cache.dead_letters()
         assert [(one.key, one.data, one.message) for one in letters] == [
@@ -133,7 +134,7 @@ async def test_a_refused_write_becomes_a_dead_letter_and_the_rest_is_saved(fake:
         assert cache.status.dead == 2
         store.poison.clear()
         assert await cache.retry_dead(limit=1) == 1
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         assert (cache.status.dead, store.value("bad")) == (1, b"!")
         assert await cache.drop_dead() == 1
         assert await cache.dead_letters() == []
@@ -145,7 +146,7 @@ async def test_dead_letters_are_retried_even_if_the_caller_is_cancelled(fake: Fa
     store.poison = {b"k": InvalidValue("no")}
     async with opened(fake, store, tmp_path) as cache:
         await cache.set("k", b"v")
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         store.poison.clear()
         commit = cache._queue._commit_all
 
@@ -157,7 +158,7 @@ async def test_dead_letters_are_retried_even_if_the_caller_is_cancelled(fake: Fa
         asking = asyncio.create_task(cache.retry_dead())
         await asyncio.wait([asking])
         await cache._queue.idle()
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         assert asking.cancelled()
         assert (cache.status.dead, store.value("k")) == (0, b"v")
 
@@ -177,7 +178,7 @@ async def test_an_error_of_unknown_kind_holds_back_its_key_only_and_ends_as_a_de
         store.may_save.set()
         await _until(lambda: store.value("other") == b"3")
         assert "a bug of the store" in cache.status.problem
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         first, second = await cache.dead_letters()
         assert (first.data, second.data) == (b"1", b"2")
         assert first.message == "4 attempts failed, the last with: a bug of the store"
@@ -230,7 +231,7 @@ async def test_a_write_that_fails_while_others_are_saved_becomes_a_dead_letter(
             number += 1
             await cache.set("other", b"%d" % number)
             await asyncio.sleep(0.002)
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         (letter,) = await cache.dead_letters()
         assert letter.key == "k4"
         assert "the last with: no such function: f" in letter.message
@@ -263,7 +264,7 @@ async def test_a_slow_refusal_does_not_hold_up_others_for_long(
         await _until(lambda: store.value("k") == b"2")
         await _until(lambda: cache.status.waiting == 1)
         slow.set()
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         assert store.value("slow") == b"1"
 
 
@@ -272,12 +273,12 @@ async def test_an_operator_chooses_among_dead_letters(fake: FakeClient, tmp_path
     store.poison = {b"%d" % i: InvalidValue("no") for i in range(4)}
     async with opened(fake, store, tmp_path) as cache:
         await cache.set_many({str(i): b"v" for i in range(4)})
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         letters = await cache.dead_letters()
         store.poison = {}
         assert await cache.retry_dead(letters=letters[1:2]) == 1
         assert await cache.drop_dead(letters=letters[3:]) == 1
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         assert [letter.key for letter in await cache.dead_letters()] == ["0", "2"]
         assert [store.value(str(i)) for i in range(4)] == [None, b"v", None, None]
 
@@ -315,7 +316,7 @@ async def test_dead_letters_count_towards_the_limit_of_the_queue(fake: FakeClien
     store.poison = {b"%d" % i: InvalidValue("no") for i in range(3)}
     async with opened(fake, store, tmp_path, entries_max=3, full_timeout=0.01) as cache:
         await cache.set_many({str(i): b"v" for i in range(3)})
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         with pytest.raises(QueueFull, match="3 dead letters"):
             await cache.set("k", b"v")
         await cache.drop_dead()
@@ -396,14 +397,14 @@ async def test_a_save_deletes_a_differing_value_from_the_cache(fake: FakeClient,
         await cache.set_many({"k": b"mine", "l": b"mine"})
         await other.set_many({"k": b"of another"})
         store.may_save.set()
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         await _until(lambda: not cache.status.unrepaired)
         assert fake.cache.rows == {b"l": b"mine"}
         assert await cache.get("k") == b"mine"
         # If the database has a newer value, the process's own write is deleted from the cache.
         store.rows[b"m"] = (1 << 60, b"newer")
         await cache.set("m", b"mine")
-        await cache.flush(5.0)
+        await drained(cache, 5.0)
         await _until(lambda: not cache.status.unrepaired)
         assert await cache.get("m") == b"newer"
 

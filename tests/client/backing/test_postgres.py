@@ -16,6 +16,7 @@ from quorumcache.testing import LocalCluster
 from tests.client.backing import postgres
 from tests.client.backing.fake_client import FakeCache, FakeClient
 from tests.support import stores
+from tests.support.flushing import drained
 from tests.support.stores import gone, put
 from tests.support.user_program import run_program, write_cluster_files
 
@@ -226,16 +227,16 @@ async def test_write_behind_survives_a_crash_of_the_server_and_a_refused_row(
     client = FakeClient(FakeCache())
     async with WriteBehind(client.as_client(), store, queue=tmp_path / "queue.db", durability="process") as cache:
         await cache.set_many({f"k{i}": b"1" for i in range(300)})
-        await cache.flush(10.0)
+        await drained(cache, 10.0)
         server.stop(signal.SIGQUIT)
         try:
             await cache.set_many({f"k{i}": b"2" for i in range(100)} | {"long": b"x" * 11})
             with pytest.raises(StoreFailed, match="101 writes are not in the database yet"):
-                await cache.flush(0.3)
+                await drained(cache, 0.3)
             assert "the database cannot be" in cache.status.problem
         finally:
             server.start()
-        await cache.flush(20.0)
+        await drained(cache, 20.0)
         (letter,) = await cache.dead_letters()
         assert (letter.key, "check constraint" in letter.message) == ("long", True)
     expected = {f"k{i}": b"2" if i < 100 else b"1" for i in range(300)}
@@ -279,14 +280,14 @@ async def test_write_behind_goes_on_beside_rows_that_fail(
                 await cache.set("other", b"%d" % number)
                 await asyncio.sleep(0.02)
             assert cache.status.waiting == 1
-        await cache.flush(10.0)
+        await drained(cache, 10.0)
         letters = {letter.key: letter for letter in await cache.dead_letters()}
         assert set(letters) == {"raised", "theirs"}
         assert "no such thing" in letters["raised"].message
         assert "row-level security" in letters["theirs"].message
         await connection.execute("DROP POLICY mine ON entries; CREATE POLICY all_rows ON entries USING (true)")
         assert await cache.retry_dead(letters=[letters["theirs"]]) == 1
-        await cache.flush(10.0)
+        await drained(cache, 10.0)
     keys = [*(f"k{i}" for i in range(50)), "locked", "theirs"]
     assert await store.load([*keys, "raised"]) == dict.fromkeys(keys, b"1")
     await store.close()

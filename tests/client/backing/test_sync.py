@@ -1,9 +1,11 @@
 """The caching patterns for blocking clients have the same calls and results as the asynchronous ones."""
 
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from quorumcache import DeadLettered
 from quorumcache.client import SyncClient
 from quorumcache.client.backing import (
     ReadThrough,
@@ -72,11 +74,13 @@ def test_write_behind(sync_client: SyncClient, tmp_path: Path) -> None:
         assert cache.get("behind") == sync_client.get("behind") == b"1"
         cache.delete("behind")
         cache.delete_many(["behind:2"])
-        cache.flush(10)
+        with suppress(DeadLettered):
+            cache.flush(10)
         assert (store.value("behind"), store.value("behind:2")) == (None, None)
         assert [one.key for one in cache.dead_letters()] == ["bad"]
         assert cache.status.dead == 1
         assert cache.retry_dead() == 1
-        cache.flush(10)
+        with suppress(DeadLettered):
+            cache.flush(10)
         assert cache.drop_dead() == 1
         assert cache.status[:2] == (0, 0)

@@ -12,6 +12,7 @@ import pytest
 import sim
 from quorumcache import (
     Change,
+    DeadLettered,
     SqliteStore,
     StoreFailed,
     WriteBehind,
@@ -19,6 +20,7 @@ from quorumcache import (
 )
 from quorumcache.core.config import NamespaceInfo
 from tests.client.database_workers import FAR, each_namespace, refuse, settle, with_workers
+from tests.support.flushing import drained
 
 
 @each_namespace
@@ -246,13 +248,13 @@ def test_dead_letters_of_one_key_are_retried_in_the_order_of_their_writes():
         for value in ("old", "new"):
             a.source.on_save = refuse(value)
             await a.set("k", value)
-            await a.flush()
+            await drained(a)
         a.source.on_save = refuse("old")
         await a.retry_dead(1)
-        await a.flush()
+        await drained(a)
         a.source.on_save = refuse("nothing")
         assert await a.retry_dead() == 2
-        await a.flush()
+        await drained(a)
         assert rows["k"].value == "new"
 
     with_workers(story)
@@ -278,3 +280,54 @@ def test_a_new_row_of_another_worker_ends_the_memory_of_its_absence():
         assert await a.get("k") == 1
 
     with_workers(story, WriteThrough, update=False)
+
+
+def test_flush_raises_for_a_write_that_the_database_refuses_and_not_for_an_older_one():
+    async def story(rows, a, b, c):
+        a.source.on_save = refuse("bad")
+        await a.set_many({"k": "bad", "l": "good"})
+        with pytest.raises(DeadLettered, match="1 of the writes"):
+            await a.flush()
+        await a.set("m", "good")
+        await a.flush()
+        assert sorted(rows) == ["l", "m"]
+
+    with_workers(story)
+
+
+@pytest.mark.parametrize("namespaces", [None, [NamespaceInfo("exact", "exact")]], ids=["plain", "exact"])
+def test_workers_that_take_turns_read_the_last_large_write(namespaces):
+    async def story(rows, a, b, c):
+        await a.set("report", "1" * 1_100_000)
+        await b.set("report", "2" * 1_100_000)
+        assert [(await each.get("report"))[0] for each in (a, b, c)] == ["2"] * 3
+        await settle(b, a)
+        assert [(await each.get("report"))[0] for each in (a, b, c)] == ["2"] * 3
+
+    with_workers(story, namespaces=namespaces)
+
+
+@pytest.mark.parametrize("namespaces", [None, [NamespaceInfo("exact", "exact")]], ids=["plain", "exact"])
+def test_an_unsaved_write_does_not_expire(namespaces):
+    async def story(rows, a, b, c):
+        await a.set_many({"k": "old", "gone": "old"})
+        await a.flush()
+        await a.set("k", "new")
+        await a.delete("gone")
+        for _ in range(20):
+            await asyncio.sleep(1)
+            assert await b.get_many(["k", "gone"]) == {"k": "new"}
+        await settle(a)
+        assert await a.plain.get("k") is None
+        assert await b.get_many(["k", "gone"]) == {"k": "new"}
+
+    with_workers(story, namespaces=namespaces, ttl=4)
+
+
+@pytest.mark.parametrize(("kind", "ttl_s"), [(WriteThrough, 3600), (WriteBehind, math.inf)])
+def test_only_the_rows_of_write_behind_live_for_ever_by_default(kind, ttl_s):
+    async def story(rows, a, b, c):
+        await a.set("k", "v")
+        assert await a.plain.ttl("k") == pytest.approx(ttl_s, abs=1)
+
+    with_workers(story, kind)

@@ -35,6 +35,7 @@ from quorumcache.wire.keys import SigningKey
 from sim.machines.outbox_files import clone_outbox
 from tests.support import changing_cluster
 from tests.support.agents import LocalAgent
+from tests.support.flushing import drained
 from tests.support.monitoring import until
 
 STORED = Path(__file__).parents[2] / "stored"
@@ -68,7 +69,7 @@ async def leave_add(cluster: LocalCluster, directory: Path, amount: int) -> None
 async def deliver(cluster: LocalCluster, directory: Path) -> tuple[int, list[tuple[str, int]]]:
     """Return the counter and the dead letters after a flush by a fresh client."""
     async with await cluster.client() as client:
-        await client.outbox(directory).flush(30)
+        await drained(client.outbox(directory), 30)
         letters = await client.outbox(directory).dead_letters()
         return await client.counter("n").value(), [(letter.cause, letter.amount) for letter in letters]
 
@@ -187,10 +188,10 @@ async def test_a_restore_during_a_send_makes_a_dead_letter(client: Client, tmp_p
         await counter._change([(field_slot(counter._base, field), PUT, b"", totals)], [""])
 
     await outbox.counter("n").add(100)
-    await outbox.flush()
+    await drained(outbox)
     after_next(monkeypatch, "_begin", restore)
     await outbox.counter("n").add(10)
-    await outbox.flush()
+    await drained(outbox)
     assert [(letter.cause, letter.amount) for letter in await outbox.dead_letters()] == [("undecided", 10)]
 
 
@@ -291,11 +292,11 @@ async def test_a_refused_counter_is_one_dead_letter_and_holds_up_no_other_key(tm
             for _ in range(2):
                 await client.namespace("closed").outbox(tmp_path).counter("n").add(5)
                 await client.outbox(tmp_path).counter("n").add()
-                await client.outbox(tmp_path).flush(30)
+                await drained(client.outbox(tmp_path), 30)
         assert await deliver(cluster, tmp_path) == (2, [("refused", 10)])
         client = await cluster.client("b", namespace="closed")
         assert await client.outbox(tmp_path).retry_dead() == 1
-        assert not (await client.outbox(tmp_path).flush(30)).dead_letters
+        assert not (await drained(client.outbox(tmp_path), 30)).dead_letters
         assert await client.counter("n").value() == 10
 
 
@@ -306,12 +307,12 @@ async def test_the_command_lists_repeats_and_drops_old_changes(client: Client, t
     assert command().exit_code == 2
     outbox = client.outbox(tmp_path, max_age=1e-9)
     await outbox.set_("s").add("a", "b", "c")
-    assert (await outbox.flush()).dead_letters == 3
+    assert (await drained(outbox)).dead_letters == 3
     assert "2  too old  set 's', add 'b'" in command().stdout
     assert command("--drop", "some").exit_code == 2
     assert "Repeated: 1\nDropped: 1\n" in command("--retry", "1", "--drop", "2,9").stdout
     assert [letter["name"] for letter in json.loads(command("--json").stdout)["letters"]] == ["c"]
-    await outbox.flush()
+    await drained(outbox)
     assert await client.set_("s").members() == {"a"}
     assert await outbox.drop_dead() == 1
 
@@ -319,12 +320,12 @@ async def test_the_command_lists_repeats_and_drops_old_changes(client: Client, t
 async def test_a_repeated_letter_undoes_no_later_change(client: Client, tmp_path: Path) -> None:
     outbox = client.outbox(tmp_path)
     await client.outbox(tmp_path, max_age=1e-9).map_("m").set_many(dict.fromkeys("abc", b"old"))
-    await outbox.flush()
+    await drained(outbox)
     await outbox.map_("m").remove("a")
     await outbox.map_("m").set("b", b"new")
-    await outbox.flush()
+    await drained(outbox)
     await outbox.retry_dead()
-    assert not (await outbox.flush()).dead_letters
+    assert not (await drained(outbox)).dead_letters
     assert await client.map_("m").items() == {"b": b"new", "c": b"old"}
 
 
@@ -429,7 +430,7 @@ async def test_clones_of_an_image_count_each_add_once(cluster: LocalCluster, cli
         clone_outbox(tmp_path / "image", disk)
         await leave_add(cluster, disk, 1)
     clients = [await cluster.client() for _ in disks]
-    ended = await asyncio.gather(*(each.outbox(disk).flush(30) for each, disk in zip(clients, disks, strict=True)))
+    ended = await asyncio.gather(*(drained(each.outbox(disk), 30) for each, disk in zip(clients, disks, strict=True)))
     assert (await client.counter("n").value(), [status.dead_letters for status in ended]) == (103, [0, 0, 0])
 
 
@@ -440,7 +441,7 @@ async def test_the_original_goes_on_beside_its_clone(
 ) -> None:
     outbox = client.outbox(tmp_path / "a")
     await outbox.counter("n").add(1000)
-    await outbox.flush()
+    await drained(outbox)
     with held(tmp_path / "a"):
         await outbox.counter("n").add(100)
         clone_outbox(tmp_path / "a", tmp_path / "b")
@@ -448,10 +449,10 @@ async def test_the_original_goes_on_beside_its_clone(
         await leave_add(cluster, tmp_path / "b", 1)
         if is_clone_first:
             assert await deliver(cluster, tmp_path / "b") == (1101, [])
-    await outbox.flush(30)
+    await drained(outbox, 30)
     assert [letter.amount for letter in await outbox.dead_letters()] == [110] * is_clone_first
     await outbox.counter("n").add(10_000)
-    await outbox.flush(30)
+    await drained(outbox, 30)
     expected = (11_101, []) if is_clone_first else (11_111, [("undecided", 100)])
     assert await deliver(cluster, tmp_path / "b") == expected
 
@@ -588,7 +589,7 @@ async def test_a_file_of_each_format_is_delivered(cluster: LocalCluster, tmp_pat
     outbox = client.outbox(tmp_path)
     assert await outbox.retry_dead() == 1
     await outbox.counter("n").add(100)
-    assert (await outbox.flush(30)).overtaken == 1  # Its send is for a generation that this cluster lacks.
+    assert (await drained(outbox, 30)).overtaken == 1  # Its send is for a generation that this cluster lacks.
     assert await client.counter("n").value() == 107
     assert await client.set_("s").members() == {"ada", "old"}
     assert await client.map_("m").items() == {"a": 1}

@@ -13,6 +13,7 @@ from quorumcache.client.outbox.receipts import Receipts
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.testing import LocalCluster
 from sim.machines.outbox_files import clone_outbox
+from tests.support.flushing import drained
 
 #: A delivery has two batches of requests. An order says which of the four are those of the second twin.
 ORDERS = list(combinations(range(4), 2))
@@ -114,7 +115,7 @@ async def later_letters(client: Client, disk: Path) -> list[tuple[str, int]]:
         patch.setattr(Receipts, "due", lambda self, *_: due(self, 2**62))
         patch.setattr(Receipts, "settle", lambda self, found, _: settle(self, found, 2**62))
         await outbox.set_("other").add("change")
-        await outbox.flush(30)
+        await drained(outbox, 30)
     return [(letter.cause, letter.amount) for letter in await outbox.dead_letters()]
 
 
@@ -122,5 +123,5 @@ async def add(client: Client, disk: Path, key: str, amount: int) -> list[tuple[s
     """Deliver an add, and return all dead letters."""
     outbox = client.outbox(disk, durability="process")
     await outbox.counter(key).add(amount)
-    await outbox.flush(30)
+    await drained(outbox, 30)
     return [(letter.cause, letter.amount) for letter in await outbox.dead_letters()]
