@@ -175,3 +175,18 @@ def test_a_wrong_plan_is_refused_with_its_line(plan: Path, old: bytes, new: byte
     plan.write_bytes(plan.read_bytes().replace(old, new, 1))
     with pytest.raises(Misuse, match=words):
         read_plan(plan)
+
+
+@pytest.mark.parametrize("above", ["Plan for alice, checked;;\r\n\r\n", "sep=,\r\n", '"sep=,"\r\nPlan\r\n'])
+def test_a_plan_may_have_a_title_or_name_its_delimiter(tmp_path: Path, above: str) -> None:
+    with create_plan(plan := tmp_path / "plan.csv") as add:
+        for row in ROWS:
+            add(row)
+    plan.write_bytes(above.encode() + plan.read_text(encoding="utf-8-sig").encode())
+    assert read_plan(plan) == ROWS
+
+
+def test_a_plan_with_a_second_column_choice_is_refused(tmp_path: Path) -> None:
+    (plan := tmp_path / "plan.csv").write_text("choice,namespace,key,now,backup,check,Choice\n")
+    with pytest.raises(Misuse, match="column choice twice"):
+        read_plan(plan)

@@ -218,7 +218,7 @@ def test_a_cancelled_change_that_was_queued_counts_as_no_failure() -> None:
         cluster.inject("slow client 1 by 200 ms")
         first = asyncio.create_task(exact.update("key", lambda _: b"1"))
         await asyncio.sleep(0.05)
-        await leave(exact.compare_and_set("key", b"1", b"2"))
+        await leave(exact.update("key", lambda _: b"2"))
         await first
         await asyncio.sleep(5)
         return operations_of(exact).engine.statistics.outcomes["unavailable"]

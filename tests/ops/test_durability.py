@@ -4,7 +4,8 @@ import asyncio
 import json
 import shutil
 from pathlib import Path
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import pytest
 
@@ -175,3 +176,14 @@ async def test_restarts_one_by_one_lose_nothing_and_two_at_once_do() -> None:
             health = (await examine(cluster.configuration, timeout_s=10)).health
             assert health.has_lost_data == (len(nodes) == 2)
             assert (await (await cluster.client()).get("k") is None) == health.has_lost_data
+
+
+@pytest.mark.parametrize(("accepted_epoch", "is_recent"), [(0, True), (2, True), (3, False)])
+def test_only_a_later_acceptance_ends_the_report_of_a_loss(accepted_epoch: int, is_recent: bool) -> None:
+    configuration = SimpleNamespace(
+        loss_accepted_epoch=accepted_epoch, max_skew_us=0, groups=FOUR.groups, f=FOUR.f, nodes=FOUR.nodes
+    )
+    empty = {"empty_start": {"started_us": SECOND_US, "epoch": 2}}
+    loss = loss_of(cast(Any, configuration), _reports(empty, empty, None, None), SECOND_US)
+    assert loss is not None
+    assert loss.is_recent == is_recent

@@ -85,3 +85,9 @@ async def test_the_wait_does_not_report_each_recovered_shard(monkeypatch: pytest
     said: list[dict[str, str]] = []
     assert await readiness.wait_until_ready(CONFIGURATION, timeout_s=3600, on_change=said.append) == {}
     assert said == [{"n3": "it recovers 20 shards"}]
+
+
+def test_two_nodes_that_lack_a_client_are_not_ready() -> None:
+    reports = _reports(sessions={"clients": 4})
+    reports[2] = NodeReport(reports[2].node, reports[3].status)
+    assert sorted(blockers(CONFIGURATION, reports)) == ["n2", "n3"]
