@@ -18,6 +18,7 @@ class ReadOnlyPages:
     """The `PageSource` of a value that is only read. `load(numbers)` returns the contents of pages, or raises."""
 
     record_bytes_max = VALUE_BYTES_MAX
+    lacks_room = False
 
     def __init__(self, load: Callable[[list[int]], dict[int, bytes]]) -> None:
         self._load = load

@@ -1,6 +1,6 @@
 """Ends some runs with a Redis gateway that has its default settings, and fills the exact namespace.
 
-The gateway has to refuse further keys, evict none, and take keys again after a deletion.
+The gateway has to refuse further keys, evict none, let a worker drain a queue, and take keys again after a deletion.
 """
 
 import asyncio
@@ -11,9 +11,11 @@ from sim.product.world.cluster import Cluster
 from sim.product.world.gateways import Error, Gateways, Words, words
 from sim.product.world.stage import HEALING_S_MAX, Stage
 
-_QUOTAS_BYTES: Final = (65_536, 80_000)
+_QUOTAS_BYTES: Final = (300_000, 400_000)
+#: So many refusals in a row last much longer than a tombstone.
+_REFUSALS_MAX: Final = 20
 #: So many keys are far more than a quota holds.
-_KEYS_MAX: Final = 200
+_KEYS_MAX: Final = 1000
 
 
 class FullGateway:
@@ -29,14 +31,38 @@ class FullGateway:
     async def play(self) -> None:
         """Fill the namespace, and check what it holds then."""
         await self._cluster.recovered()
+        jobs = [self._draw.randbytes(self._draw.choice((10, 40))) for _ in range(self._draw.randint(24, 40))]
+        await self._insist(words("RPUSH", "jobs", *jobs))
         refusal = await self._fill()
         self._expect(refusal.startswith("OOM"), f"the last SET of {len(self._stored)} got {refusal!r}, and not OOM")
+        await self._drain(jobs)
         await self._check_stored()
         for key in list(self._stored)[::2]:
             await self._insist(words("DEL", key))
             del self._stored[key]
         await self._insist(words("SET", "again", "1"))
         await self._check_stored()
+
+    async def _drain(self, jobs: list[bytes]) -> None:
+        """Pop until the queue is empty. A refusal has to pass, and a job may be lost only with its reply."""
+        name = self._draw.choice(("LPOP", "RPOP"))
+        left = jobs[::-1] if name == "LPOP" else list(jobs)
+        errors_count = failures_count = 0
+        while (reply := await self._send(words(name, "jobs"))) is not None:
+            if isinstance(reply, Error):
+                self._stage.report.event(f"{name} gets {reply}", "refusals of a full gateway")
+                errors_count += 1
+                failures_count += 1
+                if failures_count == _REFUSALS_MAX:
+                    self._expect(False, f"a full queue stays at {len(left)} jobs: {reply}")
+                    return
+                await asyncio.sleep(0.5)
+                continue
+            self._expect(reply in left, f"{name} of a full gateway got {reply!r}, which is no waiting job")
+            while left and left.pop() != reply:
+                errors_count -= 1
+            failures_count = 0
+        self._expect(len(left) <= errors_count, "a full queue has lost jobs without an error")
 
     async def _fill(self) -> str:
         """Write keys until the gateway refuses one. Return that reply, or nothing if it never does."""
