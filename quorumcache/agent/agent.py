@@ -11,6 +11,8 @@ from quorumcache.agent.shared import Shared
 from quorumcache.client import Client
 from quorumcache.client.metrics import client_metrics
 from quorumcache.core.client.outcome import UNAVAILABLE, Failed
+from quorumcache.core.config.model import EXACT
+from quorumcache.driver.exact.abandoned import keep_ending_marks
 from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime.node_connection import own_engine
 from quorumcache.driver.worker.messages import BEATS, STOPPING, Description
@@ -82,6 +84,9 @@ class Agent:
             if not shared.engine.is_open:
                 await self.start()
                 continue
+            for space in shared.engine.configuration.namespaces:
+                if space.type == EXACT:
+                    keep_ending_marks(shared.engine, space.name.encode())
             # A program may start just after its namespace or its right was added.
             shared.engine.ask_for_next_epoch(rounds=1)
             if shared.description != described:

@@ -13,10 +13,8 @@ from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import amend
 from quorumcache.core.model import PUT, SALT_BYTES, slot_of
 from quorumcache.errors import Misuse
-from quorumcache.files.key_files import write_key_file
 from quorumcache.ops.paged_values import plain_page_slots
 from quorumcache.ops.plan_file import Row, create_plan, read_plan
-from quorumcache.wire.keys import SigningKey
 from tests.cli.test_revocation import SPACES, Leak, fill, values
 from tests.support.backups import run_beside
 from tests.support.changing_cluster import live
@@ -106,9 +104,6 @@ async def test_a_key_that_has_changed_or_has_no_row_is_left_alone_and_named(leak
 
 
 async def test_a_read_only_key_makes_a_plan_in_a_closed_namespace(leak: Leak) -> None:
-    write_key_file(Path("keys/read-only.key"), reader := SigningKey.generate(), role="writer")
-    await leak.change(amend.add_reader, "viewer", reader.public)
-    await leak.change(amend.set_readers, "exact", ["*"])
     await make_plan(leak)
     assert '"stock"' in [row["key"] for row in edit({})]
 

@@ -111,7 +111,7 @@ async def test_certificates_committed_after_the_revocation_are_never_read(tmp_pa
                                 assert isinstance(reply, m.Reject)
                                 assert reply.code == m.SEALED
                 for signed in (founded.signed, cluster.signed):
-                    async with await Client.connect(signed) as reader:
+                    async with await Client.connect(signed, key=founded.reader) as reader:
                         found = await reader.get_many(keys)
                         assert found == {keys[0]: b"honest"}
             for running in cluster.running.values():
@@ -139,7 +139,7 @@ async def test_answers_in_an_ended_epoch_convince_no_client(tmp_path: Path) -> N
                 await cluster.change(amend.revoke_writer(before, "bob"))
                 await alice.set("k", b"new")
                 for signed in (founded.signed, cluster.signed):
-                    async with await Client.connect(signed) as reader:
+                    async with await Client.connect(signed, key=founded.reader) as reader:
                         for _ in range(5):
                             assert await reader.get("k") == b"new"
                             assert await reader.get("bobs") is None

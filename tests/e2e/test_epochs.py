@@ -42,7 +42,7 @@ async def test_a_cluster_changes_under_load(tmp_path: Path, storage: str, tls: b
         founded = cluster.founded
         writer = await Client.connect(founded.signed, key=founded.writers["alice"])
         bob = await Client.connect(founded.signed, key=founded.writers["bob"])
-        reader = await Client.connect(founded.signed)
+        reader = await Client.connect(founded.signed, key=founded.reader)
         async with writer, bob, reader:
             await bob.set("bobs", b"secret")
             near = NearCache(reader, staleness=60.0)
@@ -82,7 +82,7 @@ async def test_a_cluster_changes_under_load(tmp_path: Path, storage: str, tls: b
                 await bob.set("bobs", b"again")
             # A client that starts with the last cluster file or with the first one finds the same values.
             for signed in (cluster.signed, founded.signed):
-                async with await Client.connect(signed) as late:
+                async with await Client.connect(signed, key=founded.reader) as late:
                     assert await late.get_many(KEYS, strict=True) == final
 
 
@@ -101,7 +101,7 @@ async def test_the_other_nodes_stay_reachable_for_a_client_when_one_leaves(tmp_p
     """
     async with (
         live(tmp_path, nodes=5, op_time_us=1_000_000, is_new=True) as cluster,
-        await Client.connect(cluster.signed) as client,
+        await Client.connect(cluster.signed, key=cluster.founded.reader) as client,
     ):
         await _go_over(cluster, client, amend.remove_node(cluster.configuration, "n1"))
         await asyncio.gather(*client._engine._leaving)
@@ -173,7 +173,7 @@ async def test_a_value_of_an_earlier_epoch_is_proven_by_the_file_of_that_epoch(t
             await alice.set("k", b"v")
         await cluster.change(amend.retire_writer(cluster.configuration, "bob"))
         write_draft(file, cluster.signed)
-        async with await Client.connect(file) as client:
+        async with await Client.connect(file, key=founded.reader) as client:
             with pytest.raises(ConfigurationError, match="cluster-epoch-N"):
                 await client.get("k", with_proof=True)
             write_draft(tmp_path / "cluster-epoch-1.toml", founded.signed)
@@ -385,7 +385,7 @@ async def test_late_nodes_and_clients_accept_entries_of_earlier_epochs(tmp_path:
         await cluster.refilled()
         assert len(node.node.slots.current) == len(KEYS)
         for signed in (founded.signed, cluster.signed):
-            async with await Client.connect(signed) as late:
+            async with await Client.connect(signed, key=founded.reader) as late:
                 assert await late.get_many(KEYS, strict=True) == dict.fromkeys(KEYS, b"first")
 
 

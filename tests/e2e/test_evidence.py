@@ -157,7 +157,7 @@ async def test_a_restart_forgets_no_conviction(tmp_path: Path) -> None:
                     await asyncio.sleep(0.02)
             await node.stop()
             await cluster.start(key)
-        assert (await audited(cluster.configuration))[0] == [("writer", "bob")]
+        assert (await audited(cluster.configuration, cluster.founded.reader))[0] == [("writer", "bob")]
 
 
 async def test_a_conviction_still_counts_in_later_epochs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -172,8 +172,8 @@ async def test_a_conviction_still_counts_in_later_epochs(tmp_path: Path, capsys:
         second = cluster.signed
         await cluster.change(amend.remove_admin(cluster.configuration, founded.admin.public), admins=both)
         file, out = tmp_path / "cluster.toml", tmp_path / "found"
-        file.write_text(to_toml(cluster.signed))
-        convicted, findings = await audited(cluster.configuration)
+        cluster.write_files(file)
+        convicted, findings = await audited(cluster.configuration, cluster.founded.reader)
         assert (convicted, findings.troubles) == ([("writer", "bob")], [])
         arguments = ["audit", "--cluster", str(file), "--out", str(out)]
         assert await asyncio.to_thread(run, arguments) == 6
@@ -199,14 +199,14 @@ async def test_a_conviction_still_counts_in_later_epochs(tmp_path: Path, capsys:
 async def test_an_audit_follows_epochs_and_needs_a_quorum(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async with live(tmp_path) as cluster:
         file, out = tmp_path / "cluster.toml", tmp_path / "found"
-        file.write_text(to_toml(cluster.signed))
+        cluster.write_files(file)
         arguments = ["audit", "--cluster", str(file), "--out", str(out)]
         await cluster.change(amend.retire_writer(cluster.configuration, "alice"))
         await EquivocatingWriter(cluster.configuration, cluster.founded.writers["bob"]).lie(time.time_ns() // 1000)
         assert await asyncio.to_thread(run, arguments) == 6
         assert len(list(out.iterdir())) == 1
         # Nodes that refuse the request, here because of its epoch, count as not asked.
-        assert (await audited(cluster.founded.configuration))[1].silent == [0, 1, 2, 3]
+        assert (await audited(cluster.founded.configuration, cluster.founded.reader))[1].silent == [0, 1, 2, 3]
         for key in cluster.founded.nodes[:3]:
             await cluster.running.pop(key.public).stop()
         capsys.readouterr()

@@ -6,7 +6,7 @@ import typer
 
 from quorumcache.cli import exit_codes
 from quorumcache.cli.durations import duration_option
-from quorumcache.cli.options import ClusterOption, follow_epochs
+from quorumcache.cli.options import ClusterOption, KeyOption, follow_epochs
 from quorumcache.cli.output import say
 from quorumcache.cli.reading_keys import key_for_reading
 
@@ -22,6 +22,7 @@ def wait(
     timeout: Annotated[
         float, duration_option(min=0.1, max=86_400, help="The longest time to wait, in seconds.")
     ] = 600.0,
+    key: KeyOption = None,
 ) -> None:
     """Wait until the next node may be stopped, to restart nodes one after the other.
 
@@ -29,6 +30,7 @@ def wait(
     writes and compare-and-set, and has the right time and a fast disk. Its clients have connected again. After nodes
     were replaced, the command also names the keys that could not be read while a node is stopped, and waits until you
     have repaired them. Exit status 3 if the time is over before that. The command then names what is not ready.
+    Exit status 5 if it has to look for such keys, and may not read them.
 
     Example: [bold]systemctl restart quorumcache-node@n0 && quorumcache admin wait --ready[/bold]
     """
@@ -46,7 +48,7 @@ def wait(
         say("Waiting: " + "; ".join(f"{name}: {why}" for name, why in blockers.items()), err=True)
 
     configuration = follow_epochs(cluster, 2.0)[0].configuration
-    key = key_for_reading(cluster, None)
+    reader = key_for_reading(cluster, key)
     end_s = time.monotonic() + timeout
 
     def give_up() -> NoReturn:
@@ -62,7 +64,7 @@ def wait(
             give_up()
         with progress_line() as show:
             show("looking for keys that need all nodes")
-            fragile = run_loop(keys_with_lone_orphans(configuration, key, timeout_s=search_s))
+            fragile = run_loop(keys_with_lone_orphans(configuration, reader, timeout_s=search_s))
         if fragile != told:
             print_disputed(told := fragile)
         if fragile.is_complete and not fragile.keys:
