@@ -92,6 +92,10 @@ def _setting(text: str) -> tuple[str, object]:
         if value not in choices:
             raise argparse.ArgumentTypeError(f"{name} is one of {', '.join(sorted(choices))}")
         return name, value
+    if types[name] is bool:
+        if value not in ("True", "False"):
+            raise argparse.ArgumentTypeError(f"{name} is True or False")
+        return name, value == "True"
     if not re.fullmatch(r"\d+" if types[name] is int else r"\d+(\.\d+)?", value):
         raise argparse.ArgumentTypeError(f"{name} is a {'whole ' * (types[name] is int)}number without a sign")
     return name, types[name](value)

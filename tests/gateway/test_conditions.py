@@ -150,7 +150,7 @@ async def test_a_compressed_write_gets_no_tag(ask: Caller) -> None:
 
 
 async def test_a_repeated_idempotency_key_gets_the_first_answer(ask: Caller, exact: Client) -> None:
-    create = "If-None-Match: *", "Idempotency-Key: 1"
+    create = "If-None-Match: *", f"Idempotency-Key: {ask.key}"
     await exact.set(ask.key, b"other")
     assert await ask("PUT", *create, body=b"v") == 412
     await exact.delete(ask.key)
@@ -167,7 +167,7 @@ async def test_an_unknown_outcome_does_not_turn_into_412(ask: Caller, monkeypatc
         await change_value(*arguments)
         return Failed(UNKNOWN, "not confirmed")
 
-    create = "If-None-Match: *", "Idempotency-Key: 1"
+    create = "If-None-Match: *", f"Idempotency-Key: {ask.key}"
     with monkeypatch.context() as patch:
         patch.setattr(conditions, "change_value", unconfirmed)
         assert await ask("PUT", *create, body=b"v") == 504

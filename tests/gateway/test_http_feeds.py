@@ -2,9 +2,12 @@
 
 import asyncio
 import json
+import shutil
+import subprocess
 import tracemalloc
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
@@ -27,7 +30,7 @@ Event = tuple[str, Any]
 
 
 class Events:
-    """Parses the chunks of a feed. A comment has an empty name."""
+    """Parses the chunks of a feed."""
 
     def __init__(self, chunks: Caller | aiohttp.ClientResponse) -> None:
         self._chunks = chunks.chunks() if isinstance(chunks, Caller) else chunks.content.iter_any()
@@ -37,18 +40,16 @@ class Events:
         while b"\n\n" not in self._unread:
             self._unread += await asyncio.wait_for(anext(self._chunks), 60)
         event, _, self._unread = self._unread.partition(b"\n\n")
-        if event.startswith(b":"):
-            return "", None
         name, data = event.decode().splitlines()
         return name.removeprefix("event: "), json.loads(data.removeprefix("data: "))
 
     async def until(self, last: str) -> list[Event]:
-        """Return the events before the next one that is called `last`, without comments."""
+        """Return the events before the next one that is called `last`."""
         events = []
         async with asyncio.timeout(100):
             while (event := await self.next())[0] != last:
                 events.append(event)
-        return [event for event in events if event[0]]
+        return events
 
 
 def brief(events: list[Event]) -> list[str]:
@@ -152,7 +153,7 @@ def test_callers_share_the_reads_and_a_slow_one_gets_only_the_latest_value() -> 
                     await cache.set("k", number.encode(), ttl=20)
                     assert brief([await fast.next()]) == [f"put k {number}"]
                 assert brief([await slow.next()]) == ["put k 3"]
-                assert [await slow.next() for _ in range(2)] == [("", None), ("delete", {"key": "k"})]
+                assert [await slow.next() for _ in range(2)] == [("ready", {}), ("delete", {"key": "k"})]
 
     run(program)
 
@@ -202,9 +203,9 @@ def test_a_feed_begins_in_an_outage_and_tells_of_the_next() -> None:
         async with Feeds().joined(reader._operations, b"k") as caller:
             events = Events(caller)
             assert brief(await events.until("ready")) == ["reset", "stale", "put k old"]
-            assert await events.until("stale") == []
+            assert brief(await events.until("stale")) == ["ready", "ready"], "the state is the heartbeat"
             await writer.delete("k")
-            assert brief(await events.until("ready")) == ["delete k"]
+            assert [x for x in brief(await events.until("ready")) if x != "stale"] == ["delete k"]
 
     run(program, timeline="at 1 s cut client 1; at 20 s heal; at 50 s cut client 1; at 70 s heal")
 
@@ -244,3 +245,33 @@ def test_feeds_keep_their_limits(monkeypatch: pytest.MonkeyPatch) -> None:
             assert await events.next() == ("stale", {})
 
     run(program)
+
+
+@pytest.mark.parametrize(
+    ("accept", "is_feed"),
+    [("text/event-stream;q=0", False), ("a/b, Text/Event-Stream; q=0.1", True), ("text/event-stream; Q=0.00", False)],
+)
+async def test_a_caller_that_refuses_a_feed_gets_a_listing(accept: str, is_feed: bool) -> None:
+    async with served() as (_, _, http), http.get("/v1/default/", headers={"Accept": accept}) as response:
+        assert (response.status, response.content_type == "text/event-stream") == (200, is_feed)
+
+
+@pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")
+def test_the_manuals_javascript_takes_any_key_and_notices_silence() -> None:
+    page = (Path(__file__).parents[2] / "docs/reference/http.md").read_text()
+    program = f"""
+        import {{ mock }} from "node:test";
+        mock.timers.enable();
+        const feeds = [];
+        class EventSource extends EventTarget {{ constructor() {{ super(); feeds.push(this); }} close() {{}} }}
+        const send = (name, data = "{{}}") => feeds[0].dispatchEvent(new MessageEvent(name, {{ data }}));
+        {page.partition("```js")[2].partition("```")[0]}
+        send("put", '{{"key": "%FF"}}');
+        for (let beat = 0; beat < 10; beat++) {{ send("ready"); mock.timers.tick({feeds.IDLE_S_MAX * 1000}); }}
+        const before = [isStale, flags.size, feeds.length];
+        for (let second = 0; second < 30; second++) mock.timers.tick(1000);
+        console.log(JSON.stringify([...before, isStale, feeds.length]));
+    """
+    command = ["node", "--input-type=module"]
+    done = subprocess.run(command, input=program, capture_output=True, text=True, timeout=60, check=True)
+    assert json.loads(done.stdout) == [False, 1, 1, True, 2]

@@ -35,8 +35,6 @@ class FeedCopy:
         raise AssertionError("the feed has ended")
 
     def _apply(self, event: str) -> None:
-        if event.startswith(":"):
-            return
         name, text = (line.partition(": ")[2] for line in event.split("\n"))
         data = json.loads(text)
         if name == "put":

@@ -23,20 +23,24 @@ ACTIONS: Final = Actions()
 _ERRORS: Final = {400: Misuse, 403: PermissionDenied, 503: Unavailable, 504: OutcomeUnknown}
 
 
-async def _ask(run: ActionRun, method: str, query: str = "", body: bytes = b"", once: str = "") -> Any:
+async def _ask(
+    run: ActionRun, method: str, query: str = "", body: bytes = b"", once: str = "", name: str = "http"
+) -> Any:
     """Return the body of the answer, or MISSING. Raises as `_answer` does."""
-    answer = await _answer(run, method, query, body, {"Idempotency-Key": once} if once else {})
+    answer = await _answer(run, method, query, body, {"Idempotency-Key": once} if once else {}, name)
     return MISSING if answer.status == 404 else answer.body
 
 
-async def _answer(run: ActionRun, method: str, query: str, body: bytes, headers: dict[str, str]) -> Any:
+async def _answer(
+    run: ActionRun, method: str, query: str, body: bytes, headers: dict[str, str], name: str = "http"
+) -> Any:
     """Return the gateway's answer. Raises the error that its status stands for."""
 
     async def parts() -> AsyncIterator[bytes]:
         yield body
 
     client = run.program.within("default")
-    gateway = run.program.kept("http", lambda: HttpGateway(client, host="127.0.0.1", port=0))
+    gateway = run.program.kept(name, lambda: HttpGateway(client, host="127.0.0.1", port=0))
     path = f"/v1/{run.family.space}/{quote(run.key.name)}?{query}"
     request: Any = SimpleNamespace(method=method, host="localhost", raw_path=path, rel_url=URL(path, encoded=True))
     request.match_info = {"namespace": run.family.space}
@@ -102,14 +106,15 @@ async def _if_unchanged(run: ActionRun) -> None:
 
 @ACTIONS.on("counters", place="task")
 async def _count_once(run: ActionRun) -> None:
-    """A request with an Idempotency-Key counts once, however often it is sent."""
+    """A request with an Idempotency-Key counts once, however often it is sent, and to whichever gateway."""
     if (amount := 1 << len(run.key.known)) <= AMOUNT_MAX // 2:
         run.key.known.append(amount)
         (query, life), once = _ttl(run), f"{run.key.name} {amount}"
         with run.writing(collections.put_field(run, amount, True, life)):
             with suppress(Unavailable, OutcomeUnknown):
                 await _ask(run, "PATCH", query, b"%d" % amount, once)
-            await _ask(run, "PATCH", query, b"%d" % amount, once)
+            name = "other http" if len(run.key.known) % 2 else "http"
+            await _ask(run, "PATCH", query, b"%d" % amount, once, name)
     with run.part() as reading:
         found = await _ask(reading, "GET")
         collections.saw_all(reading, run.key, 0 if found is MISSING else json.loads(found)["value"])

@@ -6,7 +6,7 @@ from sim.product.runner import run_seed
 from tests.sim.product.whole.test_drills import CALM, PLAIN
 
 QUIET = CALM | PLAIN | {"drill": "none", "far_ms": 0, "rivals": "", "has_late_writes": False, "latency_us": 1000}
-QUIET |= {"has_full_gateway": False, "fills_share": False}
+QUIET |= {"has_full_gateway": False, "fills_share": False, "dead_writers": ""}
 
 
 @pytest.mark.parametrize("call", ["update", "lock", "transact", "mixed"])
@@ -32,3 +32,10 @@ def test_nodes_that_crdts_have_filled_lose_none() -> None:
     result = run_seed(0, "whole", **QUIET | {"fills_share": True})
     assert not result.violations, result.replay
     assert "kept" in result.verdicts
+
+
+@pytest.mark.parametrize("survivor", ["alone", "gateway", "agent", "client"])
+def test_readers_without_rights_miss_nothing_after_writers_have_died(survivor: str) -> None:
+    result = run_seed(0, "whole", **QUIET | {"dead_writers": survivor})
+    assert not result.violations, result.replay
+    assert result.counts["deaths before a release"]
