@@ -6,6 +6,7 @@ import enum
 import functools
 import logging
 import math
+import sqlite3
 import sys
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
@@ -144,7 +145,14 @@ def check(program):
 def test_an_outer_object_is_refused_at_decoration_or_at_the_first_call() -> None:
     async def program(client, _):
         tenant = SimpleNamespace(name="acme")
-        for function in (lambda: tenant.name, lambda get=tenant.__repr__: get(), lambda t=tenant: t.name):
+        database = sqlite3.connect(":memory:")  # It can be called.
+        database.close()
+        for function in (
+            lambda: database,
+            lambda: tenant.name,
+            lambda get=tenant.__repr__: get(),
+            lambda t=tenant: t.name,
+        ):
             with pytest.raises(Misuse, match="give cached"):
                 await client.cached(function)()
         assert await client.cached(lambda: tenant.name, key=f"name:{tenant.name}")() == "acme"
