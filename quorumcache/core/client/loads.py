@@ -5,7 +5,8 @@ Either may go on without the other only if q nodes rule out that they have met. 
 
 from collections import Counter
 from functools import partial
-from typing import Annotated, Any, Final
+from operator import attrgetter
+from typing import Annotated, Any, Final, NamedTuple
 
 from msgspec import Meta, Struct
 
@@ -30,19 +31,48 @@ class LoadBegin(Struct, frozen=True):
     clocks_us: Annotated[dict[bytes, int], Meta(max_length=1 << 16)]
 
 
+class Asker(NamedTuple):
+    """A loader that `began`, or else a deletion. Its `slots` belong to `group`."""
+
+    group: Group
+    slots: list[bytes]
+    began: LoadBegin | None
+    token: Any
+
+
+def questions_of(context: ClientContext, askers: list[Asker], now_us: int) -> list[LoadsQuestion]:
+    """Start the questions of `askers`. Deletions share requests, and so do loaders that ask for the first time."""
+    batches: list[list[Asker]] = []
+    filling: dict[tuple[bytes, bool], tuple[list[Asker], int]] = {}
+    for asker in askers:
+        if asker.began is not None and asker.began.clocks_us:
+            batches.append([asker])
+            continue
+        kind = asker.group.id, asker.began is None
+        batch, count = filling.get(kind, ([], m.READ_SLOTS_MAX))
+        if count + len(asker.slots) > m.READ_SLOTS_MAX:
+            batch, count = [], 0
+            batches.append(batch)
+        batch.append(asker)
+        filling[kind] = batch, count + len(asker.slots)
+    return [LoadsQuestion(context, batch, now_us) for batch in batches]
+
+
 class LoadsQuestion(Operation):
-    """Sends `NoteLoads` for a loader that `began`, or else `StopLoads`. Ends with `Doubted` or `Failed`."""
+    """Sends `NoteLoads` for loaders, or `StopLoads` for deletions. Each asker gets `Doubted` or `Failed`."""
 
-    __slots__ = ("_began", "_clocks_us", "_context", "_request", "_tally", "_token")
+    __slots__ = ("_askers", "_began", "_clocks_us", "_context", "_request", "_tally")
 
-    def __init__(
-        self, context: ClientContext, group: Group, slots: list[bytes], began: LoadBegin | None, token: Any, now_us: int
-    ) -> None:
+    def __init__(self, context: ClientContext, askers: list[Asker], now_us: int) -> None:
+        group = askers[0].group
+        slots = [slot for asker in askers for slot in asker.slots]
+        # An earlier beginning only adds doubts.
+        began = min((x.began for x in askers if x.began is not None), key=attrgetter("own_us"), default=None)
         configuration = context.configuration
         super().__init__(now_us, now_us + configuration.op_time_us)
         self._context = context
         self._began = began
-        self._token = token
+        self._askers = askers
         #: Each answer says for each slot whether the node rules a meeting out.
         self._tally: Tally[list[bool]] = Tally(group.members, configuration.q)
         self._clocks_us = {} if began is None else dict(began.clocks_us)
@@ -55,7 +85,7 @@ class LoadsQuestion(Operation):
 
     def outcomes_at_epoch_end(self, why: str) -> list[tuple[list[Any], Outcome]]:
         """Fail the question, because the slots may have other groups in the next epoch."""
-        return [([self._token], Failed(UNAVAILABLE, why))]
+        return [([asker.token for asker in self._askers], Failed(UNAVAILABLE, why))]
 
     def receive(self, request_id: int, node: int, reply: m.Reply, now_us: int) -> None:
         """Take a node's times."""
@@ -72,7 +102,7 @@ class LoadsQuestion(Operation):
             context.straggler_wait.plan_needed(tally, context.configuration.grace_us)
             self.deadline_us = min(tally.grace_end_us, self.end_us)
         if tally.result() == LOST:
-            self._finish(rejection(tally, context.configuration))
+            self._fail(rejection(tally, context.configuration))
         elif tally.result() == WON and PENDING not in map(tally.result_for, self._votes()):
             self._decide()
 
@@ -82,7 +112,7 @@ class LoadsQuestion(Operation):
         if now_us >= tally.grace_end_us:
             self._decide()
         elif now_us >= self.end_us:
-            self._finish(Failed(UNAVAILABLE, too_few(tally, self._context.configuration)))
+            self._fail(Failed(UNAVAILABLE, too_few(tally, self._context.configuration)))
         else:
             self.late_us = self._context.trips.late_us(tally.members, len(self._request.slots))
             if self.take_resend(now_us):
@@ -110,12 +140,18 @@ class LoadsQuestion(Operation):
 
     def _decide(self) -> None:
         votes = zip(self._request.slots, self._votes(), strict=True)
-        self._finish(Doubted([slot for slot, count in votes if count < self._tally.needed], self._clocks_us))
+        doubted = {slot for slot, count in votes if count < self._tally.needed}
+        self._end()
+        for asker in self._askers:
+            self._context.finish([asker.token], Doubted([x for x in asker.slots if x in doubted], self._clocks_us))
 
-    def _finish(self, outcome: Doubted | Failed) -> None:
+    def _fail(self, failed: Failed) -> None:
+        self._end()
+        self._context.finish([asker.token for asker in self._askers], failed)
+
+    def _end(self) -> None:
         self.finished = True
         self._context.forget(self._request.id)
-        self._context.finish([self._token], outcome)
 
 
 def _shortened(time_us: int) -> int:
