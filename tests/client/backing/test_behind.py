@@ -4,7 +4,6 @@ import asyncio
 import os
 import sqlite3
 import stat
-import time
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any
@@ -403,7 +402,7 @@ async def test_a_save_deletes_a_differing_value_from_the_cache(fake: FakeClient,
         assert fake.cache.rows == {b"l": b"mine"}
         assert await cache.get("k") == b"mine"
         # If the database has a newer value, the process's own write is deleted from the cache.
-        store.rows[b"m"] = (time.time_ns() // 1000 + 1_000_000, b"newer")
+        store.rows[b"m"] = (fake.cache.clock_us + 10**9, b"newer")
         await cache.set("m", b"mine")
         await drained(cache, 5.0)
         await _until(lambda: not cache.status.unrepaired)
