@@ -125,7 +125,7 @@ async def test_a_key_with_too_many_siblings_does_not_stop_a_restore(
         cluster.founded.write(place)
         for key in ("many", "many", "one"):
             await client.siblings(key).write(b"v")
-        await run_beside("backup", file, "--cluster", place)
+        assert "'many' in s" in await run_beside("backup", file, "--cluster", place, code=8)
         options = ("--cluster", place, "--key", place / "keys/writer-bob.key", "--overwrite")
         assert "restored: 1\n" in await run_beside("restore", file, *options, code=8)
         assert "'many' in s is left out" in caplog.text

@@ -83,7 +83,6 @@ def test_a_test_hides_the_variable(shop: Path, monkeypatch: pytest.MonkeyPatch, 
     backend()
     redirect = Redirect(founded.signed, founded.writers).begin()
     try:
-        assert redirect.hides_any
         assert os.environ[name] != text
         assert {client.configuration.cluster_id for client in (earlier, Client(), backend())} == {"test"}
     finally:

@@ -1,16 +1,10 @@
 """Corrects the versions that write-behind took from this machine's clock, before its client had connected."""
 
-from __future__ import annotations  # noqa: TID251
-
-from typing import TYPE_CHECKING
-
 from quorumcache.client.backing.order import AHEAD_KEYS_MAX, VersionClock
+from quorumcache.client.backing.queued_write import QueuedWrite
 from quorumcache.client.client import Client
 from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime.clock import now_us
-
-if TYPE_CHECKING:
-    from quorumcache.client.backing.flusher import QueuedWrite
 
 
 class Guesses:
