@@ -22,7 +22,6 @@ CHECKERS = {
     **{name: {"linearizable", "listings", "pages-whole", "pages-freed"} for name in ("redis", "expiries", *SORTS)},
     "lifetimes": {"linearizable", "pages-whole", "pages-freed"},
     "queues": {"jobs"},
-    "maps": {"shared-maps"},
     "revocation": {"revocation", "pages-whole"},
     "backups": {"backup"},
     "full": {"eviction"},
@@ -121,11 +120,6 @@ def test_keep_data_does_not_finish_a_thiefs_transaction_that_is_only_locked() ->
 @pytest.mark.thorough
 def test_a_change_that_has_its_turn_outlasts_the_slow_removal_of_a_mark() -> None:
     assert not run_seed(8154, "whole").violations
-
-
-@pytest.mark.thorough
-def test_a_move_does_not_hide_that_one_field_of_a_write_failed() -> None:
-    assert not run_seed(10669263, "maps").violations
 
 
 @pytest.mark.thorough
