@@ -182,7 +182,7 @@ def test_the_table_is_complete() -> None:
         *range(40, 57),
         *range(60, 64),
         *range(70, 74),
-        *range(80, 86),
+        *range(80, 91),
     ]
 
 
