@@ -149,7 +149,7 @@ async def test_the_plain_changes_of_several_processes_take_turns(cluster: LocalC
     async def work(number: int) -> None:
         entries = Entries(SimpleNamespace(_twin=clients[number]), None)
         for _ in range(8):
-            await entries.change(b"n", lambda value: value + b"%d" % number, 600)
+            await entries.change(b"n", lambda value: value + b"%d" % number, 600, lambda _: True)
 
     await asyncio.gather(*map(work, range(4)))
     order = await clients[0].get("n")
