@@ -21,11 +21,11 @@ from quorumcache.core.types.checkpoints import is_checkpoint
 from quorumcache.core.types.counter import encode_totals
 from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime.requests import WriteSlot
-from quorumcache.errors import DeadLettered, OutcomeUnknown, Unavailable
+from quorumcache.errors import OutcomeUnknown, Unavailable
 from sim.machines.environment import FastKey
 from sim.machines.outbox_files import simulate_outboxes
 from sim.machines.process import AWAIT, Process, current
-from sim.product.workloads.outbox_clones import DIGITS, Clones, digit
+from sim.product.workloads.outbox_clones import DIGITS, Clones, digit, drain
 from sim.product.workloads.outbox_scripts import Scripts
 from sim.product.world.agents import SimulatedAgent
 from sim.product.world.cluster import Cluster
@@ -234,9 +234,3 @@ async def run(stage: Stage) -> None:
             await asyncio.sleep(2)
             with suppress(Unavailable):
                 return stage.report.verdict("outbox", "\n".join(await site.problems() + await clones.problems()))
-
-
-async def drain(outbox: Outbox) -> None:
-    """Wait until no change waits. The checker judges the dead letters by itself."""
-    with suppress(DeadLettered):
-        await outbox.flush()

@@ -25,6 +25,12 @@ def digit(total: int, place: int) -> int:
     return abs(total) >> 2 * place & 3
 
 
+async def drain(outbox: Outbox) -> None:
+    """Wait until no change waits. The checker judges the dead letters by itself."""
+    with suppress(DeadLettered):
+        await outbox.flush()
+
+
 class Clones:
     """Each add counts once, or at most once if it is in a dead letter.
 
@@ -60,8 +66,7 @@ class Clones:
 
     async def _race(self, disk: Path, key: str, outbox: Outbox) -> None:
         await self._add(disk, outbox, key)
-        with suppress(DeadLettered):  # The checker judges the dead letters by itself.
-            await outbox.flush()
+        await drain(outbox)
 
     async def _clone(self, disk: Path) -> None:
         clone_outbox(disk, clone := self._stage.directory(), with_memory=self._with_memory)
@@ -76,7 +81,7 @@ class Clones:
 
     async def settle(self) -> None:
         """Deliver everything, and give each disk the promised time to notice a twin."""
-        await asyncio.gather(*(programs.insist(Outbox.flush) for programs in self._disks.values()))
+        await asyncio.gather(*(programs.insist(drain) for programs in self._disks.values()))
         self._stage.skip(NOTICE_US)
         await asyncio.sleep(5)
 

@@ -10,7 +10,7 @@ from quorumcache.client.outbox.outbox import Outbox
 from quorumcache.client.outbox.rounds import Round
 from sim.machines.outbox_files import clone_outbox
 from sim.machines.process import Process, current
-from sim.product.workloads.outbox_clones import NOTICE_US
+from sim.product.workloads.outbox_clones import NOTICE_US, drain
 from sim.product.world.cluster import Cluster
 
 _TTL_S: Final = 10
@@ -46,7 +46,7 @@ class _Program:
     async def end(self) -> list[int]:
         """Deliver everything, and return the amounts of the dead letters."""
         self.halt = ""
-        await self.run(Outbox.flush)
+        await self.run(drain)
         letters = await self.run(Outbox.dead_letters)
         self.process.kill()
         return [letter.amount for letter in letters]
@@ -139,7 +139,7 @@ class Scripts:
 
     async def _twins(self, key: str, is_stopped: bool = False, expires: bool = False) -> None:
         """A twin reads, its original writes, and the twin sends higher totals: soon, or minutes later."""
-        await (original := await self._adding(key, 100)).run(Outbox.flush)
+        await (original := await self._adding(key, 100)).run(drain)
         await self._skip(NOTICE_US)
         if expires:
             await self._reader.counter(key).expire(_TTL_S)
@@ -150,10 +150,10 @@ class Scripts:
 
         await (twin := self._start(self._clone(original, with_memory=True), "before")).run(raise_both_totals)
         await original.run(lambda outbox: outbox.counter(key).add(1))
-        await original.run(Outbox.flush)
+        await original.run(drain)
         await self._skip(0 if expires else NOTICE_US if is_stopped else 40_000_000)
         twin.halt = ""
-        await twin.run(Outbox.flush)
+        await twin.run(drain)
         if expires:
             await asyncio.sleep(_TTL_S)
             await self._judge(key, (0, [1]), original, twin)
