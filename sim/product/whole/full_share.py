@@ -7,7 +7,7 @@ import asyncio
 from itertools import count
 from typing import Final
 
-from quorumcache import Client
+from quorumcache.client import Client
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.errors import OutcomeUnknown, Unavailable
 from sim.product.world.cluster import Cluster
