@@ -26,6 +26,7 @@ class FullGateway:
         self._draw = stage.world.random("full gateway")
         self._cluster = Cluster(stage, "full", quota_bytes=self._draw.choice(_QUOTAS_BYTES))
         self._gateways = Gateways(self._cluster, ["app"])
+        self._numbers = count()
         self._stored: dict[str, bytes] = {}
 
     async def play(self) -> None:
@@ -44,7 +45,7 @@ class FullGateway:
         await self._check_stored()
 
     async def _drain(self, jobs: list[bytes]) -> None:
-        """Pop until the queue is empty. A refusal has to pass, and a job may be lost only with its reply."""
+        """Pop all jobs, while other keys take the room. A refusal has to pass, and only an error may lose a job."""
         name = self._draw.choice(("LPOP", "RPOP"))
         left = jobs[::-1] if name == "LPOP" else list(jobs)
         errors_count = failures_count = 0
@@ -62,13 +63,14 @@ class FullGateway:
             while left and left.pop() != reply:
                 errors_count -= 1
             failures_count = 0
+            await self._fill()
         self._expect(len(left) <= errors_count, "a full queue has lost jobs without an error")
 
     async def _fill(self) -> str:
         """Write keys until the gateway refuses one. Return that reply, or nothing if it never does."""
-        for number in count():
+        for number in self._numbers:
             key, value = f"key{number}", self._draw.randbytes(self._draw.choice((10, 80, 90)))
-            if isinstance(reply := await self._send(words("SET", key, value)), Error) or number == _KEYS_MAX:
+            if isinstance(reply := await self._send(words("SET", key, value)), Error) or number >= _KEYS_MAX:
                 break
             self._stored[key] = value
         return reply if isinstance(reply, Error) else ""
