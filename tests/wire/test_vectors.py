@@ -41,7 +41,8 @@ from tests.support.cluster import START_US, configuration_of, key_of
 from tests.support.exact import Hand, lock_slot
 
 VECTORS = Path(__file__).parent.parent / "vectors"
-CONFIGURATION = configuration_of()
+#: The vectors are older than the setting, whose absence must keep the digest.
+CONFIGURATION = replace(configuration_of(), separate_maps=None)
 
 
 def batch() -> Draft:

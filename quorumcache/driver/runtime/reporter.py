@@ -152,7 +152,8 @@ class Reporter:
         latencies_us = Counter[int]()
         for histogram in statistics.timings.histograms.copy().values():  # Another thread may add to the original.
             latencies_us.update(dict(zip(bounds_us, histogram.counts, strict=True)))
-        namespaces = Counter({name.decode(): count for name, count in statistics.namespaces.copy().items()})
+        names = (space.name for space in core.configuration.namespaces)  # A damaged request may have named any other.
+        namespaces = +Counter({name: statistics.namespaces[name.encode()] for name in names})
         hits = Counter(statistics.calls.hits.copy())
         misses = Counter(statistics.calls.misses.copy())
         calls = Counter[str]()

@@ -10,7 +10,10 @@ from functools import partial
 from typing import Any, Final
 
 from quorumcache.client import Client
+from quorumcache.core.client.outcome import Found
 from quorumcache.core.config import amend
+from quorumcache.core.model import header_expires_at
+from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.ops.restore import revoked_in
 from quorumcache.ops.trusted_entries import Trust
 from sim.machines.environment import FastKey
@@ -146,9 +149,18 @@ class _Leak:
         return [await group.read_all(gateways) for group in self._groups]
 
     async def _read_expiries(self, gateways: Gateways) -> tuple[int, ...]:
-        """Return the expiry times of a string, a loader's value and Python's map."""
-        commands = [words("PEXPIRETIME", key) for key in ("number", "loaded", "kept")]
-        return await History(self._stage, []).insist(gateways, *commands)
+        """Return the expiry times of a string, a loader's value and a map."""
+
+        async def of_map(client: Client) -> int:
+            operations = operations_of(client.namespace("maps"))
+            found = await operations.read(operations.base_slot("kept"))
+            if type(found) is Found:
+                return header_expires_at(found.header) // 1000
+            operations.check_miss(found, strict=True)
+            return 0
+
+        commands = [words("PEXPIRETIME", key) for key in ("number", "loaded")]
+        return *await History(self._stage, []).insist(gateways, *commands), await self._in_python("app", of_map)
 
     async def _in_python(self, writer: str, work: Callable[[Client], Awaitable[Any]]) -> Any:
         async def run() -> Any:

@@ -1,10 +1,12 @@
 """The fast path for GET: copies are never stale, and a key is looked for in all its namespaces at once."""
 
 import random
+from collections.abc import AsyncIterator
 from itertools import count
 from typing import Any
 
 import pytest
+import pytest_asyncio
 from redis.asyncio import Redis
 
 from quorumcache.client import Client
@@ -12,6 +14,7 @@ from quorumcache.driver import pipeline
 from quorumcache.driver.pipeline import begin_reads
 from quorumcache.gateway.redis import RedisGateway
 from quorumcache.gateway.redis.execution import dispatch, gets, steps
+from quorumcache.redis_store.database import DatabaseNames
 from quorumcache.redis_store.executor import memory
 from tests.support.redis_gateway import PLAIN, WITH_EXACT, Raw, refused, serving, words
 
@@ -19,8 +22,14 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 SPACES = WITH_EXACT
 
 
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def mixed(client: Client) -> AsyncIterator[RedisGateway]:
+    async with serving(client, databases={0: DatabaseNames("exact", "maps", "sets")}) as gateway:
+        yield gateway
+
+
 async def test_misses_and_hits_take_one_round_trip_and_known_keys_no_read(
-    gateway: RedisGateway, client: Client, monkeypatch: pytest.MonkeyPatch
+    mixed: RedisGateway, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     counts: list[int] = []
 
@@ -32,30 +41,30 @@ async def test_misses_and_hits_take_one_round_trip_and_known_keys_no_read(
     monkeypatch.setattr(pipeline, "begin_reads", counted)
     monkeypatch.delattr(gets, "RunningSteps")  # It would make the second round trip.
     await client.namespace("exact").set("from python", b"v")
-    async with Redis(port=gateway.port) as r:
+    async with Redis(port=mixed.port) as r:
         assert [await r.get(key) for key in ("missing", "from python") * 2] == [None, b"v"] * 2
     assert counts == [2, 1, 2, 1]
 
 
 async def test_no_reply_waits_for_the_early_probes(
-    gateway: RedisGateway, client: Client, monkeypatch: pytest.MonkeyPatch
+    mixed: RedisGateway, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The probes may go to a group that does not answer."""
     monkeypatch.setattr(gets, "begin_reads", lambda space, slots, to: True)
     await client.namespace("exact").set("cold", b"v")
-    async with Redis(port=gateway.port) as r:
+    async with Redis(port=mixed.port) as r:
         assert [await r.get(key) for key in ("cold", "missing too")] == [b"v", None]
 
 
-async def test_a_map_of_the_python_client_is_no_miss(gateway: RedisGateway, client: Client) -> None:
+async def test_a_map_of_the_python_client_is_no_miss(mixed: RedisGateway, client: Client) -> None:
     await client.map_("user").set("name", b"Ada")
-    async with Redis(port=gateway.port) as r:
+    async with Redis(port=mixed.port) as r:
         with refused("WRONGTYPE|wrong kind of value"):
             await r.get("user")
 
 
-async def test_the_copy_of_a_miss_does_not_hide_a_map(gateway: RedisGateway, client: Client) -> None:
-    async with Redis(port=gateway.port) as r:
+async def test_the_copy_of_a_miss_does_not_hide_a_map(mixed: RedisGateway, client: Client) -> None:
+    async with Redis(port=mixed.port) as r:
         assert [await r.get("later") for _ in range(3)] == [None] * 3
         await client.map_("later").set("name", b"Ada")
         with refused("WRONGTYPE|wrong kind of value"):
