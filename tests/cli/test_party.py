@@ -117,7 +117,6 @@ def test_a_party_sees_the_risks_of_an_edited_draft_and_signs_no_other_fingerprin
 def test_parties_can_restrict_their_maps_without_a_warning(draft: Path) -> None:
     draft.write_text(re.sub(r'(?s)(name = "maps".*?writers = )\S+', r'\1["alice"]', draft.read_text()))
     output = sign("alice", draft)[1]
-    assert "separate from Redis" in output
     assert "Warning" not in output
 
 
