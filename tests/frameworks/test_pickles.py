@@ -2,6 +2,7 @@
 
 import asyncio
 import pickle
+import threading
 from collections.abc import AsyncIterator
 from decimal import Decimal
 from functools import partial
@@ -78,6 +79,34 @@ async def test_all_calls_take_an_unreadable_value_for_missing(
             await partner.set(key, stored)
             assert await asyncio.to_thread(call, "k") == expected, call
         assert (await asyncio.to_thread(cache.add, "k", 8), await asyncio.to_thread(cache.get, "k")) == (False, 7)
+
+
+class Row:
+    """Like a value that asks the database when it is unpickled, it loads only in the thread that has stored it."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _row_of_thread, (threading.get_ident(),)
+
+
+def _row_of_thread(thread: int) -> Row:
+    assert threading.get_ident() == thread
+    return Row()
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+async def test_all_calls_unpickle_in_their_callers_thread(cluster: LocalCluster, namespace: str) -> None:
+    site = django_of(cluster, "web", namespace=namespace)
+
+    def view() -> list[bool]:
+        site.set("k", Row())
+        return [site.has_key("k"), site.ttl("k") > 0, site.touch("k"), not site.add("k", 1), site.delete("k")]
+
+    assert await asyncio.to_thread(view) == [True] * 5
+    await site.aset("k", Row())
+    assert (await site.ahas_key("k"), await site.atouch("k"), await site.aadd("k", 1)) == (True, True, False)
+    assert await site.adelete("k")
+    await asyncio.to_thread(site.set, "k", Row())
+    assert (await site.ahas_key("k"), await site.atouch("k"), await site.aadd("k", 1)) == (False, False, True)
 
 
 async def test_a_text_as_the_earlier_secrets_is_one_secret(cluster: LocalCluster) -> None:
