@@ -192,10 +192,13 @@ class ResultSerializer:
 
     def check(self) -> None:
         """Raise Misuse if the annotation is missing or no serializer fits it. A name that is unknown may follow."""
-        with suppress(NameError):
-            _ = self._annotation and self._typed
+        try:
+            self._choose()  # The result is not kept, because the fields of a class may name later classes too.
+        except Misuse as error:
+            # A module that is still being imported lacks its later attributes.
+            if not isinstance(error.__context__, NameError | AttributeError):
+                raise
 
-    @cached_property
     def _annotation(self) -> Any:
         function = self._function
         try:
@@ -203,15 +206,15 @@ class ResultSerializer:
             returned = get_annotations(function, format=Format.FORWARDREF)["return"]
             result = SimpleNamespace(__annotations__={"return": returned})
             return typing.get_type_hints(result, function.__globals__, include_extras=True)["return"]
-        except (AttributeError, KeyError) as error:
+        except (AttributeError, KeyError, NameError) as error:
             raise self._unknown(error) from None
 
     @cached_property
     def _typed(self) -> TypedSerializer | NumpySerializer | ArrowSerializer:
-        try:
-            kind = self._annotation
-        except NameError as error:
-            raise self._unknown(error) from None
+        return self._choose()
+
+    def _choose(self) -> TypedSerializer | NumpySerializer | ArrowSerializer:
+        kind = self._annotation()
         parts = _alternatives_of(kind) - {NoneType}  # A loader's None needs no serializer.
         fitting = {_SERIALIZERS.get(_name_of(part)) for part in parts}
         if len(fitting) == 1 and (serializer := fitting.pop()) is not None:
@@ -259,12 +262,19 @@ def _name_of(kind: Any) -> tuple[str, str]:
 def _unknown_classes(info: Any, seen: set[int]) -> list[type]:
     """Return the classes in msgspec's description of a type that it cannot store."""
     if isinstance(info, msgspec.inspect.CustomType):
-        return [info.cls]
+        return [] if _fits_json(info.cls) else [info.cls]
     if id(info) in seen or not isinstance(info, tuple | msgspec.inspect.Type | msgspec.inspect.Field):
         return []
     seen.add(id(info))
     parts = info if isinstance(info, tuple) else msgspec.structs.astuple(info)
     return [kind for part in parts for kind in _unknown_classes(part, seen)]
+
+
+def _fits_json(kind: type) -> bool:
+    """Return whether plain data is an instance of `kind`, as of `object` or `Iterable`."""
+    with suppress(TypeError):  # A protocol may refuse the question.
+        return any(issubclass(plain, kind) for plain in (dict, list, str, int, float))
+    return False
 
 
 def reads_as(serializer: Any, stored: bytes, expected: Any) -> bool:
