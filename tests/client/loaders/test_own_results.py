@@ -1,19 +1,23 @@
 """Two calls that a function can tell apart never share a result, and equal calls always do."""
 
 import asyncio
+import cmath
 import copy
+import dataclasses
 import enum
 import functools
 import logging
 import math
 import sqlite3
 import sys
+from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from types import ModuleType, SimpleNamespace
 from typing import Any
 from zoneinfo import ZoneInfo
 
+import flask
 import numpy as np
 import pandas as pd
 import pyarrow as pa
@@ -230,6 +234,20 @@ def test_another_array_as_a_default_or_an_outer_variable_gives_another_label() -
         assert first == second != third
 
 
+def test_another_module_or_zone_as_an_outer_variable_gives_another_label() -> None:
+    def place_with(backend):
+        return FunctionKeys(lambda: backend, None, Known()).place_of((), {})[:2]
+
+    values = [math, cmath, *_ZONES]
+    assert len({place_with(value) for value in values * 2}) == len(values)
+
+
+def test_a_proxy_outside_its_request_is_refused_with_advice() -> None:
+    app = flask.current_app
+    with pytest.raises(Misuse, match="outer variable app"):
+        FunctionKeys(lambda: app.name, None, Known()).check_closure()
+
+
 def test_callers_with_different_labels_share_no_run() -> None:
     async def inbox(user):
         return await asyncio.sleep(1, "please log in" if user is None else f"the mail of {user}")
@@ -277,5 +295,31 @@ def test_an_annotation_chooses_the_serializer_for_an_array_or_a_frame() -> None:
         for function in (series, arrays):
             with pytest.raises(Misuse, match="which JSON cannot hold"):
                 client.cached(function, serializer="annotation")
+
+    check(program)
+
+
+def test_an_annotation_may_name_later_classes_and_any_class_of_plain_data(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "shop", shop := ModuleType("shop"))  # It is still being imported.
+    shop.Order = dataclasses.make_dataclass("Order", [("item", "Item")], module="shop")
+
+    async def order() -> shop.Order:
+        return shop.Order(shop.Item(1))
+
+    async def item() -> shop.Item:
+        return shop.Item(1)
+
+    async def rows() -> dict[str, Iterable[object]]:
+        return {"a": [1]}
+
+    async def anything() -> object:
+        return 1
+
+    async def program(client, _):
+        functions = [client.cached(each, serializer="annotation") for each in (order, item, rows, anything)]
+        shop.Item = dataclasses.make_dataclass("Item", [("number", int)], module="shop")
+        for function in functions:
+            assert await function() == await function()
+            assert await function.proof() is not None
 
     check(program)
