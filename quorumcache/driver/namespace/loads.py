@@ -165,7 +165,7 @@ async def _all_parts(operations: Operations, requests: list[ListLoads]) -> list[
 
 
 async def _outlast_unknown_loaders(operations: Operations, wait_s: float) -> None:
+    """`call_timeout` limits only reads and writes. Under it, a busy cluster could never be cleared."""
     why = "the nodes have just restarted, changed their groups, or have too many loaders to remember"
     _log.info("a deletion waits %.1f s for results that may be on their way, because %s", wait_s, why)
-    async with operations.deadline(f"the deletion has to wait {wait_s:.1f} s, because {why}"):
-        await operations.pause(wait_s)
+    await operations.pause(wait_s)

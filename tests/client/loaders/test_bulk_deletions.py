@@ -116,6 +116,17 @@ def test_a_loader_without_a_record_makes_the_deletion_wait(namespace, monkeypatc
     calmly(program)
 
 
+def test_a_short_call_timeout_does_not_fail_a_deletion_that_waits_for_unknown_loaders(monkeypatch):
+    async def program(cluster):
+        web, admin = await two_clients(cluster)
+        await web.get_or_set("user:7", lambda: "old")
+        assert await admin.namespace(call_timeout=1).clear() == 1
+        assert await web.get("user:7") is None
+
+    monkeypatch.setattr(loads, "BYTES_MAX", 0)
+    calmly(program)
+
+
 @pytest.mark.parametrize("namespace", ["default", "exact"])
 def test_a_loader_just_after_a_clear_stores_its_result_and_a_miss_gets_no_tombstone(namespace):
     async def program(cluster):
