@@ -18,6 +18,7 @@ from quorumcache.core.config.amend import add_reader
 from quorumcache.frameworks import site_pickles
 from quorumcache.frameworks.clients import close_all
 from quorumcache.frameworks.django import QuorumCache
+from quorumcache.frameworks.readability import Readability
 from quorumcache.testing import LocalCluster
 from quorumcache.wire.keys import SigningKey
 from tests.frameworks.test_plain_pickles import SESSION, pickle_that_makes
@@ -107,6 +108,12 @@ async def test_all_calls_unpickle_in_their_callers_thread(cluster: LocalCluster,
     assert await site.adelete("k")
     await asyncio.to_thread(site.set, "k", Row())
     assert (await site.ahas_key("k"), await site.atouch("k"), await site.aadd("k", 1)) == (False, False, True)
+
+
+def test_an_add_that_has_stored_is_not_repeated_for_a_value_that_an_earlier_try_has_met() -> None:
+    results = iter([True, False])
+    readability = Readability(lambda data: False, if_missing=True)
+    assert readability.run(lambda is_readable: is_readable(b"deleted meanwhile") and next(results))
 
 
 async def test_a_text_as_the_earlier_secrets_is_one_secret(cluster: LocalCluster) -> None:
