@@ -134,6 +134,25 @@ def test_a_set_whose_caller_has_left_outbids_no_later_write(way: str, later: byt
     assert run(program, writers=["ada", "bob"]) == later
 
 
+@pytest.mark.parametrize("way", ["set", "new map", "unknown map", "removal", "later deletion"])
+def test_a_write_of_a_map_whose_caller_has_left_undoes_no_later_write(way: str) -> None:
+    async def program(cluster: Any) -> Any:
+        early, late = [(await cluster.client(writer)).map_("roles") for writer in ("ada", "bob")]
+        if way != "new map":
+            await (late if way == "unknown map" else early).set("eve", b"user")
+        cluster.inject("cut ada")
+        await leave(early.remove("eve") if way == "removal" else early.set("eve", b"admin"))
+        await asyncio.sleep(1.2)
+        await (late.delete() if way == "later deletion" else late.set("eve", b"banned"))
+        cluster.inject("heal")
+        await asyncio.sleep(15)
+        await early.set("joe", b"user")
+        return await late.items()
+
+    kept = {} if way == "later deletion" else {"eve": b"banned"}
+    assert run(program, writers=["ada", "bob"]) == {**kept, "joe": b"user"}
+
+
 @pytest.mark.parametrize("count", [1, 2])
 def test_a_set_whose_caller_has_left_still_replaces_the_value_of_a_loader(count: int) -> None:
     async def program(cluster: Any) -> Any:
