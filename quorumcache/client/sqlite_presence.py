@@ -14,6 +14,9 @@ from typing import Final
 
 from quorumcache.driver.runtime.process import this_process
 
+if sys.platform == "linux":
+    import fcntl
+
 #: The start and length of SQLite's shared locks, in a database and in its file "-shm".
 _DATABASE_RANGE: Final = (0x40000002, 510)
 _INDEX_RANGE: Final = (128, 1)
@@ -92,8 +95,6 @@ def _take_idle(path: str) -> int | None:
 def _set_lock(file: int, span: tuple[int, int] | None) -> None:
     """Take a shared lock of `span`, or end all locks for None."""
     if sys.platform == "linux":
-        import fcntl
-
         request = struct.pack("hhqqi4x", fcntl.F_RDLCK if span else fcntl.F_UNLCK, 0, *span or (0, 0), 0)
         try:
             # A Python that was built with old headers lacks the name.

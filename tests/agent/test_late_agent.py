@@ -12,6 +12,7 @@ from quorumcache.client.metrics import client_metrics
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.testing import LocalCluster
 from tests.support.agents import LocalAgent
+from tests.support.flushing import drained
 
 SPACES = [
     *(NamespaceInfo(kind, type=kind) for kind in ("exact", "siblings", "counter", "set")),
@@ -91,7 +92,7 @@ async def test_an_outbox_keeps_its_order_through_a_reboot(agent: LocalAgent, tmp
     assert b"outbox_waiting" in client_metrics(cache).page()
 
     await agent.start()
-    await outbox.flush(60)
+    await drained(outbox, 60)
     await counter.add(100)
     await outbox.flush(60)
     assert await cache.set_("s").members() == {"kept", "back"}
