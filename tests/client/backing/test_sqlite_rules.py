@@ -221,6 +221,17 @@ async def test_a_key_column_of_blob_with_a_length_is_one_of_bytes(tmp_path):
         await store.close()
 
 
+async def test_the_text_keys_of_an_earlier_version_stay_readable_in_a_column_of_blob_with_a_length(tmp_path):
+    path = tmp_path / "app.db"
+    change_table(path, "CREATE TABLE entries (key BLOB(16) PRIMARY KEY, value BLOB)")
+    change_table(path, "INSERT INTO entries VALUES ('ada', CAST('Countess' AS BLOB))")
+    store = SqliteStore(path)
+    try:
+        assert await store.load(["ada"]) == {"ada": b"Countess"}
+    finally:
+        await store.close()
+
+
 def test_a_write_whose_sync_failed_is_absent_or_called_unknown(tmp_path, monkeypatch):
     if sys.platform != "linux" or shutil.which("cc") is None:
         pytest.skip("needs Linux and a C compiler")
