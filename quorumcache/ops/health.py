@@ -447,7 +447,8 @@ def _own_notes(report: NodeReport) -> Iterator[Problem]:
     yield from stranded_at(report)
     yield from behind_at(report)
     if (fill := number_of(status, "merged_fill")) >= MERGED_FILL_MIN:
-        yield Problem(name, "crowded", f"counters, sets, maps and siblings use {fill:.0%} of their share")
+        used = f"{fill:.0%}" if fill < 1 else "all"
+        yield Problem(name, "crowded", f"counters, sets, maps and siblings use {used} of their room beside exact keys")
     if status.get("storage_distrusted") is True:
         yield Problem(name, "distrusted", "it set aside a database that was damaged or lacked writes, and began empty")
     if status.get("open_files_short") is True:
