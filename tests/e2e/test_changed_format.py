@@ -250,7 +250,7 @@ async def test_a_client_that_is_cut_off_does_not_vouch_that_a_namespace_is_still
         assert await client.get("key", strict=True) is None
         for node in (0, 1):
             await cluster.kill(node)
-        with pytest.raises(Unavailable, match="whether it has been added again"):
+        with pytest.raises(Unavailable, match="was removed, and too few nodes answered"):
             await client.get("key", strict=True)
 
 
