@@ -34,6 +34,7 @@ class InMemory:
             namespace="exact",
             cluster_us=lambda: 0,
             lifetime_us=lambda ttl: 0,
+            writer=None,  # `DEL` then asks no nodes for loaders.
         )
         self.database = Database(0, cast(Any, operations), None, None, shared=True)
         self.session: Any = SimpleNamespace(
@@ -79,6 +80,7 @@ class InMemory:
 
     def _load(self, snapshot: RecordSnapshot) -> None:
         snapshot.pages.update({slot: self.pages[slot] for slot in self.view.missing_pages})
+        snapshot.loading.update({database.number: [] for database in self.view.missing_loading})
         for listing in self.view.missing_listings:
             stored = [slot_parts(slot)[1] for slot in snapshot.roots]
             snapshot.listings[listing] = [key for key in stored if Glob(listing.key).matches(key)]
