@@ -19,8 +19,8 @@ NAMESPACES = ["counters", "maps", "siblings"]
 SEEDS = [pytest.param(seed, marks=() if seed in (4, 7, 9) else pytest.mark.thorough) for seed in range(24)]
 
 
-async def _fill(client, rng):
-    """Write some keys of each type, and return the function that reads them."""
+async def _fill(client, reader, rng):
+    """Write some keys of each type, and return the function that reads them with `reader`."""
     counters = [f"views{number}" for number in range(rng.choice((1, 5, 30)))]
     maps = [client.map_(f"cart{number}") for number in range(rng.choice((1, 3)))]
     siblings = client.siblings("notes")
@@ -31,8 +31,8 @@ async def _fill(client, rng):
         await siblings.write(rng.randbytes(40))
 
     async def read():
-        items = [await each.items() for each in maps]
-        return await client.counter_values(counters), items, sorted(await siblings.values())
+        items = [await reader.map_(f"cart{number}").items() for number in range(len(maps))]
+        return await reader.counter_values(counters), items, sorted(await reader.siblings("notes").values())
 
     return read
 
@@ -50,7 +50,7 @@ def _limits(rng, use):
 
 async def _site_with_data(site, writer, rng):
     await site.change(amend.set_limits, writer, {"keys_max": 10**6})  # Nodes count only writers with limits.
-    read = await _fill(getattr(site, writer), rng)
+    read = await _fill(getattr(site, writer), site.bob, rng)
     await asyncio.sleep(1)
     return read, await read(), site.cluster.members()[0].status()["writer_uses"][writer]
 

@@ -110,6 +110,7 @@ HEADER = """\
 # Times ending in _us are microseconds; keys are ed25519 public keys in hex. Nothing in this file is secret.
 """
 
+#: Proofs and backups hold the text with these comments, and count only if it is the same. So never change one.
 COMMENTS = {
     "previous": "digest of the configuration that this one follows",
     "f": "faulty nodes that each group of 3f+1 withstands",
@@ -121,7 +122,7 @@ COMMENTS = {
     "oldest_epoch": "certificates of earlier epochs no longer count",
     "loss_accepted_epoch": "the last epoch that quorumcache admin accept-loss drafted",
     "removal_epoch": "the last epoch that removed a namespace and kept the entries of the others",
-    "separate_maps": "has to stay true. Without it, maps and sets wait for `admin separate-maps`",
+    "separate_maps": "true: Redis gateways and rights in the exact namespace do not reach maps and sets",
     "tls": "false: nothing is encrypted; for closed networks and benchmarks only",
     "admins_needed": "signatures needed: more than half of the administrators",
 }

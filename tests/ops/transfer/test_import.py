@@ -247,10 +247,8 @@ async def test_a_plain_database_takes_strings_hashes_and_sets(source: Peer, clie
         await plain.empty()
 
 
-async def test_the_export_has_the_keys_of_python_programs(source: Peer, target: Peer, client: Client) -> None:
+async def test_the_export_has_the_exact_keys_of_python_programs(source: Peer, target: Peer, client: Client) -> None:
     await client.namespace("exact").set("string", b"value")
-    await client.map_("map").set("field", b"value")
-    await client.set_("set").add(b"member")
     await export(target, report_to([]), source)
     found = {key: value for (_, key), (_, _, value) in (await source.contents()).items()}
-    assert found == {b"string": b"value", b"map": {b"field": b"value"}, b"set": {b"member"}}
+    assert found == {b"string": b"value"}
