@@ -10,9 +10,11 @@ import asyncio
 from typing import Final
 
 from quorumcache.core.config.amend import accept_loss
+from quorumcache.core.config.first import READER_NAME
 from quorumcache.core.model import slot_of
 from quorumcache.ops.blocked_keys import disputed_keys
 from quorumcache.ops.divergence import diverging
+from sim.machines.environment import FastKey
 from sim.product.world.cluster import Cluster
 from sim.product.world.stage import Stage
 
@@ -115,5 +117,5 @@ async def _blocked_in_status(cluster: Cluster) -> set[bytes]:
     divergence = await diverging(configuration, timeout_s=_STATUS_S)
     shards = divergence.undecided.union(*divergence.odd.values())
     doubting = {node.node.index for node in cluster.nodes if node.doubtful}
-    found = await disputed_keys(configuration, None, shards, doubting=doubting, timeout_s=_STATUS_S)
+    found = await disputed_keys(configuration, FastKey(READER_NAME), shards, doubting=doubting, timeout_s=_STATUS_S)
     return {slot_of(each.namespace.encode(), each.key) for each in found.keys if each.failures_left < 0}
