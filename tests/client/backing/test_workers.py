@@ -307,6 +307,27 @@ def test_workers_that_take_turns_read_the_last_large_write(namespaces):
     with_workers(story, namespaces=namespaces)
 
 
+def test_a_large_write_keeps_its_mark_when_it_is_renewed():
+    async def story(rows, a, b, c):
+        await a.set("report", "1" * 1_100_000)
+        await b.set("report", "2" * 1_100_000)
+        await asyncio.sleep(6)
+        assert [(await each.get("report"))[0] for each in (a, b, c)] == ["2"] * 3
+
+    with_workers(story, ttl=12)
+
+
+def test_a_large_row_that_is_loaded_later_hides_no_waiting_write():
+    async def story(rows, a, b, c):
+        await a.set("report", "1" * 1_100_000)
+        await a.flush()
+        await a.set("report", "2" * 1_100_000)
+        await c.plain.delete("report")
+        assert [(await each.get("report"))[0] for each in (c, a)] == ["1", "2"]
+
+    with_workers(story, namespaces=[NamespaceInfo("exact", "exact")])
+
+
 @pytest.mark.parametrize("namespaces", [None, [NamespaceInfo("exact", "exact")]], ids=["plain", "exact"])
 def test_an_unsaved_write_does_not_expire(namespaces):
     async def story(rows, a, b, c):
