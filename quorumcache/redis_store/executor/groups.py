@@ -4,6 +4,7 @@ from collections.abc import Hashable
 from typing import Final
 
 from quorumcache.redis_store.executor.job import CommandJob
+from quorumcache.redis_store.executor.reserve import Shortage
 from quorumcache.redis_store.keyspace.view import Name
 
 #: A batch takes no further job if it has this many jobs or keys.
@@ -26,10 +27,14 @@ class JobGroup:
         self.change_began_s: float | None = None
 
 
-def join(groups: dict[Hashable, JobGroup], job: CommandJob, holds: list[Hashable]) -> bool:
+def join(groups: dict[Hashable, JobGroup], job: CommandJob, holds: list[Hashable], shortage: Shortage) -> bool:
     """Put `job` into one group with all jobs that share one of `holds`. Return False if they may not share a batch."""
     found = list({groups[hold]: None for hold in holds if hold in groups})
     if found and not _fits(job, found):
+        return False
+    # A refused write of one key has an unknown outcome, so its batch cannot be split afterwards. Pops would share the
+    # refusals of pushes for as long as these keep coming.
+    if found and shortage.has_hit(job.names) and any(_sort_of(each.jobs[-1]) != _sort_of(job) for each in found):
         return False
     group = found.pop() if found else JobGroup()
     for other in found:
@@ -47,6 +52,11 @@ def join(groups: dict[Hashable, JobGroup], job: CommandJob, holds: list[Hashable
     for hold in holds:
         groups[hold] = group
     return True
+
+
+def _sort_of(job: CommandJob) -> tuple[bool, bool]:
+    """Return whether `job` may add data, and whether it is a single command. A script may do either."""
+    return job.is_write and not job.drains, job.is_quick
 
 
 def _fits(job: CommandJob, found: list[JobGroup]) -> bool:

@@ -5,6 +5,8 @@ a mark. So after a refusal, a step states in its salts what it does as a whole. 
 """
 
 import time
+from collections import OrderedDict
+from collections.abc import Iterable
 from typing import Final
 
 from quorumcache.core.model import DRAINS, SHRINKS
@@ -14,6 +16,8 @@ from quorumcache.redis_store.records import STRING, Record, id_in, kind_of, size
 
 #: After nodes have refused a command that drains, such commands plead at once for this time.
 _SHORTAGE_S: Final = 30.0
+#: A gateway remembers the refusals of so many keys.
+_REFUSED_MAX: Final = 4096
 #: A step with more new pages does not wait. It may never fit, and would keep smaller steps from the reserve.
 _WAITING_PAGES_MAX: Final = 16
 
@@ -23,10 +27,23 @@ class Shortage:
 
     def __init__(self) -> None:
         self._end_s = 0.0
+        #: A slot -> until when it counts as refused.
+        self._refused: OrderedDict[bytes, float] = OrderedDict()
 
-    def note(self) -> None:
-        """Note that full nodes have refused a command that drains."""
-        self._end_s = time.monotonic() + _SHORTAGE_S
+    def note(self, slots: Iterable[bytes], *, only_drains: bool) -> None:
+        """Note that full nodes have refused a batch that writes `slots`."""
+        end_s = time.monotonic() + _SHORTAGE_S
+        if only_drains:
+            self._end_s = end_s
+        for slot in slots:
+            self._refused[slot] = end_s
+            self._refused.move_to_end(slot)
+        while len(self._refused) > _REFUSED_MAX:
+            self._refused.popitem(last=False)
+
+    def has_hit(self, slots: Iterable[bytes]) -> bool:
+        """Return whether a write of one of `slots` was refused a moment ago."""
+        return bool(self._refused) and any(self._refused.get(slot, 0.0) > time.monotonic() for slot in slots)
 
     @property
     def is_recent(self) -> bool:

@@ -415,7 +415,10 @@ async def test_idle_connections_and_slow_readers_are_closed_if_configured(client
 async def test_a_database_needs_namespaces_of_its_types(client: Client) -> None:
     for databases, said in (
         ({0: DatabaseNames("maps")}, "needs a namespace with plain keys, but 'maps' has keys of type map"),
-        ({0: DatabaseNames("default", "nothing")}, "needs a namespace with keys of type map, but 'nothing' does not exist"),
+        (
+            {0: DatabaseNames("default", "nothing")},
+            "needs a namespace with keys of type map, but 'nothing' does not exist",
+        ),
         ({1: DatabaseNames("default")}, "each connection begins in database 0"),
         ({0: DatabaseNames("default"), 16: DatabaseNames("default")}, "there is no database 16"),
     ):

@@ -103,3 +103,13 @@ async def test_concurrent_workers_get_each_job_once() -> None:
             return [await r.lpop("jobs") for _ in range(15)]
 
         assert sorted(itertools.chain(*await asyncio.gather(*(work() for _ in range(4))))) == JOBS
+
+
+async def test_pops_do_not_share_the_refusals_of_pushes_that_come_with_them() -> None:
+    async with filled_after(lambda r: r.rpush("jobs", *JOBS)) as r:
+        with pytest.raises(OutOfMemoryError):
+            await r.rpush("jobs", *JOBS[:20])
+        for job in JOBS[:5]:
+            pipeline = r.pipeline(transaction=False).rpush("jobs", *JOBS[:20]).lpop("jobs")
+            pushed, popped = await pipeline.execute(raise_on_error=False)
+            assert (type(pushed), popped) == (OutOfMemoryError, job)
