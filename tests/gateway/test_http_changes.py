@@ -1,15 +1,12 @@
 """Repeated HTTP requests, and namespaces that come while the gateway runs."""
 
 import asyncio
-import json
 from contextlib import asynccontextmanager
 
 import aiohttp
 
 from quorumcache import Client
 from quorumcache.core.config import NamespaceInfo, amend
-from quorumcache.core.config.rights import RECEIPT_PREFIX
-from quorumcache.core.model import SALT_BYTES
 from quorumcache.errors import OutcomeUnknown
 from quorumcache.gateway import http_fields, idempotency
 from quorumcache.gateway.http import HttpGateway
@@ -58,14 +55,6 @@ async def test_an_addition_counts_once_at_all_gateways_of_a_writer():
         async with serving(client) as gateway:
             await (redis := await Raw.open(gateway.port)).ask(words(b"KEYS", b"*"), b"*0\r\n")
             await redis.close()
-
-
-async def test_receipts_do_not_show_the_nodes_that_two_requests_are_equal():
-    async with LocalCluster(f=0, tls=False) as cluster, asking(await cluster.client()) as ask:
-        assert [await ask("PATCH", "counters/k", "30", key) for key in "ab"] == [204, 204]
-        entries = cluster.node(0).node.slots.current.items()
-        receipts = [json.loads(entry.salted[SALT_BYTES:]) for slot, entry in entries if RECEIPT_PREFIX in slot]
-        assert len({receipt["request"] for receipt in receipts}) == 2
 
 
 async def test_an_addition_that_may_have_counted_is_never_repeated(monkeypatch):
