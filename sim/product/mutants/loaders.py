@@ -12,6 +12,7 @@ from typing import Any
 from quorumcache.client.loaders import get_or_set
 from quorumcache.client.loaders.run import LoaderRun
 from quorumcache.core.client.outcome import Found
+from quorumcache.core.node.handlers import loads as load_handlers
 from quorumcache.core.node.store.loads import Loads
 from quorumcache.driver.loaders.lease import Lease
 from quorumcache.driver.loaders.loader_limit import LoaderLimit
@@ -124,3 +125,22 @@ def _loader_hidden_from_del(patches: Patches) -> None:
 @_stopping("3c, rule 3: a node tells a loader of no earlier deletion")
 def _deletion_hidden_from_loader(patches: Patches) -> None:
     patches.set(Loads, "_last_deletion_us", lambda self, slot: 0)
+
+
+@_stopping("3c, rule 5: a node without room for a record does not say so")
+def _blindness_hidden(patches: Patches) -> None:
+    @patches.around(Loads, "note_loader")
+    def note_loader(note: Any, self: Loads, slot: bytes, now_us: int) -> Any:
+        deletion_us = note(self, slot, now_us)
+        self.blind_until_us = 0
+        return deletion_us
+
+
+@_stopping("3c, rule 6: a restarted node rules out earlier loaders and deletions")
+def _restart_forgets_loaders(patches: Patches) -> None:
+    patches.set(Loads, "resume", lambda self, now_us: None)
+
+
+@_stopping("3c, rule 7: a node grants the result of a loader that has stood still")
+def _late_result_granted(patches: Patches) -> None:
+    patches.set(load_handlers, "admits_result", lambda node, slot, since_us, now_us: True)

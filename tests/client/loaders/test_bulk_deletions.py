@@ -7,6 +7,8 @@ import pytest
 from quorumcache import ReadThrough
 from quorumcache.core import messages
 from quorumcache.core.node.store import loads
+from quorumcache.driver.namespace.loads import LoadNotice
+from quorumcache.driver.namespace.operations import Operations
 from tests.support.slow_rows import Row, calmly, two_clients
 
 
@@ -109,10 +111,52 @@ def test_a_loader_without_a_record_makes_the_deletion_wait(namespace, monkeypatc
         row = Row(20)
         await web.get_or_set("stored", lambda: 1)
         assert await admin.get("stored") == 1, "a node without room still takes results"
-        await (await row.change_during(web.get_or_set("user:7", row.load), lambda: admin.delete_prefix("user:")))
+        began_us = admin.time_us
+        running = await row.change_during(web.get_or_set("user:7", row.load), lambda: admin.delete_prefix("user:"))
+        assert admin.time_us - began_us > admin.configuration.load_notice_us
+        await running
         assert await admin.get_or_set("user:7", row.load) == "new"
 
     monkeypatch.setattr(loads, "BYTES_MAX", 0)
+    calmly(program)
+
+
+def test_a_deletion_outlasts_the_loaders_that_restarted_nodes_may_have_forgotten():
+    async def program(cluster):
+        _, admin = await two_clients(cluster)
+        await admin.set("user:7", "old")
+        for node in range(4):
+            cluster.inject(f"kill n{node}")
+            await asyncio.sleep(0.1)
+            cluster.inject("heal")
+            await asyncio.sleep(0.5)
+        began_us = admin.time_us
+        assert await admin.delete_prefix("user:") == 1
+        assert admin.time_us - began_us > admin.configuration.load_notice_us
+
+    calmly(program)
+
+
+def test_nodes_refuse_the_result_of_a_loader_that_has_stood_still_since_its_last_check(monkeypatch):
+    async def program(cluster):
+        web, admin = await two_clients(cluster)
+        write = Operations.write_fills
+
+        async def stand_still(*arguments):
+            patch.setattr(LoadNotice, "renew", lambda self: None)
+            patch.setattr(LoadNotice, "confirm", lambda self: asyncio.sleep(0))
+            await asyncio.sleep(30)  # The nodes forget the loader.
+            await admin.delete_prefix("user:")
+            return await write(*arguments)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Operations, "write_fills", stand_still)
+            await web.get_or_set("user:7", lambda: "old", cache_timeout=60)
+            await asyncio.sleep(32)
+        assert await admin.get_or_set("user:7", lambda: "new") == "new"
+        await asyncio.sleep(1)
+        assert await web.get("user:7") == "new"
+
     calmly(program)
 
 
