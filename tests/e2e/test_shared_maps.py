@@ -7,9 +7,11 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from quorumcache import Misuse, Unavailable
 from quorumcache.cli.admin.sharing import Separation
+from quorumcache.cli.app import app
 from quorumcache.cli.exit_codes import EXIT_DENIED, EXIT_MISUSE, EXIT_OK, EXIT_OTHER, EXIT_UNAVAILABLE
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.core.types.base import NAME_BYTES_MAX
@@ -194,3 +196,10 @@ def test_a_first_exact_namespace_does_not_make_an_old_cluster_shared() -> None:
     old = replace(found_cluster(namespaces=[NamespaceInfo("maps", "map")]).configuration, separate_maps=None)
     assert amend.successor_of(old).separate_maps is None
     assert amend.add_namespace(old, NamespaceInfo("exact", "exact")).separate_maps
+
+
+async def test_the_copy_takes_the_key_in_the_environment(site: Tenants) -> None:
+    words = ["admin", "separate-maps", "--cluster", str(site.place), "--apply-with", str(site.admin_key), "--copy"]
+    result = await asyncio.to_thread(CliRunner().invoke, app, words, env={"QUORUMCACHE_KEY": str(site.key("alice"))})
+    assert result.exit_code == EXIT_OK, result.output
+    assert await site.bob.map_("cart").items() == {"tea": b"2"}
