@@ -153,7 +153,7 @@ class Reporter:
         for histogram in statistics.timings.histograms.copy().values():  # Another thread may add to the original.
             latencies_us.update(dict(zip(bounds_us, histogram.counts, strict=True)))
         names = (space.name for space in core.configuration.namespaces)  # A damaged request may have named any other.
-        namespaces = +Counter({name: statistics.namespaces[name.encode()] for name in names})
+        namespaces = +Counter({name: statistics.namespaces.get(name.encode(), 0) for name in names})
         hits = Counter(statistics.calls.hits.copy())
         misses = Counter(statistics.calls.misses.copy())
         calls = Counter[str]()
