@@ -20,7 +20,6 @@ def key_for_reading(cluster: Path | None, key: Path | None, names: Iterable[str 
     `names` are namespaces. None stands for the first one, and an empty list for all. Return None if no key is needed,
     or none is there. Raises KeyFileError for the user's file.
     """
-    from quorumcache.core.config.rights import READ
     from quorumcache.files.founding import read_cluster_file
 
     if key is not None or cluster is None or not (found := list(_keys_beside(cluster))):
@@ -31,7 +30,7 @@ def key_for_reading(cluster: Path | None, key: Path | None, names: Iterable[str 
 
     def count_readable(candidate: SigningKey | None) -> int:
         public = b"" if candidate is None else candidate.public
-        return sum(configuration.rights_table.may(public, READ, name.encode(), b"") for name in wanted)
+        return sum(configuration.rights_table.may_read_all(public, name) for name in wanted)
 
     return max([None, *found], key=count_readable)
 

@@ -213,8 +213,12 @@ class Health:
         if self.client_problem:
             return f"It does not work for a client with this cluster file: {self.client_problem}"
         left = self.failures_left
-        works = "It works, but dropped values are still on disk." if self.holders_of_dropped else "It works."
-        works = "It works, but it has lost data." if self.has_lost_data else works
+        if self.has_lost_data:
+            works = "It works, but it has lost data."
+        elif self.holders_of_dropped:
+            works = "It works, but dropped values are still on disk."
+        else:
+            works = "It works."
         behind = [note.node for note in self.notes if note.kind == "behind"]
         if 0 < left <= len(behind):
             return f"{works} Stop no node yet: {', '.join(behind)} may lack keys in use."

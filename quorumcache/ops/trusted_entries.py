@@ -6,7 +6,6 @@ from typing import Literal
 
 from quorumcache.core.client.transaction.marks import Content, version_of
 from quorumcache.core.config.authors import authors_in
-from quorumcache.core.config.rights import READ
 from quorumcache.core.model import (
     Entry,
     header_expires_at,
@@ -67,7 +66,7 @@ def check_may_list(operations: Operations) -> None:
     """Raise PermissionDenied unless the client may read the whole namespace."""
     rights = operations.configuration.rights_table
     reader = operations.public_key or b""
-    if not rights.may(reader, READ, operations.namespace.encode(), b""):
+    if not rights.may_read_all(reader, operations.namespace):
         raise PermissionDenied(
             f"keep-data needs the right to read all of {operations.namespace}, which {rights.name_of(reader)} lacks. "
             "Give another --key, or choose other namespaces with --namespace"
