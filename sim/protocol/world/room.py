@@ -32,7 +32,7 @@ class Room:
         self.is_ample = False
         #: The keys that a correct node has evicted although they were not cold.
         self.wrongly_evicted: list[bytes] = []
-        #: What correct nodes have done against the rules for merged data without a quota.
+        #: Each breach of the rules for merged data without a quota, by a correct node.
         self.wrongs: list[str] = []
         self._refused_us: dict[bytes, int] = {}
         #: When a node last refused a write while such data took more than the share for new keys.

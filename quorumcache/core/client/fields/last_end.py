@@ -12,7 +12,7 @@ from quorumcache.core.model import stamp_time
 
 
 class Fate(Enum):
-    """What has become of a generation."""
+    """The way in which a generation has ended, as far as the nodes can tell."""
 
     #: It has lost a race of creators, and none of its fields was complete.
     LOST = auto()
