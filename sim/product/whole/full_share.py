@@ -18,6 +18,9 @@ _SALES: Final = 1000
 #: Twice the size of a node.
 _MAPS_MAX: Final = 64
 _VALUE: Final = bytes(2 * _NODE_BYTES // _MAPS_MAX)
+#: The pages beside a map are as large as the map in all. One page of that size would outlast a run's lowered limits.
+_PAGES_PER_MAP: Final = 8
+_PAGE: Final = bytes(len(_VALUE) // _PAGES_PER_MAP)
 
 
 async def play_full_share(stage: Stage) -> None:
@@ -30,7 +33,8 @@ async def play_full_share(stage: Stage) -> None:
     async def fill(client: Client) -> int:
         """Return how many maps were confirmed."""
         for number in range(_MAPS_MAX):
-            await client.set(f"page {next(pages)}", _VALUE)
+            for _ in range(_PAGES_PER_MAP):
+                await client.set(f"page {next(pages)}", _PAGE)
             await asyncio.sleep(pause_s)
             try:
                 await client.map_(str(number)).set("items", _VALUE)

@@ -3,6 +3,7 @@
 import json
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
 from urllib.parse import quote
@@ -110,11 +111,18 @@ async def _count_once(run: ActionRun) -> None:
     if (amount := 1 << len(run.key.known)) <= AMOUNT_MAX // 2:
         run.key.known.append(amount)
         (query, life), once = _ttl(run), f"{run.key.name} {amount}"
-        with run.writing(collections.put_field(run, amount, True, life)):
-            with suppress(Unavailable, OutcomeUnknown):
-                await _ask(run, "PATCH", query, b"%d" % amount, once)
-            name = "other http" if len(run.key.known) % 2 else "http"
-            await _ask(run, "PATCH", query, b"%d" % amount, once, name)
+        step = collections.put_field(run, amount, True, life)
+        send = partial(_ask, run, "PATCH", query, b"%d" % amount, once)
+        second = "other http" if len(run.key.known) % 2 else "http"
+        with suppress(OutcomeUnknown), run.writing(step):
+            try:
+                await send()
+            except Unavailable:
+                await send(second)
+        await send(second)  # It settles no step if it is refused, because an earlier request may have written.
+        if not step.is_certain:
+            with run.writing(step):
+                run.tell("the repetition confirms it")
     with run.part() as reading:
         found = await _ask(reading, "GET")
         collections.saw_all(reading, run.key, 0 if found is MISSING else json.loads(found)["value"])
