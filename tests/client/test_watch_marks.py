@@ -7,6 +7,8 @@ import pytest
 
 import sim
 from quorumcache.client import Gap
+from quorumcache.core import messages
+from quorumcache.core.node.state import NodeState
 
 
 async def raise_prices(transaction):
@@ -70,3 +72,22 @@ def test_a_watch_reports_no_transaction_that_was_never_decided():
 
     ((events, value),) = sim.check(program, [0], round_trip_ms=20, timeline="at 3.085 s cut client 1; never heal")
     assert (events, value) == ([], b"3")
+
+
+def test_a_writer_ends_more_marks_in_one_round_than_an_answer_names(monkeypatch):
+    async def program(cluster):
+        survivor = await cluster.client(namespace="exact")
+        await survivor.transact(lambda transaction: transaction.set("other", b""))
+        for number in range(2, 10):
+            writer = await cluster.client(namespace="exact")
+            await writer.transact(lambda transaction, x=number: [transaction.set(f"{x}:{y}", b"4") for y in "ab"])
+            cluster.inject(f"cut client {number}")
+        marked = [state.slots.marked for state in states]
+        before = max(map(len, marked))
+        await asyncio.sleep(5 * survivor.configuration.op_time_us / 1e6)
+        return before, sum(map(len, marked))
+
+    states, begin = [], NodeState.__init__
+    monkeypatch.setattr(NodeState, "__init__", lambda self, *x, **y: states.append(self) or begin(self, *x, **y))
+    monkeypatch.setattr(messages, "CHANGES_MAX", 2)
+    assert sim.check(program, [0], round_trip_ms=20, faults=0) == [(16, 0)]

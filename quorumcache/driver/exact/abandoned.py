@@ -37,12 +37,22 @@ async def _end_marks(engine: BaseEngine, namespace: bytes) -> None:
     """End the old marks of the keys that the client may read and write. The next round repeats each step that fails."""
     rights = engine.configuration.rights_table
     for prefix in rights.prefixes_to_change(engine.knowledge.writer or b"", namespace):
-        reads = []
-        for slot in await _abandoned_slots(engine, Subject(namespace, prefix, False)):
-            typed = (engine.guard.slot_type(namespace) or bytes)(slot)
-            await engine.take_place()
-            reads.append(engine.start(ReadEntry(typed, head_bytes=1, is_probe=True)))
-        await asyncio.gather(*reads)  # A read ends the mark or the open expiry that it meets.
+        subject = Subject(namespace, prefix, False)
+        tried: set[bytes] = set()
+        # An answer names only as many marks as fit.
+        while slots := [slot for slot in await _abandoned_slots(engine, subject) if slot not in tried]:
+            tried.update(slots)
+            await _read(engine, namespace, slots)
+
+
+async def _read(engine: BaseEngine, namespace: bytes, slots: list[bytes]) -> None:
+    """A read ends the mark or the open expiry that it meets."""
+    reads = []
+    for slot in slots:
+        typed = (engine.guard.slot_type(namespace) or bytes)(slot)
+        await engine.take_place()
+        reads.append(engine.start(ReadEntry(typed, head_bytes=1, is_probe=True)))
+    await asyncio.gather(*reads)
 
 
 async def _abandoned_slots(engine: BaseEngine, subject: Subject) -> list[bytes]:
