@@ -160,7 +160,10 @@ def _shortened(time_us: int) -> int:
 
 
 class LoadsPart(ScanPart):
-    """Lists the keys with loaders in one group from `start` on. A key is left out only if q nodes leave it out."""
+    """Lists the keys with loaders in one group from `start` on.
+
+    A key is left out only if q nodes leave it out. It is doubtful if only liars may have named it.
+    """
 
     _REPLY = m.ScanLoadsReply
 
@@ -192,8 +195,8 @@ class LoadsPart(ScanPart):
         end, reaching = self._reach(node for node in blind_us if blind_us[node] <= wait_us)
         counts = Counter(place for node in reaching for place in self._lists[node] if place <= end)
         places = sorted(place for place, count in counts.items() if len(reaching) - count < q)
-        doubtful_count = sum(counts[place] <= self._context.configuration.f for place in places)
-        if tally.silent_count() and not is_over and (wait_us or self._is_poor(end, len(places), doubtful_count)):
+        doubtful = [at for at, place in enumerate(places) if counts[place] <= self._context.configuration.f]
+        if tally.silent_count() and not is_over and (wait_us or self._is_poor(end, len(places), len(doubtful))):
             return
         wait_us = min(wait_us, self._context.configuration.load_memory_us)
-        self._finish(Listed([place[2] for place in places], [], position_of(end), wait_us))
+        self._finish(Listed([place[2] for place in places], doubtful, position_of(end), wait_us))

@@ -11,7 +11,7 @@ from quorumcache.core.client.loads import LoadBegin
 from quorumcache.core.client.outcome import Doubted, Failed, Listed, Outcome
 from quorumcache.core.config import Configuration
 from quorumcache.core.config.rights import DELETE_ROLE
-from quorumcache.core.model import slot_parts
+from quorumcache.core.model import slot_of, slot_parts
 from quorumcache.core.types import FIELD_TYPES
 from quorumcache.driver.flow.call_queue import unrefused
 from quorumcache.driver.namespace.operations import Operations
@@ -49,6 +49,12 @@ class LoadNotice:
     def covers(self, slot: bytes) -> bool:
         """Return whether the nodes have confirmed that each deletion of `slot` learns of the loader."""
         return self._sent_us is not None and slot in self._leased
+
+    def end_us(self) -> int:
+        """Return the cluster time at which the nodes may forget the loader. Call this after `confirm`."""
+        assert self._sent_us is not None
+        operations = self._operations
+        return operations.cluster_us() + self._sent_us + operations.configuration.load_memory_us - now_us()
 
     def renew(self) -> None:
         """Tell the nodes in the background, unless they have heard of the loader lately."""
@@ -119,6 +125,30 @@ async def stop_loads(operations: Operations, prefix: bytes, infix: bytes) -> Loa
     if operations.is_primary:  # Its writes have no quorum, so only the client's own loaders are known.
         leased = (slot_parts(slot) for slots in list(operations.connection.leases.values()) for slot in list(slots))
         return Loading({key for space, key, _ in leased if space == namespace and key.startswith(prefix)})
+    named = await _named_loaders(operations, writer, prefix, infix)
+    keys, doubtful, wait_us = named.keys, named.doubtful, named.blind_us
+    if doubtful:  # A loader's notice may have been on its way.
+        again = await _named_loaders(operations, writer, prefix, infix)
+        keys |= again.keys
+        wait_us = max(wait_us, again.blind_us)
+        if (left := doubtful & again.doubtful) and await _stop_doubtful(operations, left):
+            wait_us = operations.configuration.load_memory_us
+    if wait_us:
+        await _outlast_unknown_loaders(operations, wait_us / 1e6)
+    return Loading(keys, is_prompt=named.is_prompt and not wait_us and not doubtful)
+
+
+class _Named(NamedTuple):
+    """The `keys` whose loaders a correct node has named, and those that only liars may have named."""
+
+    keys: set[bytes]
+    doubtful: set[bytes]
+    blind_us: int
+    is_prompt: bool
+
+
+async def _named_loaders(operations: Operations, writer: bytes, prefix: bytes, infix: bytes) -> _Named:
+    namespace = operations.namespace.encode()
     for tries_left in reversed(range(_TRIES + 1)):
         configuration = operations.configuration
         starts = (m.Position(shards[0]) for shards in configuration.shards_of_groups.values())
@@ -133,20 +163,39 @@ async def stop_loads(operations: Operations, prefix: bytes, infix: bytes) -> Loa
         if type(part) is not Listed:
             raise error_of(part)
         listed.append(part)
-    if blind_us := max(part.blind_us for part in listed):
-        await _outlast_unknown_loaders(operations, blind_us / 1e6)
-    rights = configuration.rights_table  # A liar may name any key.
+    rights = configuration.rights_table
     keys = {key for part in listed for key in part.keys if rights.may(writer, DELETE_ROLE, namespace, key)}
-    return Loading(keys, is_prompt=not blind_us and len(parts) == len(first) and tries_left == _TRIES)
+    doubtful = keys & {part.keys[at] for part in listed for at in part.doubtful}
+    is_prompt = len(parts) == len(first) and tries_left == _TRIES
+    return _Named(keys - doubtful, doubtful, max(part.blind_us for part in listed), is_prompt)
+
+
+async def _stop_doubtful(operations: Operations, keys: set[bytes]) -> bool:
+    """Let the nodes stop the loaders of `keys`. Return whether a result may be on its way all the same.
+
+    Tombstones would do that at once. But a liar could then have any number of its own keys written.
+    """
+    namespace = operations.namespace.encode()
+    slots = [operations.stored_slot(slot_of(namespace, key)) for key in sorted(keys)]
+    is_doubted = False
+    for _, outcome in await _tell_of_deletion(operations, slots):
+        if type(outcome) is not Doubted:
+            raise error_of(outcome)
+        is_doubted |= bool(outcome.slots)
+    return is_doubted
 
 
 async def stop_loads_of(operations: Operations, slots: Collection[bytes]) -> set[bytes]:
     """Tell the nodes that `slots` are being deleted. Return those in which they cannot rule out a running loader."""
+    answers = await _tell_of_deletion(operations, slots)
+    return {slot for asked, outcome in answers for slot in (outcome if type(outcome) is Doubted else asked).slots}
+
+
+async def _tell_of_deletion(operations: Operations, slots: Collection[bytes]) -> list[tuple[AskLoads, Outcome]]:
     requests = questions_about(operations.configuration, slots, None)
     with unrefused():
         outcomes = await operations.untraced.many(requests, is_write=False)
-    answers = zip(requests, outcomes, strict=True)
-    return {slot for asked, outcome in answers for slot in (outcome if type(outcome) is Doubted else asked).slots}
+    return list(zip(requests, outcomes, strict=True))
 
 
 async def _all_parts(operations: Operations, requests: list[ListLoads]) -> list[Outcome]:
@@ -166,6 +215,6 @@ async def _all_parts(operations: Operations, requests: list[ListLoads]) -> list[
 
 async def _outlast_unknown_loaders(operations: Operations, wait_s: float) -> None:
     """`call_timeout` limits only reads and writes. Under it, a busy cluster could never be cleared."""
-    why = "the nodes have just restarted, changed their groups, or have too many loaders to remember"
+    why = "the nodes have just restarted or changed their groups, have too many loaders, or disagree on them"
     _log.info("a deletion waits %.1f s for results that may be on their way, because %s", wait_s, why)
     await operations.pause(wait_s)

@@ -12,11 +12,13 @@ from typing import Any
 from quorumcache.client.loaders import get_or_set
 from quorumcache.client.loaders.run import LoaderRun
 from quorumcache.core.client.outcome import Found
+from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.handlers import loads as load_handlers
 from quorumcache.core.node.store.loads import Loads
 from quorumcache.driver.loaders.lease import Lease
 from quorumcache.driver.loaders.loader_limit import LoaderLimit
 from quorumcache.driver.loaders.single_flight import SingleFlight
+from quorumcache.driver.namespace import loads as load_requests
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import Joined
 from quorumcache.driver.values import envelope
@@ -139,6 +141,16 @@ def _blindness_hidden(patches: Patches) -> None:
 @_stopping("3c, rule 6: a restarted node rules out earlier loaders and deletions")
 def _restart_forgets_loaders(patches: Patches) -> None:
     patches.set(Loads, "resume", lambda self, now_us: None)
+
+
+@_stopping("3c, a deletion: the loader of a doubtful key goes on")
+def _doubtful_loader_goes_on(patches: Patches) -> None:
+    patches.set(load_requests, "_stop_doubtful", lambda operations, keys: asyncio.sleep(0, True))
+
+
+@_stopping("3c, a loader, rule 2: a compare-and-set outlasts the nodes' memory of its loader")
+def _late_exact_result_stored(patches: Patches) -> None:
+    patches.set(load_requests.LoadNotice, "end_us", lambda self: TIME_US_MAX)
 
 
 @_stopping("3c, rule 7: a node grants the result of a loader that has stood still")

@@ -3,12 +3,16 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from quorumcache import ReadThrough
 from quorumcache.core import messages
+from quorumcache.core.node.handlers.loads import scan_loads
+from quorumcache.core.node.node import ANSWERS_BY_CLIENT
 from quorumcache.core.node.store import loads
 from quorumcache.driver.namespace.loads import LoadNotice
 from quorumcache.driver.namespace.operations import Operations
+from quorumcache.testing.behaviours import LyingListing
 from tests.support.slow_rows import Row, calmly, two_clients
 
 
@@ -137,9 +141,10 @@ def test_a_deletion_outlasts_the_loaders_that_restarted_nodes_may_have_forgotten
     calmly(program)
 
 
-def test_nodes_refuse_the_result_of_a_loader_that_has_stood_still_since_its_last_check(monkeypatch):
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+def test_a_loader_that_has_stood_still_since_its_last_check_stores_nothing(namespace, monkeypatch):
     async def program(cluster):
-        web, admin = await two_clients(cluster)
+        web, admin = await two_clients(cluster, namespace)
         write = Operations.write_fills
 
         async def stand_still(*arguments):
@@ -209,4 +214,43 @@ def test_a_liar_neither_hides_a_loader_nor_stops_one(lie):
         await asyncio.sleep(1)
         assert await admin.get("user:7") == "new"
 
+    calmly(program)
+
+
+@pytest.mark.parametrize(("namespace", "is_steady"), [("default", False), ("exact", True)])
+def test_a_deletion_writes_no_key_that_a_liar_invents_while_a_node_is_away(namespace, is_steady, monkeypatch):
+    async def program(cluster):
+        _, admin = await two_clients(cluster, namespace)
+        cluster.inject("let n0 lie lying-listing; cut n1")
+        await admin.set("user:7", "old")
+        assert await admin.delete_prefix("user:") == 1
+        assert len(written) == 1
+
+    written = []
+    if is_steady:  # Otherwise it invents keys in every second answer.
+        monkeypatch.setattr(LyingListing, "_hides", property(lambda self: False, lambda self, value: None))
+    write = Operations.write_values
+    monkeypatch.setattr(Operations, "write_values", lambda self, x, *more: written.extend(x) or write(self, x, *more))
+    calmly(program)
+
+
+@pytest.mark.parametrize("work_s", [1, 4, 30])
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+def test_a_deletion_stops_a_loader_that_only_one_node_names(namespace, work_s, monkeypatch):
+    async def program(cluster):
+        web, admin = await two_clients(cluster, namespace)
+        cluster.inject("cut n1")
+        row = Row(work_s)
+        await (await row.change_during(web.get_or_set("user:7", row.load), admin.clear))
+        await asyncio.sleep(1)
+        assert await admin.get("user:7") is None
+        await web.get_or_set("user:7", row.load)
+        await asyncio.sleep(1)
+        assert await admin.get("user:7") == "new"
+
+    def only_n0(node, request, *more):
+        reply = scan_loads(node, request, *more)
+        return reply if node.index == 0 else replace(reply, keys=[], digests=b"")
+
+    monkeypatch.setitem(ANSWERS_BY_CLIENT, messages.ScanLoads, only_n0)
     calmly(program)

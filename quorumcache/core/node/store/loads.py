@@ -46,7 +46,7 @@ class Loads:
         self._configuration = configuration
         #: Slot -> when its record ends. The first record ends first.
         self._ends_us: OrderedDict[bytes, int] = OrderedDict()
-        #: Shard -> slot -> the result of `_last_deletion_us` when the slot's record began.
+        #: Shard -> slot -> the result of `_last_deletion_us` when the slot's record began, or a later `note_deletion`.
         self._records: dict[int, dict[bytes, int]] = {}
         self.size_bytes = 0
         self._deletions_us: OrderedDict[BulkDeletion, int] = OrderedDict()
@@ -89,7 +89,10 @@ class Loads:
             self._forgotten_us = max(self._forgotten_us, self._deletions_us.popitem(last=False)[1])
 
     def note_deletion(self, slot: bytes, now_us: int) -> None:
-        """Do `note_bulk_deletion` for one slot."""
+        """Do `note_bulk_deletion` for one slot, and tell its known loaders too."""
+        if slot in self._ends_us:
+            records = self._records[self._configuration.shard_of(slot)]
+            records[slot] = max(records[slot], now_us)
         times_us = self._key_deletions_us = self._key_deletions_us or array("q", bytes(8 * _KEY_TIMES))
         at = crc32(slot) % _KEY_TIMES
         times_us[at] = max(times_us[at], now_us)
