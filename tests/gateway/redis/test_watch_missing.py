@@ -1,9 +1,11 @@
 """WATCH of a missing key notices that the key came and went, and nothing else."""
 
+import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
 
+from quorumcache.gateway.redis.commands import transactions
 from quorumcache.testing import LocalCluster
 from tests.support.redis_gateway import WITH_EXACT, Raw, serving
 
@@ -39,3 +41,25 @@ async def test_exec_fails_only_if_the_key_came_and_went(two: tuple[Raw, Raw], pa
     await own.ask(transaction, b"+OK\r\n+QUEUED\r\n*-1\r\n")
     await own.ask(commands + b"WATCH k\n", replies + b"+OK\r\n")
     await own.ask(transaction, b"+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n")
+
+
+@pytest.mark.parametrize(("comes_and_goes", "reply"), [(True, b"*-1\r\n"), (False, b"*1\r\n+OK\r\n")])
+async def test_a_watch_outlasts_the_tombstone(two: tuple[Raw, Raw], comes_and_goes: bool, reply: bytes) -> None:
+    own, other = two
+    await own.ask(b"WATCH k\n", b"+OK\r\n")
+    await asyncio.sleep(30)
+    if comes_and_goes:
+        await other.ask(b"SET k 1\n", b"+OK\r\n")
+        await other.ask(b"DEL k\n", b":1\r\n")
+    await asyncio.sleep(90)
+    await own.ask(b"MULTI\nSET k 2\nEXEC\n", b"+OK\r\n+QUEUED\r\n" + reply)
+
+
+async def test_exec_fails_if_the_gateway_could_not_read_the_missing_key_for_long(
+    two: tuple[Raw, Raw], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own, _ = two
+    monkeypatch.setattr(transactions, "_look", lambda session, watched: asyncio.sleep(0))
+    await own.ask(b"WATCH k\n", b"+OK\r\n")
+    await asyncio.sleep(30)
+    await own.ask(b"MULTI\nSET k 2\nEXEC\n", b"+OK\r\n+QUEUED\r\n*-1\r\n")

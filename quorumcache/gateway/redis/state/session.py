@@ -7,6 +7,7 @@ from typing import Any, Final, Protocol
 
 from quorumcache.gateway.redis.state.messaging.tracking import Tracker
 from quorumcache.gateway.redis.state.shared import SharedState
+from quorumcache.gateway.redis.state.watched import Watched
 from quorumcache.redis_store.executor.memory import ReplyMemory
 
 #: The limit of commands of one connection that run together. Further ones run afterwards.
@@ -65,6 +66,7 @@ class Session:
         self.memory = ReplyMemory(gateway.replies)
         #: The size of the replies to the commands that are running, and the bytes that MGET among them has read.
         self.replies_bytes = self.read_bytes = 0
+        self.watched = Watched()
         self.reset()
 
     def reset(self) -> None:
@@ -81,8 +83,12 @@ class Session:
         self.queue: list[list[bytes]] | None = None
         self.queue_bytes = 0
         self.is_aborted = False
-        #: (database, key) -> the key's version when it was watched (see `watch` in commands/transactions.py).
-        self.watched: dict[tuple[int, bytes], bytes] = {}
+        self.unwatch()
+
+    def unwatch(self) -> None:
+        """Forget the watched keys."""
+        self.watched.end()
+        self.watched = Watched()
 
     def announce(self) -> None:
         """Tell other gateways of changed subscriptions. The client gets its confirmation only afterwards."""
