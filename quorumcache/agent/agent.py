@@ -15,8 +15,9 @@ from quorumcache.core.config.model import EXACT
 from quorumcache.driver.exact.abandoned import keep_ending_marks
 from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.runtime.node_connection import own_engine
+from quorumcache.driver.runtime.outcomes import failure_of
 from quorumcache.driver.worker.messages import BEATS, STOPPING, Description
-from quorumcache.errors import Unavailable
+from quorumcache.errors import PermissionDenied, Unavailable
 from quorumcache.net.serving.open_files import OpenFiles
 from quorumcache.net.serving.stopping import drained
 from quorumcache.telemetry.prometheus import Metrics
@@ -35,7 +36,11 @@ class Agent:
 
     _shared: Shared
 
-    def __init__(self, client: Client, describe: Callable[[Description], None]) -> None:
+    def __init__(
+        self, client: Client, describe: Callable[[Description], None], *, outlasts_denial: bool = False
+    ) -> None:
+        """`outlasts_denial`: if the cluster does not know the key, tell the workers, and keep trying."""
+        self._outlasts_denial = outlasts_denial
         self.client = client
         self._describe = describe
         self._sessions: dict[WorkerSession, None] = {}
@@ -47,6 +52,11 @@ class Agent:
         """Why the agent has not reached the cluster yet, or an empty string."""
         return "" if self._shared.problem is None else self._shared.problem.detail
 
+    @property
+    def has_workers(self) -> bool:
+        """Whether any worker is connected."""
+        return bool(self._sessions)
+
     async def start(self) -> None:
         """Try to connect. Workers may come even if that fails. Raises PermissionDenied for an unknown key."""
         operations = operations_of(self.client)
@@ -55,6 +65,10 @@ class Agent:
             await operations.connection.open()
         except Unavailable as error:
             problem = Failed(UNAVAILABLE, f"nothing was sent, because the agent has no quorum yet: {error}", True)
+        except PermissionDenied as error:
+            if not self._outlasts_denial:
+                raise
+            problem = failure_of(error)
         engine = own_engine(operations.connection)
         engine.knowledge.answer_commits_early()
         if problem is None or not hasattr(self, "_shared") or self._shared.engine is not engine:

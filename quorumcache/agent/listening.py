@@ -38,15 +38,21 @@ async def serving(client: Client, path: str | os.PathLike[str], group: int | Non
             listener.bind(str(address.path))
             try:
                 _admit(address.path, group, 0o660)  # Nobody can connect before it listens.
-                loop = asyncio.get_running_loop()
-                server = await loop.create_unix_server(agent.session, sock=listener, backlog=_BACKLOG)
-                try:
+                async with accepting(agent, listener):
                     yield agent
-                finally:
-                    server.close()
-                    await agent.stop()
             finally:
                 address.path.unlink(missing_ok=True)
+
+
+@contextlib.asynccontextmanager
+async def accepting(agent: Agent, listener: socket.socket) -> AsyncIterator[None]:
+    """Accept workers while the block runs, and then stop `agent` in order."""
+    server = await asyncio.get_running_loop().create_unix_server(agent.session, sock=listener, backlog=_BACKLOG)
+    try:
+        yield
+    finally:
+        server.close()
+        await agent.stop()
 
 
 @contextlib.contextmanager

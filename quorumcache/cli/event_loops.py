@@ -11,6 +11,7 @@ from types import FrameType
 from typing import Any, Final
 
 from quorumcache.net.loop_errors import ignore_closed_connections
+from quorumcache.net.serving.open_files import raise_open_files_limit
 
 PIPE_POLL_S: Final = 0.2
 
@@ -60,7 +61,7 @@ def end_of_service(*, with_stdin: bool = False, is_interactive: bool = False) ->
     """
     if sys.platform != "win32" and not (is_interactive or os.isatty(2)):
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    _raise_open_files_limit()
+    raise_open_files_limit()
     end = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -97,17 +98,3 @@ def _set_when_pipe_ends(descriptor: int, end: asyncio.Event) -> None:
                 end.set()
 
         loop.add_reader(descriptor, read)
-
-
-def _raise_open_files_limit() -> None:
-    """Raise the limit on open files to the highest value that this process may have.
-
-    The usual limit is 1,024. That is too low for a node: even clients that have proven no key may open that many
-    connections (net/serving/admission.py, net/serving/http_server.py).
-    """
-    if sys.platform != "win32":
-        import resource
-
-        most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        with contextlib.suppress(ValueError, OSError):  # Some systems refuse their own "no limit".
-            resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))

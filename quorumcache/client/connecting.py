@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
+from quorumcache.client.auto_agent import started_agent
 from quorumcache.core.config import SignedConfiguration
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.driver.values.keyring import secrets_of
@@ -22,29 +23,36 @@ from quorumcache.wire.keys import SigningKey, verify
 
 _ADDRESS: Final = re.compile(r"\w+://.*|[^/\\]*:\d+(/\d*)?|localhost|\d+(\.\d+){3}")
 _OFF: Final = ("", "0", "false", "f", "no", "n", "off")
+#: The value of `agent` with which the client starts an agent itself.
+AUTO: Final = "auto"
 _log: Final = logging.getLogger("quorumcache.client")
 
 
 def options_in_environment() -> dict[str, Any]:
-    """Return the client's options that the environment sets. An agent counts only if no cluster is named."""
+    """Return the client's options that the environment sets. A socket counts only if no cluster is named."""
     given = {option: text for option, name in VARIABLES.items() if (text := variable(name))}
-    if "cluster" in given:
-        given.pop("agent", None)
+    if "cluster" in given and is_socket(given.get("agent")):
+        del given["agent"]
     return {**given, "verify": variable(VERIFY_VARIABLE).lower() not in _OFF}
 
 
-def check_agent_options(*, has_others: bool) -> None:
-    """Raise Misuse if a client of an agent `has_others` of the options that belong to the agent."""
-    if has_others:
+def is_socket(agent: object) -> bool:
+    """Return whether the option `agent` names a socket."""
+    return agent is not None and agent != AUTO
+
+
+def check_agent_options(agent: object, *, has_others: bool) -> None:
+    """Raise Misuse if `agent` names a socket, and the client `has_others` of the options that belong to the agent."""
+    if has_others and is_socket(agent):
         raise Misuse(
             f"with an agent (from agent= or {VARIABLES['agent']}), leave out cluster, key, data_keys and compress: "
-            "they are its options"
+            f'they are its options. To start an agent with them, use "{AUTO}" in place of the socket'
         )
 
 
 def note_unused_agent() -> None:
-    """Warn if the environment names both a cluster and an agent."""
-    if variable(VARIABLES["cluster"]) and variable(VARIABLES["agent"]):
+    """Warn if the environment names both a cluster and an agent's socket."""
+    if variable(VARIABLES["cluster"]) and is_socket(variable(VARIABLES["agent"]) or None):
         _log.warning("%(agent)s is ignored, because %(cluster)s is set too. To use the agent, unset that", VARIABLES)
 
 
@@ -74,22 +82,28 @@ def connection_for(
     verifies: bool,
 ) -> Connection:
     """Return the connection for these arguments of `Client`. Raises as `Client` does."""
-    if agent is not None:
-        return to_agent(agent, limits, verifies=verifies)
     try:
-        if cluster is None and "agent" in options_in_environment():
-            check_agent_options(has_others=compress or key is not None or data_keys is not None)
+        if cluster is None and agent is None and (agent := options_in_environment().get("agent")):
             verifies = verifies or options_in_environment()["verify"]
-            return to_agent(variable(VARIABLES["agent"]), limits, verifies=verifies)
+            check_agent_options(agent, has_others=compress or key is not None or data_keys is not None)
+        if agent is not None and is_socket(agent):
+            return to_agent(agent, limits, verifies=verifies)
         if cluster is None:
             cluster, key, data_keys, verifies = from_environment(key, data_keys, verifies)
         signed, file = load_cluster(cluster)
+        has_key_function = callable(data_keys)
         writer, keyring, problem = secrets_of(key, data_keys)
     finally:
         del key, data_keys  # Keep them out of the traceback.
     if problem:
         raise KeyFileError(problem)
-    connection = to_nodes(signed, file, writer, limits, compress=compress, verifies=verifies)
+    address = None
+    if agent is not None:
+        address = started_agent(signed, file, writer, keyring, has_key_function, compress=compress, verifies=verifies)
+    if address is None:
+        connection = to_nodes(signed, file, writer, limits, compress=compress, verifies=verifies)
+    else:
+        connection = to_agent(address, limits, verifies=verifies)
     connection.keyring = keyring
     return connection
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from quorumcache import under_test
-from quorumcache.client.connecting import VARIABLES, connection_for
+from quorumcache.client.connecting import VARIABLES, connection_for, is_socket
 from quorumcache.client.sandbox import SANDBOXES, current_sandbox, without_cluster
 from quorumcache.driver.runtime.connection import Connection
 from quorumcache.errors import QuorumCacheError
@@ -44,8 +44,8 @@ def is_in_environment(place: object) -> bool:
 
 
 def names_cluster() -> bool:
-    """Return whether the environment names a cluster or an agent."""
-    return bool(variable(VARIABLES["cluster"]) or variable(VARIABLES["agent"]))
+    """Return whether the environment names a cluster or an agent's socket."""
+    return bool(variable(VARIABLES["cluster"])) or is_socket(variable(VARIABLES["agent"]) or None)
 
 
 def is_redirected(place: object) -> bool:
@@ -60,7 +60,7 @@ def connect(
     outside = _Connector(connection_for, cluster, agent, key, data_keys, limits, compress, verifies)
     again = partial(_connect_now, outside)
     del key, data_keys  # Keep them out of the traceback.
-    if not is_in_environment(place := cluster if agent is None else agent):
+    if not is_in_environment(place := agent if is_socket(agent) else cluster):
         return outside()
     is_early = place is None and under_test.allowed_by and not names_cluster()
     if is_early and under_test.allowed_by == "sim.check" and current_sandbox() is None:

@@ -85,7 +85,7 @@ def _is_tagged(key: bytes, stored: bytes, secrets: Secrets, operations: Operatio
 
 
 def _writers_secret(operations: Operations) -> bytes:
-    """A worker of an agent has no key. A read-only key is no secret of the site, because many programs share it."""
+    """A worker may have no key. A read-only key is no secret of the site, because many programs share it."""
     key = getattr(operations.engine, "key", None)
     return b"" if key is None or operations.writer is None else bytes(key.seed)
 

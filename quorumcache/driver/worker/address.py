@@ -12,6 +12,7 @@ import msgspec
 from quorumcache.core.client.outcome import UNAVAILABLE, UNKNOWN, Failed
 from quorumcache.driver.worker.messages import WRITES, Description
 from quorumcache.errors import ConfigurationError, Misuse, Unavailable
+from quorumcache.wire.keys import SigningKey
 
 _DESCRIPTION_BYTES_MAX: Final = 16 << 20
 _NO_ACCESS: Final = "run as the agent's user, or start the agent with --group"
@@ -19,6 +20,9 @@ _NO_ACCESS: Final = "run as the agent's user, or start the agent with --group"
 
 class AgentAddress(os.PathLike[str]):
     """The path of an agent's socket."""
+
+    #: The agent's key, if the worker has it too.
+    key: SigningKey | None = None
 
     def __init__(self, path: object) -> None:
         if not hasattr(socket, "AF_UNIX"):
@@ -51,6 +55,9 @@ class AgentAddress(os.PathLike[str]):
             raise ConfigurationError(
                 f"{self.description_path} does not describe an agent ({error}): restart the agent, which writes it"
             ) from None
+
+    def follow(self, description: Description) -> None:
+        """Take the description that the agent has sent last. Only a worker that starts its agent needs it."""
 
     def open(self) -> socket.socket:
         """Return a connected socket that does not block. Raises OSError, also if the agent's backlog is full."""

@@ -8,6 +8,7 @@ POSIX always gives out the lowest free descriptor. So a descriptor's number tell
 """
 
 import asyncio
+import contextlib
 import errno
 import logging
 import math
@@ -100,3 +101,17 @@ def files_max() -> int:
 
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return sys.maxsize if limit == resource.RLIM_INFINITY else limit
+
+
+def raise_open_files_limit() -> None:
+    """Raise the limit on open files to the highest value that this process may have.
+
+    The usual limit is 1,024. That is too low for a node: even clients that have proven no key may open that many
+    connections (net/serving/admission.py, net/serving/http_server.py).
+    """
+    if sys.platform != "win32":
+        import resource
+
+        most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        with contextlib.suppress(ValueError, OSError):  # Some systems refuse their own "no limit".
+            resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
