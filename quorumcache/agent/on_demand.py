@@ -71,10 +71,7 @@ class SocketFile:
 
 def main() -> None:
     """Become a daemon, and serve workers."""
-    if os.fork():  # The worker must not have a child that outlives it, or that it would have to wait for.
-        os._exit(0)
-    os.umask(0o077)
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    _detach()
     client = _client_for(msgspec.json.decode(sys.stdin.buffer.readline(), type=AgentSettings))
     raise_open_files_limit()
     collect_seldom()
@@ -130,6 +127,20 @@ def _client_for(settings: AgentSettings) -> Client:
     if settings.cluster_file is not None:
         operations_of(client).engine.cluster_file = Path(os.fsdecode(settings.cluster_file))
     return client
+
+
+def _detach() -> None:
+    """Give up what this process has inherited, such as a web server's listening socket, except the standard streams."""
+    os.setsid()
+    if os.fork():  # The worker must not have a child that outlives it, or that it would have to wait for.
+        os._exit(0)
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):  # One of them was the listing's own.
+            if descriptor > 2 and os.get_inheritable(descriptor):
+                os.close(descriptor)
+    os.chdir("/")
+    os.umask(0o077)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
 
 
 def _leave_worker() -> None:

@@ -33,7 +33,7 @@ def started_agent(
     """Return the address of a listening agent with these options. Return None under a test, or if none can start."""
     if under_test.allowed_by or os.environ.get(under_test.TEST_VARIABLE):
         return None
-    if has_key_function or not hasattr(os, "fork"):
+    if has_key_function or not hasattr(os, "posix_spawn"):
         _note_direct("data_keys is a function" if has_key_function else "this system has no agents")
         return None
     configuration = signed.configuration

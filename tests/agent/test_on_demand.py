@@ -50,12 +50,13 @@ class Machine:
     def __init__(self, cluster: Path, temporary: Path) -> None:
         self.cluster = cluster
         self.temporary = temporary
+        self.head = HEAD
         self.private = temporary / f"quorumcache-{os.geteuid()}"
 
     def start(self, program: str, **variables: str) -> subprocess.Popen[str]:
         inherited = {name: text for name, text in os.environ.items() if not name.startswith("QUORUMCACHE_")}
         return subprocess.Popen(
-            [sys.executable, "-c", HEAD + program],
+            [sys.executable, "-c", self.head + program],
             cwd=self.cluster,
             env=inherited | {"TMPDIR": str(self.temporary)} | variables,
             stderr=subprocess.PIPE,
@@ -118,7 +119,11 @@ assert not psutil.Process().children() and "aiohttp" not in sys.modules
     assert not list(machine.private.iterdir())
 
 
-def test_the_next_call_replaces_a_killed_agent(machine: Machine) -> None:
+@pytest.mark.parametrize("gevent_options", [None, "", "thread=False"])
+def test_the_next_call_replaces_a_killed_agent(machine: Machine, gevent_options: str | None) -> None:
+    if gevent_options is not None:
+        pytest.importorskip("gevent")
+        machine.head = f"from gevent import monkey; monkey.patch_all({gevent_options})" + HEAD
     machine.run("""
 cache = client(namespace="hidden", data_keys="data.keys")
 cache.set("k", b"first")

@@ -1,11 +1,14 @@
 """Starts the process of an agent on demand. `agent/on_demand.py` runs in that process."""
 
-import contextlib
 import errno
 import os
+import select
 import signal
-import subprocess
 import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from io import FileIO
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +19,8 @@ from quorumcache.driver.runtime.process import for_threads
 
 #: An agent has to listen after this time. It does not wait for the nodes before that.
 START_S_MAX: Final = 20.0
+_POLL_MS: Final = 20
+_OUTPUT_BYTES_MAX: Final = 1024
 _MODULE: Final = "quorumcache.agent.on_demand"
 
 
@@ -37,23 +42,49 @@ class AgentSettings(Struct, frozen=True):
 
 def launch(socket_path: Path, settings: AgentSettings) -> str:
     """Start an agent, and wait until it listens or gives up. Return its last line of output. Raises OSError."""
-    search_path = os.pathsep.join(os.path.abspath(each) for each in sys.path)
-    with for_threads(subprocess, "Popen")(
-        [_interpreter(), "-P", "-m", _MODULE, str(socket_path)],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        cwd="/",
-        env={**os.environ, "PYTHONPATH": search_path},
-        start_new_session=True,
-    ) as child:
-        try:
-            output: bytes = child.communicate(msgspec.json.encode(settings) + b"\n", START_S_MAX)[0]
-        except subprocess.TimeoutExpired:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(child.pid, signal.SIGKILL)
-            return f"it did not listen within {START_S_MAX:g} s"
-    return output.decode(errors="replace").strip().rpartition("\n")[2][:300]
+    command = [_interpreter(), "-P", "-m", _MODULE, str(socket_path)]
+    variables = {**os.environ, "PYTHONPATH": os.pathsep.join(os.path.abspath(each) for each in sys.path)}
+    with _pipe() as (its_input, to_agent), _pipe() as (from_agent, its_output):
+        streams = (its_input, its_output, its_output)
+        actions = [(os.POSIX_SPAWN_DUP2, each.fileno(), number) for number, each in enumerate(streams)]
+        # Not `subprocess`: after gevent has patched that, it works only in the main thread.
+        pid = for_threads(os, "posix_spawn")(command[0], command, variables, file_actions=actions)
+        its_output.close()
+        output = _exchange(to_agent, msgspec.json.encode(settings) + b"\n", from_agent)
+    if output is None:
+        for kill in (os.kill, os.killpg):  # It may have begun its own session.
+            with suppress(ProcessLookupError):
+                kill(pid, signal.SIGKILL)
+    with suppress(ChildProcessError):  # Servers collect all their children.
+        os.waitpid(pid, 0)  # The agent is that child's child.
+    if output is None:
+        return f"it did not listen within {START_S_MAX:g} s"
+    return output.decode(errors="replace").strip().rpartition("\n")[2]
+
+
+@contextmanager
+def _pipe() -> Iterator[tuple[FileIO, FileIO]]:
+    reading, writing = os.pipe()
+    with FileIO(reading) as source, FileIO(writing, "w") as sink:
+        yield source, sink
+
+
+def _exchange(to_agent: FileIO, unsent: bytes, from_agent: FileIO) -> bytes | None:
+    """Send `unsent`, and return the end of the agent's output. Return None after `START_S_MAX`."""
+    os.set_blocking(to_agent.fileno(), False)
+    poll = for_threads(select, "poll")()
+    poll.register(from_agent, select.POLLIN)
+    output = b""
+    end_s = time.monotonic() + START_S_MAX
+    while True:
+        if unsent:
+            unsent = unsent[to_agent.write(unsent) or 0 :]
+        if poll.poll(_POLL_MS):
+            if not (data := from_agent.read(_OUTPUT_BYTES_MAX)):
+                return output
+            output = (output + data)[-_OUTPUT_BYTES_MAX:]
+        elif time.monotonic() > end_s:
+            return None
 
 
 def _interpreter() -> str:
