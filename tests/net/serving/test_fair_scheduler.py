@@ -10,6 +10,7 @@ import pytest
 from quorumcache.net.serving.admission import Admission
 from quorumcache.net.serving.fair_scheduler import (
     BURST_NS,
+    LIGHT_FACTOR,
     LIGHT_NS,
     LIGHT_PART,
     OVERDUE_NS,
@@ -47,7 +48,7 @@ async def test_a_node_does_not_idle_for_a_light_key_while_a_crowd_queues(waited_
     now_ns = 0
     scheduler = FairScheduler(clock_ns=lambda: now_ns)
     scheduler.used(b"crowd", REST_NS_MAX)
-    assert scheduler.wait(b"health check") is None
+    scheduler.used(b"light", BURST_NS)
     first, _ = scheduler.wait(b"crowd"), scheduler.wait(b"crowd")
     now_ns = waited_ns
     await asyncio.sleep(0)
@@ -84,33 +85,41 @@ async def test_a_cancelled_session_does_not_block_the_next() -> None:
         await second
 
 
-def test_a_heavy_key_rests_in_proportion_to_its_work_only_while_a_light_key_asks() -> None:
+def test_a_heavy_key_rests_in_proportion_to_its_work_only_while_a_light_key_works() -> None:
     """A key that uses much time must rest, but only while a light key has requests."""
     shares, piece_ns = Shares(), BURST_NS + 1
     shares.used(b"heavy", piece_ns, 0)
     assert shares.rest_ns(b"heavy", 0) == 0
-    shares.asks(b"light", 0)
+    shares.used(b"light", BURST_NS, 0)
     assert shares.rest_ns(b"heavy", 0) == REST_FACTOR * piece_ns
     assert shares.rest_ns(b"light", 0) == 0
     assert shares.rest_ns(b"heavy", REST_FACTOR * piece_ns) == 0
     # A rest has an upper limit, for example after the machine was paused.
     shares.used(b"heavy", 100 * REST_NS_MAX, 1)
     assert shares.rest_ns(b"heavy", 1) == REST_NS_MAX
-    # The light key has not asked for a while.
+    # The light key has not worked for a while.
     shares.used(b"heavy", piece_ns, LIGHT_NS)
     assert shares.rest_ns(b"heavy", LIGHT_NS) == 0
+
+
+def test_rare_light_requests_cause_rests_only_in_proportion_to_their_work() -> None:
+    shares, work_ns = Shares(), 100_000
+    shares.used(b"heavy", REST_NS_MAX, 0)
+    for _ in range(2):
+        shares.used(b"probe", work_ns, 0)
+    assert shares.rest_ns(b"heavy", 2 * LIGHT_FACTOR * work_ns - 1)
+    assert not shares.rest_ns(b"heavy", 2 * LIGHT_FACTOR * work_ns)
 
 
 def test_heavy_keys_rest_together_but_not_for_each_other() -> None:
     """Heavy keys do not rest for each other. If a light key has requests, they all rest."""
     shares, piece_ns = Shares(), BURST_NS + 1
     for key in (b"a", b"b"):
-        shares.asks(key, 0)
+        shares.used(key, 1000, 0)
         shares.used(key, piece_ns, 0)
-        shares.asks(key, 0)
     assert not shares.rest_ns(b"a", 0)
     assert not shares.rest_ns(b"b", 0)
-    shares.asks(b"light", 0)
+    shares.used(b"light", 1000, 0)
     assert shares.rest_ns(b"a", 0) == shares.rest_ns(b"b", 0) == REST_FACTOR * piece_ns
 
 
@@ -136,7 +145,7 @@ async def test_light_keys_and_nodes_are_served_while_a_heavy_key_rests() -> None
     await asyncio.sleep(0)
     assert scheduler.wait(b"node") is None
     assert scheduler.wait(b"heavy") is None  # Requests of nodes do not make heavy keys rest.
-    assert scheduler.wait(b"light") is None
+    scheduler.used(b"light", 500_000)
     assert scheduler.wait(b"node") is None
     time_slice = scheduler.wait(b"heavy")
     assert time_slice is not None
