@@ -19,6 +19,7 @@ from types import ModuleType, SimpleNamespace
 from typing import Any, Final
 
 from quorumcache.core.config import Configuration, SignedConfiguration
+from quorumcache.driver.flow import known_budget
 from quorumcache.errors import Unavailable
 from quorumcache.net import pings, statuses, testimonies
 from quorumcache.net.dialing import background, peers
@@ -91,6 +92,7 @@ def replace_machine(patches: Patches, world: World, network: Network, draw: rand
                     patches.set(module, name, draw)
                 elif id(value) in replacements:
                     patches.set(module, name, replacements[id(value)])
+    patches.set(known_budget, "_MEMBERS", {})  # Processes of earlier runs have the same numbers.
     known = set(sys.modules)
 
     def restore_late_imports() -> None:
