@@ -20,7 +20,7 @@ import msgspec
 import uvloop
 
 from quorumcache.agent.agent import Agent
-from quorumcache.agent.listening import PATH_BYTES_MAX, accepting
+from quorumcache.agent.listening import accepting
 from quorumcache.client import Client
 from quorumcache.core.config.files import parse_toml
 from quorumcache.driver.namespace.operations import operations_of
@@ -45,8 +45,6 @@ class SocketFile:
     """A listening socket that has taken `path` from any earlier agent."""
 
     def __init__(self, path: Path) -> None:
-        if len(os.fsencode(path)) > PATH_BYTES_MAX:
-            raise OSError(f"the path {path} is too long for a socket: set TMPDIR to a shorter one")
         self.path = path
         self.listener = socket.socket(socket.AF_UNIX)
         draft = path.with_name(f"{os.getpid()}.new")

@@ -70,6 +70,9 @@ class AgentAddress(os.PathLike[str]):
             raise
         return connection
 
+    async def start_if_gone(self) -> None:
+        """Do nothing, because somebody else starts this agent. A subclass raises OSError if its start fails."""
+
     async def connect(self, protocol: asyncio.Protocol) -> None:
         """Connect `protocol`. Raises OSError."""
         await asyncio.get_running_loop().create_unix_connection(lambda: protocol, sock=self.open())

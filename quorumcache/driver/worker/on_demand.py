@@ -69,20 +69,17 @@ class OnDemandAddress(AgentAddress):
             raise OSError(errno.EPERM, "another user listens there")
         return connection
 
-    async def connect(self, protocol: asyncio.Protocol) -> None:
-        try:
-            await super().connect(protocol)
-        except FileNotFoundError, ConnectionRefusedError:
-            if time.monotonic() < self._failed_s + RETRY_S:
-                raise OSError(self._failure) from None
+    async def start_if_gone(self) -> None:
+        if self._is_listening():
+            return
+        if time.monotonic() >= self._failed_s + RETRY_S:
             done: Future[None] = Future()
             done.set_running_or_notify_cancel()  # A caller that leaves does not stop the start.
             # Not the loop's executor: that takes no work while the program exits, and would delay the exit.
             threading.Thread(target=self._restart, args=[done], name="quorumcache agent starter", daemon=True).start()
             await asyncio.wrap_future(done)
-            if self._failure:
-                raise OSError(self._failure) from None
-            await super().connect(protocol)
+        if self._failure:
+            raise OSError(self._failure)
 
     def unreachable(self, error: OSError) -> Failed:
         why = error.strerror or str(error) or "no answer"
