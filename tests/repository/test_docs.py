@@ -112,10 +112,11 @@ def test_the_readme_has_the_figures_of_the_page_on_performance() -> None:
     page = "docs/reference/performance.md"
     rates = [[memory, disk, redis, etcd] for memory, redis, _, disk, etcd in rows(page, "Beside Redis")]
     read, _, _, reads_of_tasks, _ = rates[:5]
-    write, writes_of_workers, _, _, writes_of_redis_clients = rates[5:10]
+    write, writes_of_workers, writes_with_agent, _, writes_of_redis_clients = rates[5:10]
     expected = [[rate and 1000 / rate for rate in row] for row in (read, write)]
     _, login, _, login_with_redis = rows(page, "Web pages")[-1]
-    expected += [[None, login, login_with_redis, None], reads_of_tasks, writes_of_workers, writes_of_redis_clients]
+    expected += [[None, login, login_with_redis, None], reads_of_tasks]
+    expected += [writes_of_workers, writes_with_agent, writes_of_redis_clients]
     assert rows("README.md", "Speed") == [rounded(row) for row in expected]
 
 
