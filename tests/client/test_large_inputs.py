@@ -16,6 +16,7 @@ from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.flow.known_budget import BUDGET_VARIABLE, share_budget
 from quorumcache.driver.namespace.operations import MANY_MAX, operations_of
 from quorumcache.testing import LocalCluster
+from quorumcache.wire import frame
 
 NODES = 4
 LARGE = 16 * KNOWN_BYTES_MIN
@@ -181,3 +182,25 @@ def test_too_many_keys_are_refused_before_they_are_encoded() -> None:
         for change in (lambda: fields.set_many(items), lambda: fields.remove(*items), lambda: elements.add(*items)):
             with pytest.raises(Misuse, match=f"at most {FIELDS_IN_CALL_MAX}"):
                 change()
+
+
+# --- compression ---
+
+
+async def test_both_sides_of_a_session_compress_with_zstd(monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("compression.zstd")
+    flags = []
+    seal = frame.Sealer.seal
+
+    def noting(sealer: frame.Sealer, payload: bytes) -> bytes:
+        sealed = seal(sealer, payload)
+        if len(payload) >= LARGE:
+            flags.append(sealed[0])
+        return sealed
+
+    monkeypatch.setattr(frame.Sealer, "seal", noting)
+    async with LocalCluster() as cluster:
+        cache = await cluster.client(compress=True)
+        await cache.set("k", bytes(LARGE))
+        assert await cache.get("k") == bytes(LARGE)
+    assert set(flags) == {frame.ZSTD}
