@@ -4,18 +4,20 @@ A slice shares the buffers of its parent, a view or a dictionary keeps all its t
 that it once had. Arrow's writer would store these bytes too.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from quorumcache.driver.values.arrays import check_content_size
 
 
 class Copier:
-    """Copies the columns of one table. Raises InvalidValue before the copies grow beyond any limit of a value.
+    """Copies the columns of one table. `check_size` gets the size of the copies before they grow to it.
 
     With `keeps_categories`, a dictionary keeps its order and its unused entries, as the categories of pandas must.
     """
 
-    def __init__(self, *, keeps_categories: bool) -> None:
+    def __init__(self, *, keeps_categories: bool, check_size: Callable[[int], None] = check_content_size) -> None:
+        self._check_size = check_size
         self._keeps_categories = keeps_categories
         self._size = 0
 
@@ -23,7 +25,7 @@ class Copier:
         """Return one array for the chunks of `column`. Their dictionaries have to be unified."""
         import pyarrow
 
-        check_content_size(self._size + sum(map(_least_size, column.chunks)))
+        self._check_size(self._size + sum(map(_least_size, column.chunks)))
         if column.num_chunks == 1:
             return self._copy(column.chunk(0))
         return self._copy(pyarrow.concat_arrays(column.chunks) if column.num_chunks else pyarrow.nulls(0, column.type))
@@ -54,7 +56,7 @@ class Copier:
 
     def _count(self, size: int) -> None:
         self._size += size
-        check_content_size(self._size)
+        self._check_size(self._size)
 
     def _copy_flat(self, array: Any) -> Any:
         import pyarrow
@@ -106,7 +108,7 @@ class Copier:
             array = array.view(pyarrow.list_(kind.field(0)))
         lengths = compute.list_value_length(array)
         count = compute.sum(lengths).as_py() or 0
-        check_content_size(count // 8)  # Views may share their items.
+        self._check_size(count // 8)  # Views may share their items.
         items = array.flatten()
         if not types.is_fixed_size_list(kind):
             offsets = _offsets(lengths, lengths.type)

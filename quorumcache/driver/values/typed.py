@@ -13,11 +13,11 @@ import msgspec
 import msgspec.inspect
 
 from quorumcache.driver.values.arrays import NumpySerializer
+from quorumcache.driver.values.arrow import ArrowSerializer
 from quorumcache.driver.values.hints import TypeHints
 from quorumcache.driver.values.interrupts import is_interrupt
 from quorumcache.driver.values.records import records_in
 from quorumcache.driver.values.sameness import Place, differences, is_same
-from quorumcache.driver.values.tables import ArrowSerializer
 from quorumcache.driver.values.unknown_fields import (
     Found,
     drop_former_names,
@@ -222,8 +222,8 @@ class ResultSerializer:
         typed = TypedSerializer(kind)
         if not typed._hints.needs_pydantic and (unknown := _unknown_classes(msgspec.inspect.type_info(kind), set())):
             raise Misuse(
-                f"{self._name} returns a {unknown[0].__name__}, which JSON cannot hold. Return one array of NumPy, one "
-                'DataFrame of pandas, or plain data. Or use serializer="pickle", if all writers trust each other'
+                f"{self._name} returns a {unknown[0].__name__}, which JSON cannot hold. For arrays and tables, use "
+                'serializer="data". Or use serializer="pickle", if all writers trust each other'
             )
         return typed
 

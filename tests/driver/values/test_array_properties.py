@@ -116,28 +116,16 @@ SERIES = st.one_of(
 
 @settings(max_examples=150)
 @given(SERIES, SLICES)
-def test_a_slice_of_a_frame_comes_back_equal_and_writable_or_is_refused(column: pd.Series, rows: slice) -> None:
+def test_a_slice_of_a_frame_comes_back_equal_and_writable(column: pd.Series, rows: slice) -> None:
     part = pd.DataFrame({"a": column}).iloc[rows]
     fresh = pd.DataFrame({"a": pd.Series(list(part["a"]), part.index, column.dtype)})
-    try:
-        stored = ARROW.dumps(part)
-    except InvalidValue:
-        assert column.dtype == object or not column.notna().any()
-        return
+    stored = ARROW.dumps(part)
     assert stored == ARROW.dumps(fresh)
     back = ARROW.loads(stored)
     pd.testing.assert_frame_equal(back, part)
     assert list(map(repr, back["a"])) == list(map(repr, part["a"]))
     if len(back):
         back.iloc[0, 0] = back.iloc[-1, 0]
-
-
-@pytest.mark.parametrize("cells", [[date(2020, 1, 1), np.nan], [Decimal("1.5"), Decimal("1.50")]])
-def test_the_advice_for_a_cell_that_would_change_works(cells: list[Any]) -> None:
-    frame = pd.DataFrame({"a": cells})
-    with pytest.raises(InvalidValue, match=r'a cell of .a. would change.*astype\("str"\)'):
-        ARROW.dumps(frame)
-    assert len(ARROW.loads(ARROW.dumps(frame.astype("str")))) == 2
 
 
 _FIELDS = st.lists(
@@ -176,5 +164,5 @@ def test_only_a_value_that_asarray_can_convert_gets_that_advice() -> None:
     with pytest.raises(InvalidValue, match="asarray"):
         NUMPY.dumps([1, 2])
     for value in ({"weights": np.ones(3)}, [np.ones(2), np.ones(3)], None):
-        with pytest.raises(InvalidValue, match="each array under a key"):
+        with pytest.raises(InvalidValue, match='serializer="data"'):
             NUMPY.dumps(value)

@@ -102,9 +102,9 @@ def test_a_table_comes_back_as_a_table() -> None:
     assert ARROW.loads(ARROW.dumps(table)).to_pydict() == table.to_pydict()
 
 
-@pytest.mark.parametrize("cells", [[[1], [2]], ["secret", 1], [object(), None]])
+@pytest.mark.parametrize("cells", [["secret", object()], [[print], None]])
 def test_a_dataframe_that_would_change_is_refused_without_showing_its_cells(cells: list[Any]) -> None:
-    with pytest.raises(InvalidValue, match="would not come back equal") as refused:
+    with pytest.raises(InvalidValue, match=r"value\['a'\].* cannot be stored") as refused:
         ARROW.dumps(pd.DataFrame({"a": cells}))
     assert "secret" not in str(refused.value)
 
