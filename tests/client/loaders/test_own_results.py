@@ -20,11 +20,14 @@ from zoneinfo import ZoneInfo
 import flask
 import numpy as np
 import pandas as pd
+import polars as pl
 import pyarrow as pa
 import pytest
+from frozendict import frozendict
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from numpy.typing import NDArray
+from scipy import sparse
 
 from quorumcache import Misuse
 from quorumcache.client.loaders.function_keys import FunctionKeys, Known
@@ -57,7 +60,59 @@ def _frames() -> list[Any]:
 
 
 _ARRAYS = [np.arange(4, dtype=kind)[part] for kind in ("i8", "i1", "f8") for part in (np.s_[:0], np.s_[::2], np.s_[:2])]
-_TABLES = [*_frames(), *(frame["a"] for frame in _frames()), *_ARRAYS]
+
+
+def _other_tables() -> list[Any]:
+    words = ["a", "b"]
+    kinds = (pl.String, pl.Categorical, pl.Enum(words), pl.Enum([*words, "c"]))
+    columns = [pl.Series("a", words, dtype=kind) for kind in kinds]
+    columns += [pl.Series(name, cells) for name in "ab" for cells in ([1, 2], [2, 1], [1, None], [[1], []], [[], [1]])]
+    columns += [pl.Series("a", [0.0, cell]) for cell in (None, math.nan, 0.0, -0.0)]
+    columns += [pl.Series("a", [moment] * 2) for moment in _TIMES[-4::2]]
+    columns += [column[:1] for column in columns]
+    tables = [column.to_frame().to_arrow() for column in columns]
+    tables += [tables[0].replace_schema_metadata({"unit": unit}) for unit in ("m", "km")]
+    matrices = [
+        kind(np.array(cells, dtype))
+        for kind in (sparse.csr_array, sparse.csr_matrix, sparse.coo_array, sparse.lil_array)
+        for cells in ([[0, 1]], [[1, 0]], [[0, 2]], [[0, 1, 0]], [[0], [1]])
+        for dtype in ("i8", "f8")
+    ]
+    return [*columns, *map(pl.DataFrame, columns), *tables, tables[0].to_batches()[0], *matrices]
+
+
+@dataclasses.dataclass(frozen=True)
+class Config:
+    rate: Any
+    seed: int = dataclasses.field(default=0, compare=False, repr=False)
+    scale: dataclasses.InitVar[int] = 1
+
+    def __post_init__(self, scale: int) -> None:
+        object.__setattr__(self, "factor", scale)
+
+    @functools.cached_property
+    def connection(self) -> object:
+        return object()
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Other:
+    rate: Any
+
+
+_MANY = [f"category {number}" for number in range(200)]
+_DTYPES = [
+    *map(np.dtype, ("i8", ">i8", "f4", "U2", "U3", "M8[s]", "M8[ms]", "i1,i8", [("a", "i1")], [("b", "i1")])),
+    *(np.dtype("i1,i8", align=True), np.dtype("i8", metadata={"unit": "m"})),
+    *(pd.Int64Dtype(), pd.StringDtype("python"), pd.StringDtype("pyarrow"), pd.DatetimeTZDtype("s", "UTC")),
+    *(pd.CategoricalDtype(names) for names in (None, [], _MANY, [*_MANY[:100], "other", *_MANY[101:]])),
+    *(pl.Enum(_MANY), pl.Enum([*_MANY[:100], "other", *_MANY[101:]]), pl.List(pl.Int8), pl.List(pl.Int16), pl.Int8),
+    *(pa.int64(), pa.list_(pa.int8()), pa.list_(pa.int16()), pd.ArrowDtype(pa.int64())),
+]
+_RECORDS = [Config(1), Config(1.0), Config(1, seed=1), Config(1, scale=2), Other(1), Other((1,)), Other([1])]
+_RECORDS += [frozendict(a=1, b=2), frozendict(b=2, a=1), {"a": 1, "b": 2}]
+_SCALARS += _DTYPES + _RECORDS
+_TABLES = [*_frames(), *(frame["a"] for frame in _frames()), *_ARRAYS, *_other_tables()]
 
 
 def seen_in(value: Any) -> str:
@@ -68,8 +123,19 @@ def seen_in(value: Any) -> str:
         categories = column.array.__arrow_array__().combine_chunks().dictionary.to_pylist() if is_arrow else None
         labels = list(value.index), getattr(value.index, "freq", None), getattr(value.index, "levels", None)
         return repr((value.ndim, list(column), column.dtype, categories, labels, value.attrs))
+    if isinstance(value, pl.DataFrame | pl.Series):
+        return repr((type(value), pl.DataFrame(value).schema, pl.DataFrame(value).rows()))
+    if isinstance(value, pa.Table | pa.RecordBatch):
+        return repr((type(value), value.schema, value.to_pylist()))
+    if sparse.issparse(value):
+        return repr((type(value), value.dtype, value.toarray()))
+    if isinstance(value, np.dtype | pd.api.extensions.ExtensionDtype):
+        hidden = [getattr(value, name, None) for name in ("metadata", "storage", "categories")]
+        return repr((value, [list(each) if isinstance(each, pd.Index) else each for each in hidden]))
+    if isinstance(value, Config | Other):
+        return f"{type(value)}{[seen_in(getattr(value, name, None)) for name in ('rate', 'seed', 'factor')]}"
     if isinstance(value, dict | list | tuple):
-        return f"{type(value)}{[seen_in(each) for each in (value.items() if type(value) is dict else value)]}"
+        return f"{type(value)}{[seen_in(each) for each in (value.items() if isinstance(value, dict) else value)]}"
     return repr(value)
 
 
@@ -92,7 +158,8 @@ def test_only_arguments_that_look_the_same_share_a_result(template: str | None, 
 
 def _nestings(leaves: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
     lists = st.lists(leaves, max_size=2)
-    return lists | lists.map(tuple) | st.dictionaries(st.sampled_from("ab"), leaves)
+    dicts = st.dictionaries(st.sampled_from("ab"), leaves)
+    return lists | lists.map(tuple) | dicts | dicts.map(frozendict) | leaves.map(Config) | leaves.map(Other)
 
 
 @settings(max_examples=60)
@@ -116,6 +183,49 @@ def test_one_invalidation_reaches_the_results_of_equal_arguments(pair: tuple[Any
     (key, label), (same_key, other_label) = map(place_of, pair)
     assert key == same_key
     assert label != other_label
+
+
+def test_equal_content_has_one_key_however_it_lies_in_memory() -> None:
+    frame = pl.DataFrame({"a": ["x", "y", None], "b": pl.Series([*"xyz"], dtype=pl.Categorical)})
+    fresh = pl.DataFrame({"a": ["y", None], "b": pl.Series([*"yz"], dtype=pl.Categorical)})
+    table = frame.to_arrow().select(["a"])
+    (used := Config(1)).connection  # noqa: B018
+    for one, other in (
+        (frame[1:], fresh),
+        (pl.concat([frame[1:2], frame[2:]], rechunk=False), fresh),
+        (pa.concat_tables([table[1:2], table[2:]]), fresh.to_arrow().select(["a"])),
+        (sparse.csr_array(([2, 1], [1, 0], [0, 2])), sparse.csr_array([[1, 2]])),
+        (used, Config(1)),
+    ):
+        assert place_of(one) == place_of(other)
+
+
+@pytest.mark.parametrize("template", [None, "k:{value}"])
+@pytest.mark.parametrize("value", [pl.LazyFrame({"a": [1]}), pl.Series([object()]), Other(pl.LazyFrame()), pl.col("a")])
+def test_a_lazy_frame_or_a_table_of_objects_is_refused(value: Any, template: str | None) -> None:
+    with pytest.raises(Misuse, match="key"):
+        place_of(value, template)
+
+
+def test_a_dataclass_that_can_change_is_refused_with_advice() -> None:
+    with pytest.raises(Misuse, match="frozen=True"):
+        place_of(dataclasses.make_dataclass("Tenant", [])())
+
+
+def test_two_local_classes_of_one_name_share_no_result() -> None:
+    def create(rate, limit):
+        @dataclasses.dataclass(frozen=True)
+        class Tax:
+            most = limit
+
+            def of(self, price):
+                return min(price * rate, Tax.most)
+
+        return FunctionKeys(lambda: Tax().of(1), None, Known()).place_of((), {})[:2], place_of(Tax()), place_of(Tax)
+
+    for one, same, *others in zip(create(1, 5), create(1, 5), create(2, 5), create(1, 6), strict=True):
+        assert one == same
+        assert one not in others
 
 
 def test_a_class_of_a_script_has_one_name_in_its_workers_and_importers(monkeypatch: pytest.MonkeyPatch) -> None:
