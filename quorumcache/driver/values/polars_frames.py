@@ -62,6 +62,8 @@ def _check_field(field: Any) -> None:
     has_own_metadata = all(is_category and _OWN_METADATA.fullmatch(key) for key in field.metadata or ())
     if not (is_nested or is_category or is_text or is_number) or not has_own_metadata:
         raise ValueError("a column has a type that Polars does not write")
+    if "\0" in field.name + str(kind):  # This also raises for a name or a time zone that is no UTF-8.
+        raise ValueError("a name has a null character")
     for at in range(kind.num_fields):
         _check_field(kind.field(at))
 

@@ -97,7 +97,7 @@ def _numpy_number(name: str, content: bytes) -> Any:
 def _numpy_text(text: Any) -> Any:
     import numpy
 
-    return {str: numpy.str_, bytes: numpy.bytes_}[type(text)](text)
+    return numpy.str_(text) if type(text) is str else numpy.bytes_(bytes(memoryview(text)))
 
 
 def _pandas_missing(is_time: bool) -> Any:
