@@ -9,7 +9,7 @@ import asyncio
 from functools import partial
 from typing import Any
 
-from quorumcache.client.loaders import get_or_set
+from quorumcache.client.loaders import get_or_set, trust
 from quorumcache.client.loaders.run import LoaderRun
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.node.handlers import loads as load_handlers
@@ -107,6 +107,19 @@ def _large_result_ignores_tokens(patches: Patches) -> None:
         return cached_in(operations, slot, outcome, policy, label)
 
     patches.set(get_or_set, "_cached_in", with_own_label)
+
+
+_trusting = partial(add, workload="whole", action="trust.load")
+
+
+@_trusting("trust: the result of any writer counts")
+def _any_writer_trusted(patches: Patches) -> None:
+    patches.set(trust, "trusted_keys", lambda operations, names: {x.key for x in operations.configuration.writers})
+
+
+@_trusting("trust: any value counts that a trusted writer has signed")
+def _signature_is_enough(patches: Patches) -> None:
+    patches.set(get_or_set, "is_trusted", lambda operations, slot, found, names: True)
 
 
 _stopping = partial(add, workload="whole", action="stopped_loaders.load")
