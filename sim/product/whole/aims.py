@@ -23,6 +23,7 @@ from sim.product.whole import (
     scopes,
     stopped_loaders,
     tags,
+    trust,
     values,
 )
 from sim.product.whole.action_run import Action
@@ -58,7 +59,7 @@ FEATURES: Final = {
     "http": Feature(http, ("default", "exact", "counters")),
 }
 _PARTS: Final = dict.fromkeys(
-    (*(each.part for each in FEATURES.values()), edges, duties, explanations, tags, stopped_loaders)
+    (*(each.part for each in FEATURES.values()), edges, duties, explanations, tags, stopped_loaders, trust)
 )
 ACTIONS: Final[dict[str, Action]] = {each.name: each for part in _PARTS for each in part.ACTIONS}
 #: The actions that write nothing. A client with a read-only key makes some of their calls.
