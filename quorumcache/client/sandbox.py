@@ -78,8 +78,13 @@ def current_sandbox() -> Sandbox | None:
 
 
 def without_cluster(reason: str, limits: tuple[float, int]) -> Connection:
-    """Return a connection whose calls raise Misuse. Its handles bind later, as those of a worker without an agent."""
+    """Return the `refusing` connection of a client that works only under tests."""
     text = f"this client works only under sim.check, quorumcache_sync_cluster and quorumcache_cluster: {reason}"
+    return refusing(text, limits)
+
+
+def refusing(text: str, limits: tuple[float, int]) -> Connection:
+    """Return a connection whose calls raise Misuse. Its handles bind later, as those of a worker without an agent."""
     (view := _NoView(AgentAddress(NO_CLUSTER), verify=False)).problem = text
     connection = Connection(WorkerEngine(view), _refuse, *limits)
     connection.problem = text

@@ -59,8 +59,23 @@ class TypedSerializer:
                 self._decode = adapter.validate_json
             else:
                 self._encode, self._decode = msgspec.json.encode, msgspec.json.Decoder(kind).decode
+                self.drop_class_caches()
         except (TypeError, NameError, RuntimeError, ImportError) as error:
             raise Misuse(f"values of the type {self._name} cannot be stored: {error}") from None
+
+    def drop_class_caches(self) -> None:
+        """Remove the attribute that msgspec leaves in the classes of a script. cloudpickle fails on it."""
+        for part in self._parts:
+            if isinstance(kind := getattr(part, "cls", None), type) and kind.__module__ in ("__main__", "__mp_main__"):
+                with suppress(AttributeError):  # It has none.
+                    delattr(kind, "__msgspec_cache__")
+
+    @cached_property
+    def _parts(self) -> list[Any]:
+        return _parts_of_type(msgspec.inspect.type_info(self.kind), set())
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return TypedSerializer, (self.kind,)
 
     def dumps(self, value: Any) -> bytes:
         return self._dump(value)[0]
@@ -190,6 +205,10 @@ class ResultSerializer:
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
 
+    def __getstate__(self) -> dict[str, Any]:
+        """Choose before the pickling, because a worker may lack the names that the annotation uses."""
+        return {"_function": self._function, "_typed": self._typed}
+
     def check(self) -> None:
         """Raise Misuse if the annotation is missing or no serializer fits it. A name that is unknown may follow."""
         try:
@@ -220,7 +239,7 @@ class ResultSerializer:
         if len(fitting) == 1 and (serializer := fitting.pop()) is not None:
             return serializer()
         typed = TypedSerializer(kind)
-        if not typed._hints.needs_pydantic and (unknown := _unknown_classes(msgspec.inspect.type_info(kind), set())):
+        if not typed._hints.needs_pydantic and (unknown := _unknown_classes(typed._parts)):
             raise Misuse(
                 f"{self._name} returns a {unknown[0].__name__}, which JSON cannot hold. For arrays and tables, use "
                 'serializer="data". Or use serializer="pickle", if all writers trust each other'
@@ -259,15 +278,18 @@ def _name_of(kind: Any) -> tuple[str, str]:
     return getattr(kind, "__module__", "").partition(".")[0], getattr(kind, "__name__", "")
 
 
-def _unknown_classes(info: Any, seen: set[int]) -> list[type]:
-    """Return the classes in msgspec's description of a type that it cannot store."""
-    if isinstance(info, msgspec.inspect.CustomType):
-        return [] if _fits_json(info.cls) else [info.cls]
+def _unknown_classes(parts: list[Any]) -> list[type]:
+    """Return the classes that msgspec cannot store, among its descriptions of the parts of a type."""
+    return [part.cls for part in parts if isinstance(part, msgspec.inspect.CustomType) and not _fits_json(part.cls)]
+
+
+def _parts_of_type(info: Any, seen: set[int]) -> list[Any]:
+    """Return msgspec's description of a type, and all descriptions inside it."""
     if id(info) in seen or not isinstance(info, tuple | msgspec.inspect.Type | msgspec.inspect.Field):
         return []
     seen.add(id(info))
     parts = info if isinstance(info, tuple) else msgspec.structs.astuple(info)
-    return [kind for part in parts for kind in _unknown_classes(part, seen)]
+    return [info, *(each for part in parts for each in _parts_of_type(part, seen))]
 
 
 def _fits_json(kind: type) -> bool:

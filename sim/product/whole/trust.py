@@ -36,7 +36,6 @@ async def _checked_result(run: ActionRun, name: str, trust: list[str] | None, wo
         await run.work(work_s)
         return _content(run, _writer_of(run), name)
 
-    found: bytes
     if run.flip():
         found = await _client(run).get_or_set(name, loader, trust=trust, **options)
     else:
@@ -45,7 +44,7 @@ async def _checked_result(run: ActionRun, name: str, trust: list[str] | None, wo
     is_own = (writer, program) == (_writer_of(run), run.program.process.name)
     run.tell(text := f"{name} gives {found.strip()!r} to a caller that trusts {trust}")
     run.expect(trust is None or ((is_own or writer in trust) and key == name), text)
-    return found
+    return bytes(found)
 
 
 @ACTIONS.on(*_SPACES, weight=0.5)
