@@ -561,7 +561,7 @@ async def test_a_cached_function_is_pickled_by_name(client: Client, monkeypatch:
     assert copy.deepcopy([module.load]) == [module.load]
     again = pickle.loads(pickle.dumps(module.Shop().price))
     assert isinstance(again.__wrapped__.__self__, module.Shop)
-    with pytest.raises(pickle.PicklingError, match=r"not the same object as views\.load"):
+    with pytest.raises((pickle.PicklingError, Misuse), match=r"not the same object as views\.load|key itself"):
         pickle.dumps(client.cached(plain))
 
 

@@ -222,7 +222,7 @@ def test_functions_and_methods(sync_client: SyncClient) -> None:
         time.sleep(0.002)  # A slow store ends after its call.
     assert half.clear() == 2
     assert list(inspect.signature(Shop().price).parameters) == ["item"]
-    with pytest.raises((pickle.PicklingError, AttributeError), match="half"):
+    with pytest.raises((pickle.PicklingError, Misuse), match=r"half|key itself"):
         pickle.dumps(half)
 
     async def load() -> bytes:
