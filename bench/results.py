@@ -1,6 +1,7 @@
-"""Measures a hit of a cached function whose result is an array of 1 kB, 1 MB or 50 MB, beside redis-py with pickle.
+"""Measures a hit of a cached function whose result has 1 kB, 1 MB or 30 MB, beside three other caches.
 
-The function has a tag, and the serializer "numpy". Each figure is the median time of a call, on four nodes.
+The result is an array in a dict. The function has a tag, `trust`, and the serializer "data". redis-py, joblib.Memory
+and diskcache use pickle, and the last two a local directory. Each figure is the median time of a call, on four nodes.
 
     python -m bench results [--no-tls] [--json PATH]
 """
@@ -17,6 +18,8 @@ from statistics import median
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+import diskcache
+import joblib
 import numpy
 import redis
 
@@ -28,11 +31,14 @@ from quorumcache.net.serving.http_server import free_ports
 from quorumcache.wire.keys import SigningKey
 
 #: The size of a result in bytes -> the calls to measure.
-SIZES = {1000: 300, 1_000_000: 50, 50_000_000: 5}
+SIZES = {1000: 300, 1_000_000: 50, 30_000_000: 9}
 
 
-def result_of(size: int) -> numpy.ndarray:
-    return numpy.random.default_rng(size).random(size // 8)
+_NAMES = ("async", "blocking", "agent", "redis", "joblib", "diskcache")
+
+
+def result_of(size: int) -> dict[str, object]:
+    return {"weights": numpy.random.default_rng(size).random(size // 8), "loss": float("nan")}
 
 
 def blocking_s(call: Callable[[], object], count: int) -> float:
@@ -60,20 +66,28 @@ async def measure(signed: SignedConfiguration, writer: SigningKey, place: str, p
     figures = {}
     peer = redis.Redis("127.0.0.1", port)
     await until_it_answers("redis-server", partial(asyncio.to_thread, peer.ping), redis.ConnectionError)
-    print("| result | `Client` | `SyncClient` | through an agent | redis-py |\n|--:|--:|--:|--:|--:|")
+    print("| result | `Client` | `SyncClient` | through an agent | redis-py | joblib.Memory | diskcache |")
+    print("|--:" * 7 + "|")
+    disk = diskcache.Cache(f"{place}/diskcache")
+    on_disk = [joblib.Memory(f"{place}/joblib", verbose=0).cache(result_of), disk.memoize()(result_of)]
     async with running_agent(signed, writer, place) as agent, Client(signed, key=writer) as client:
-        with peer, SyncClient(signed, key=writer) as blocking, SyncClient(agent=agent) as worker:
+        with disk, peer, SyncClient(signed, key=writer) as blocking, SyncClient(agent=agent) as worker:
             clients = (client, blocking, worker)
-            first, *others = (each.cached(result_of, serializer="numpy", tags=["model"]) for each in clients)
+            options = {"serializer": "data", "tags": ["model"], "trust": ["bench"]}
+            first, *others = (each.cached(result_of, **options) for each in clients)
             for size, count in SIZES.items():
                 peer.set("result", pickle.dumps(await first(size), protocol=5))
                 calls = [*(partial(each, size) for each in others), lambda: pickle.loads(peer.get("result"))]
+                await first.proof(size)  # It waits for the store.
+                for each in on_disk:
+                    each(size)
+                    calls.append(partial(each, size))
                 times_s = [await awaited_s(partial(first, size), count)]
                 times_s += [await asyncio.to_thread(blocking_s, call, count) for call in calls]
                 print(
                     f"| {size:,} bytes | " + " | ".join(f"{each * 1e3:,.2f} ms" for each in times_s) + " |", flush=True
                 )
-                names = (f"{name}_s_{size}" for name in ("async", "blocking", "agent", "redis"))
+                names = (f"{name}_s_{size}" for name in _NAMES)
                 figures.update(zip(names, times_s, strict=True))
             if [each.counts["misses"] for each in clients] != [len(SIZES), 0, 0]:
                 raise SystemExit("some calls were no hits, so the figures are wrong")
