@@ -184,6 +184,15 @@ def test_the_examples_with_several_writers_run(directory: Path, monkeypatch, cap
             assert capsys.readouterr().out.startswith("'colour' in namespace default: 'blue', signed by bob")
 
 
+def test_the_examples_of_shared_results_run(directory: Path, monkeypatch, capsys) -> None:
+    monkeypatch.chdir(directory)
+    page, scope = DOCS / "python/proofs.md", dict[str, Any]()
+    code = _code_of(page).replace('ttl="1d"', 'ttl="1d", cache_timeout=60')  # A busy machine must not skip the store.
+    exec(compile(code, page, "exec"), scope)
+    with closing(scope["cache"]):
+        assert capsys.readouterr().out == "ada\nTrue\n"
+
+
 def test_the_examples_of_the_outbox_run(directory: Path, monkeypatch) -> None:
     monkeypatch.chdir(directory)
     guide, reference, scope = DOCS / "python/outbox.md", DOCS / "reference/outbox.md", dict[str, Any]()
