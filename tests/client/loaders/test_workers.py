@@ -143,6 +143,12 @@ def test_a_client_of_an_agent_travels_as_its_socket(tmp_path: Path) -> None:
     assert "agent" in repr(pickle.loads(stored))
 
 
+def test_a_client_with_an_agent_on_demand_travels_as_its_paths(team: LocalCluster, place: Path) -> None:
+    client = pickle.loads(pickle.dumps(Client("cluster.toml", key="writer.key", agent="auto")))
+    assert client._recipe.resolved == {"cluster": place / "cluster.toml", "key": place / "writer.key", "agent": "auto"}
+    assert client.writer == team.writers["default"].public
+
+
 def test_a_client_that_was_given_a_secret_says_why_it_cannot_travel(team: LocalCluster, place: Path) -> None:
     encrypted = LocalCluster(namespaces=[NamespaceInfo("secret", encryption="client")])
     (place / "encrypted.toml").write_text(to_toml(encrypted.signed), encoding="utf-8")
