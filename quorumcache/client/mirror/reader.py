@@ -53,8 +53,7 @@ class Reader:
 
     async def read(self, keys: list[Key]) -> list[Result]:
         """Return the result for each of `keys`. Raises the errors that no retry can cure, such as PermissionDenied."""
-        read = self._read_collections if self._operations.type in FIELD_TYPES else self._read_values
-        results = list(map(_result_of, await read(keys)))
+        results = list(map(_result_of, await self._read_batch(keys)))
         if any(isinstance(result, Unavailable) for result in results):
             self.batch_count = max(1, self.batch_count // _BATCH_GROWTH)
         else:
@@ -63,7 +62,9 @@ class Reader:
             self.batch_count = min(fitting_count, _BATCH_GROWTH * self.batch_count, BATCH_MAX)
         return results
 
-    async def _read_collections(self, keys: list[Key]) -> list[Held | BaseException | None]:
+    async def _read_batch(self, keys: list[Key]) -> list[Held | BaseException | None]:
+        if self._operations.type not in FIELD_TYPES:
+            return await self._read_values(keys)
         return await asyncio.gather(*map(self._read_collection, keys), return_exceptions=True)
 
     @as_barrier

@@ -104,6 +104,38 @@ class OutboxFile:
         since_s = time.monotonic()
         return await self.thread.run(lambda: self.run(work, syncs=syncs, since_s=since_s))
 
+    def read_blocking[T](self, work: Callable[[Tables], T]) -> T:
+        """Do `run` for `work` that changes nothing. If the file is open, this waits for no other process."""
+        with self.thread.busy:
+            try:
+                if self.is_in_transaction or not self._is_open():
+                    return self.run(work)
+                assert self._database is not None
+                try:
+                    self.is_in_transaction = True
+                    with self._database:
+                        self._database.execute("BEGIN")
+                        return work(Tables(self._database))
+                finally:
+                    self.is_in_transaction = False
+            except (sqlite3.Error, OSError) as error:
+                if isinstance(error, QuorumCacheError) or is_interrupt(error):
+                    raise
+                raise self._error_of(error) from error
+
+    async def read[T](self, work: Callable[[Tables], T]) -> T:
+        """Do `read_blocking` for short `work`. It stays in the event loop, unless it would have to wait."""
+        if self._inode and self.thread.busy.acquire(blocking=False):
+            try:
+                return self.read_blocking(work)
+            finally:
+                self.thread.busy.release()
+        return await self.read_long(work)
+
+    async def read_long[T](self, work: Callable[[Tables], T]) -> T:
+        """Do `read_blocking` outside the event loop."""
+        return await self.thread.run(lambda: self.read_blocking(work))
+
     @contextlib.contextmanager
     def turn(self) -> Iterator[bool]:
         """Yield whether this process is the one that delivers. The system ends the turn of a dead process."""
