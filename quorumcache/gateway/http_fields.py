@@ -56,13 +56,17 @@ async def write(handle: AnyHandle, method: str, asked: dict[str, bytes], body: b
 def json_of(value: Any, context: Any) -> dict[str, Any]:
     """Return the JSON for the value of a whole key. Only siblings need the `context` of their read."""
     if isinstance(value, Values):
-        siblings = [each._replace(value=quoted(each.value))._asdict() for each in value.siblings]
         seen: SeenInKey = context.seen
         text = b".".join(map(base64.urlsafe_b64encode, (encode_seen(seen), seen.key_tag))).decode()
-        return {"siblings": siblings, "context": text}
+        return {"siblings": siblings_in(value), "context": text}
     if isinstance(value, dict):
         return {"items": {quoted(name): quoted(item) for name, item in value.items()}}
     return {"members": sorted(map(quoted, value))} if isinstance(value, set) else {"value": value}
+
+
+def siblings_in(values: Values) -> list[dict[str, Any]]:
+    """Return the JSON for each sibling."""
+    return [each._replace(value=quoted(each.value))._asdict() for each in values.siblings]
 
 
 def quoted(data: str | bytes) -> str:

@@ -17,6 +17,8 @@ class Monitoring:
     def __init__(self, client: Client, metrics: Callable[[], Metrics], open_files: OpenFiles | None = None) -> None:
         #: Set when the server has begun to stop.
         self.is_stopping = False
+        #: A gateway with an outbox is ready in an outage too.
+        self.needs_quorum = True
         self._open_files = open_files
         self._client = client
         self._metrics = metrics
@@ -41,7 +43,7 @@ class Monitoring:
     async def _ready(self, request: web.Request) -> web.Response:
         if self.is_stopping:
             return error(503, "not_ready", "it stops")
-        if quorum_margin_of(self._client) < 0:
+        if self.needs_quorum and quorum_margin_of(self._client) < 0:
             return error(503, "not_ready", f"it has no quorum without {', '.join(self._client.unreachable)}")
         return await self._alive(request)
 
