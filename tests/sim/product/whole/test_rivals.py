@@ -6,7 +6,7 @@ from sim.product.runner import run_seed
 from tests.sim.product.whole.test_drills import CALM, PLAIN
 
 QUIET = CALM | PLAIN | {"drill": "none", "far_ms": 0, "rivals": "", "has_late_writes": False, "latency_us": 1000}
-QUIET |= {"has_full_gateway": False, "fills_share": False, "dead_writers": ""}
+QUIET |= {"has_full_gateway": False, "fills_share": False, "dead_writers": "", "has_cut_sites": False}
 
 
 @pytest.mark.parametrize("call", ["update", "lock", "transact", "mixed"])

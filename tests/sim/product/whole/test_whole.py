@@ -111,6 +111,7 @@ def test_each_public_method_and_option_has_an_action(monkeypatch: pytest.MonkeyP
     calm = {"long_chance": 0, "node_fault_s": 0, "admin_command": "nothing", "ballast_kib": 0, "duels_count": 0}
     for seed in range(30):
         focus, route = "exact" if seed % 4 else "watches", "agent" if seed % 4 == 1 else "direct"
+        calm["has_cut_sites"] = seed == 0
         result = run_seed(seed, "whole", focus=focus, driver="both", route=route, shape="four", drill="none", **calm)
         assert not result.violations
         if not unused:
