@@ -74,6 +74,7 @@ READS: Final = frozenset(
 #: Each argument of `--aim`, with the settings that it stands for.
 AIMS: Final[dict[str, dict[str, Any]]] = {
     **{name: {"focus": name, "stray_share": 0.1} for name in FEATURES},
+    "outbox": {"focus": "outbox", "stray_share": 0.1, "has_cut_sites": True},
     "agent": {"route": "agent", "stray_share": 1},
     "admin": {"mishap": "epoch", "stray_share": 1},
     "blocking": {"driver": "blocking", "stray_share": 1},
