@@ -1,18 +1,14 @@
 """The prefixes that an outbox keeps, and the log of their changed keys. Each method runs within a transaction."""
 
-from __future__ import annotations  # noqa: TID251
-
 import math
 import time
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
+from typing import Any, Final, NamedTuple, Protocol
 
 from quorumcache.client.outbox.changes import Target
 from quorumcache.core.model import KEY_BYTES_MAX
 from quorumcache.errors import Misuse, Unavailable
-
-if TYPE_CHECKING:
-    from quorumcache.client.outbox.tables import Tables
 
 #: Another process may follow a prefix if its keeper has made no progress for so long.
 TERM_S: Final = 10.0
@@ -26,6 +22,15 @@ _BEHIND_US_MAX: Final = 60_000_000
 
 #: A namespace and a prefix.
 Prefix = tuple[str, bytes]
+
+
+class _Tables(Protocol):
+    """The part of `Tables` that this module uses."""
+
+    @property
+    def execute(self) -> Callable[..., Any]: ...
+
+    def apart(self) -> AbstractContextManager[None]: ...
 
 
 class Kept(NamedTuple):
@@ -66,7 +71,7 @@ class Kept(NamedTuple):
 class Prefixes:
     """The tables `kept` and `changed`. No kept prefix begins with another one."""
 
-    def __init__(self, tables: Tables) -> None:
+    def __init__(self, tables: _Tables) -> None:
         self._tables = tables
         self._execute = tables.execute
 
