@@ -193,7 +193,8 @@ def test_the_examples_of_the_outbox_run(directory: Path, monkeypatch) -> None:
         exec(compile(_code_of(guide), guide, "exec"), scope)
         exec(compile(examples, reference, "exec"), scope)
         with closing(scope["cache"]) as cache:
-            assert (cache.counter("visits").value(), cache.siblings("record", merge=max).value()) == (runs, 17)
+            scope["site"].flush(60)
+            assert (cache.counter("visits").value(), cache.get("cat:tea")) == (runs, 3)
 
 
 def test_the_example_of_a_lying_node_runs() -> None:
