@@ -28,7 +28,7 @@ from tests.support.equal_data import assert_same
 from tests.support.slow_rows import calmly
 
 DATA, ARROW = serializer_of("data"), serializer_of("arrow")
-TUPLE, SET, PAIRS, SCALAR, PANDAS, POLARS = 1, 2, 4, 5, 8, 9
+TUPLE, SET, PAIRS, SCALAR, ARRAY, PANDAS, POLARS = 1, 2, 4, 5, 6, 8, 9
 
 
 @pytest.mark.parametrize("name", SAMPLES)
@@ -149,6 +149,9 @@ def extension(code: int, *parts: Any) -> Ext:
 
 
 ENDLESS = extension(PANDAS, "index", ["range", [0, 1 << 40, 1], None])
+_LONG = extension(PANDAS, "index", ["range", [0, 1 << 24, 1], None])
+_LONG_LABELS = ["objects", [_LONG, _LONG]]
+_CODES = Ext(ARRAY, serializer_of("numpy").dumps(np.zeros(1, "i1")))
 _NO_ROWS = ["range", [0, 0, 1], None]
 _NULLS = ["arrow", stream_of_frame(pd.DataFrame({"cells": [None] * 1_000_000}))]
 _NULL_LISTS = pa.LargeListArray.from_arrays([0, 1 << 30], pa.Array.from_buffers(pa.null(), 1 << 30, [None]))
@@ -174,6 +177,13 @@ def _stream(table: pa.Table) -> bytes:
         extension(SCALAR, "os.system", "true"),
         extension(PANDAS, "series", ["range", [0, 1 << 40, 1], None], {}, None, ["objects", [1]]),
         extension(PANDAS, "index", ["flat", ["array", ENDLESS], None, None]),
+        extension(PANDAS, _LONG, None),
+        extension(PANDAS, "series", _NO_ROWS, {}, None, [_LONG, None]),
+        extension(PANDAS, "index", [_LONG, None, None]),
+        extension(PANDAS, "index", ["flat", [_LONG, None], None, None]),
+        extension(PANDAS, "index", ["flat", ["categories", [_LONG], _CODES, True], None, None]),
+        extension(PANDAS, "index", ["flat", ["categories", _LONG_LABELS, _CODES, True], None, None]),
+        extension(PANDAS, "index", ["levels", [["flat", _LONG_LABELS, None, None]], [_CODES]]),
         extension(PANDAS, "frame", _NO_ROWS, {}, _NO_ROWS, [["objects", []]] * 20_000),
         [extension(PANDAS, "index", ["flat", _NULLS, None, None])] * 100,
         Ext(POLARS, _stream(pa.table({"a": _NULL_LISTS}))),
