@@ -61,8 +61,8 @@ def is_trusted(operations: Operations, slot: bytes, found: Found, trust: Trust) 
     if not trust:
         return True
     # `keep-data` does not know to which value a page belongs, so it may sign one that another writer has replaced.
-    has_later_page = type(found.salted) is Joined and found.salted.has_later_page
-    if has_later_page or not is_signed_by_trusted(operations, found, trust):
+    has_rewritten_page = type(found.salted) is Joined and found.salted.has_rewritten_page
+    if has_rewritten_page or not is_signed_by_trusted(operations, found, trust):
         return False
     origin = origin_of(_writers_of(operations, found)[0], slot)
     if not operations.is_encrypted:  # This spares a copy of the value.

@@ -10,7 +10,9 @@ import pytest
 from quorumcache import Client, Misuse, check_proof
 from quorumcache.client.large_values.layout import layout_of
 from quorumcache.client.loaders.trust import origin_of
+from quorumcache.core.client.exact.draft import Replacement, Swap
 from quorumcache.core.client.outcome import Found
+from quorumcache.core.client.transaction.marks import version_of
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.core.model import PUT, SALT_BYTES
 from quorumcache.driver.namespace.operations import operations_of
@@ -48,6 +50,15 @@ async def replace_last_page(forger: Client, content: bytes | None = None) -> Non
     page = layout_of(slot, root.salted[SALT_BYTES:]).pages[-1]
     old = (await operations.read(page)).salted[SALT_BYTES:]
     await operations.write(page, PUT, old[:-1] + b"!" if content is None else content, 0)
+
+
+async def renew_root(forger: Client) -> None:
+    """Store an exact root again under its author's name, as the end of an aborted transaction does."""
+    operations = operations_of(forger)
+    root = await operations.read(slot := operations.slot("k"))
+    salt, value = root.salted[:SALT_BYTES], root.salted[SALT_BYTES:]
+    same = Replacement(PUT, value, 0, salt, versions=(version_of(root.header),))
+    await operations.compare_and_set(slot, Swap(root.header, same))
 
 
 @pytest.fixture
@@ -131,11 +142,12 @@ async def test_a_rotated_name_stays_trusted_and_keep_data_signs_no_claimed_origi
                 await result(alice.within(space), b"g" * LARGE, **options)
                 await replace_last_page(bob.within(space))
                 await result(bob.within(space), b"bobs", "own", trust=["bob"])
-        await cluster.change(amend.rotate_key(cluster.configuration, "bob", SigningKey.generate().public))
+        await cluster.change(amend.rotate_key(cluster.configuration, "bob", (rotated := SigningKey.generate()).public))
         cluster.write_files(place / "cluster.toml")
         key_file = place / "keys" / "writer-alice.key"
         await run_beside("admin", "keep-data", "bob.1", "--until-epoch", 1, "--key", key_file, "--cluster", place)
-        async with Client(place, key=key_file) as alice:
+        async with Client(place, key=key_file) as alice, Client(place, key=rotated) as bob:
+            await renew_root(bob.within("exact"))
             for client in map(alice.within, ("default", "exact")):
                 assert (await client.get("plain", with_writer=True)).writer == "alice"
                 assert await result(client, b"miss", "own", trust=["bob"]) == b"bobs"
