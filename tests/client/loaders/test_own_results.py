@@ -1,5 +1,6 @@
 """Two calls that a function can tell apart never share a result, and equal calls always do."""
 
+import abc
 import asyncio
 import cmath
 import copy
@@ -14,7 +15,7 @@ from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from types import ModuleType, SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 import flask
@@ -226,6 +227,76 @@ def test_two_local_classes_of_one_name_share_no_result() -> None:
     for one, same, *others in zip(create(1, 5), create(1, 5), create(2, 5), create(1, 6), strict=True):
         assert one == same
         assert one not in others
+
+
+def _local_classes(part: Any) -> list[Any]:
+    class Holds:
+        held = part
+
+    class Hides:
+        _held = part
+
+    class Captures:
+        def get(self):
+            return part
+
+    class Defaults:
+        def get(self, *, held=part):
+            return held
+
+    class Remembers:
+        @functools.cached_property
+        def held(self):
+            return part
+
+    class Choice(enum.Enum):
+        ONE = enum.member(part)
+
+    return [Holds, Hides, Captures, Defaults, Remembers, Choice.ONE]
+
+
+def _scaling(rate: int) -> Any:
+    return lambda price: price * rate
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        *((1, 2), ([1], (1,)), (np.ones(2), np.zeros(2)), (math.sin, math.cos), (_scaling(1), _scaling(2))),
+        (_local_classes(1)[0], _local_classes(2)[0]),
+    ],
+)
+def test_local_classes_share_a_result_only_if_their_parts_do(parts: tuple[Any, Any]) -> None:
+    for one, same, other in zip(*map(_local_classes, (parts[0], *parts)), strict=True):
+        assert place_of(one) == place_of(same) != place_of(other)
+
+
+def test_a_local_class_with_any_other_object_has_its_own_results() -> None:
+    for one, other in zip(*(_local_classes(object.__new__(flask.Flask)) for _ in range(2)), strict=True):
+        assert place_of(one) == place_of(one) != place_of(other)
+        assert place_of(one)[0] == place_of(other)[0]
+
+
+def test_a_local_record_counts_by_its_annotations_and_may_name_itself() -> None:
+    def create(kind):
+        @dataclasses.dataclass(frozen=True, slots=True)
+        class Node(abc.ABC):
+            value: kind
+            children: list[Any] = dataclasses.field(default_factory=list)
+
+            def copy(self):
+                return Node(self.value, super().__repr__())
+
+        class Pair(NamedTuple):
+            value: kind
+
+        class Name(enum.StrEnum):
+            OWN = kind.__name__
+
+        return place_of(Node(1)), place_of(Pair), place_of(Name.OWN)
+
+    for one, same, other in zip(create(int), create(int), create(str), strict=True):
+        assert one == same != other
 
 
 def test_a_class_of_a_script_has_one_name_in_its_workers_and_importers(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -106,6 +106,31 @@ def test_a_notebook_and_its_workers_share_results_and_invalidations(place: Path)
     assert run_program(place, program) == [True] * 3
 
 
+def test_a_worker_makes_no_other_key_for_a_class_of_a_script(place: Path) -> None:
+    library = "import quorumcache\n@quorumcache.SyncClient('cluster.toml').cached\ndef score(loss): ...\n"
+    (place / "library.py").write_text(library, encoding="utf-8")
+    program = """
+def is_refused(value, key):
+    try:
+        assert library.score.key_of(value) == key
+    except Misuse as error:
+        return "define it in a module" in str(error)
+    return False
+
+sys.path.append(os.getcwd())
+import library
+from joblib import Parallel, delayed
+from quorumcache import Misuse
+
+@dataclasses.dataclass(frozen=True)
+class Rate:
+    value: int
+
+say(Parallel(2)(delayed(is_refused)(each, library.score.key_of(each)) for each in (Rate(1), Loss.L1)))
+"""
+    assert run_program(place, f"import sys\n{SCRIPT}{program}") == [[False, True]]
+
+
 @pytest.mark.parametrize("kind", [Client, SyncClient])
 def test_a_client_travels_with_its_settings_and_without_its_secret(team: LocalCluster, place: Path, kind: Any) -> None:
     client = kind("cluster.toml", key="writer.key", verify=True).namespace("exact", serializer=list[int], ttl=60)
