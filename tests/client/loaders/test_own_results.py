@@ -252,7 +252,8 @@ def _local_classes(part: Any) -> list[Any]:
     class Choice(enum.Enum):
         ONE = enum.member(part)
 
-    return [Holds, Hides, Captures, Defaults, Remembers, Choice.ONE]
+    made = [type("Made", (), {"held": part}), enum.Enum("Made", {"ONE": enum.member(part)}).ONE]
+    return [Holds, Hides, Captures, Defaults, Remembers, Choice.ONE, *made]
 
 
 def _scaling(rate: int) -> Any:
@@ -304,7 +305,7 @@ def test_a_class_of_a_script_has_one_name_in_its_workers_and_importers(monkeypat
     for name in ("__main__", "__mp_main__", "job"):
         monkeypatch.setitem(sys.modules, name, script := ModuleType(name))
         script.__file__ = "/srv/job.py"
-        region = enum.Enum("Region", "EU", module=name)
+        region = script.Region = enum.Enum("Region", "EU", module=name)
         places.add((place_of(region.EU), place_of(region)))
     assert len(places) == 1
 
