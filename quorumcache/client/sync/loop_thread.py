@@ -7,7 +7,7 @@ import queue
 import selectors
 import sys
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future, InvalidStateError, ThreadPoolExecutor
 from typing import Any, Final
 
@@ -38,18 +38,18 @@ class _Own:
         self.gate = threading.RLock()
         self.loop: asyncio.AbstractEventLoop | None = None
         self.thread: threading.Thread | None = None
-        self._sleeping: SleepingSelector | None = None
+        self.sleeping: SleepingSelector | None = None
         #: The calls that have not ended, and the error that has ended the thread.
         self.waiting: set[Future[Any] | _Call[Any]] = set()
         self.crash: BaseException | None = None
 
     def waking[T](self, schedule: Callable[[], T]) -> T:
         """Call `schedule`, which gives the loop a call, and make sure that the loop runs."""
-        return schedule() if self._sleeping is None else self._sleeping.waking(schedule)
+        return schedule() if self.sleeping is None else self.sleeping.waking(schedule)
 
     def stop(self, loop: asyncio.AbstractEventLoop) -> None:
-        if self._sleeping is not None:
-            self._sleeping.may_sleep = False
+        if self.sleeping is not None:
+            self.sleeping.may_sleep = False
         self.waking(lambda: loop.call_soon_threadsafe(loop.stop))
 
     def running_loop(self) -> asyncio.AbstractEventLoop:
@@ -57,8 +57,8 @@ class _Own:
             if are_threads_green():
                 loop = new_green_loop()
             elif is_uwsgi_master():
-                self._sleeping = SleepingSelector()
-                loop = self._sleeping.loop
+                self.sleeping = SleepingSelector()
+                loop = self.sleeping.loop
             elif (selector := for_threads(selectors, "DefaultSelector")) is not selectors.DefaultSelector:
                 loop = asyncio.SelectorEventLoop(selector())
             else:
@@ -148,9 +148,22 @@ class LoopThread:
             raise
         finally:
             own.waiting.discard(call)
+        if own.sleeping is not None:
+            own.sleeping.await_sleep(despite_tasks=False)  # A lock's renewal would not end.
         if self._is_ending and isinstance(call.error, asyncio.CancelledError):
             raise closed_meanwhile()
         return call.result()
+
+    @contextlib.contextmanager
+    def asleep_afterwards(self) -> Iterator[None]:
+        """In uWSGI's master, wait after the block for the work that it has left, such as the store of a result."""
+        own = self._own
+        was_idle = own.sleeping is None or not own.sleeping.has_tasks
+        try:
+            yield
+        finally:
+            if own.sleeping is not None:
+                own.sleeping.await_sleep(despite_tasks=was_idle)
 
     def end(self, last: Callable[[], Coroutine[Any, Any, None]] | None = None) -> None:
         """Run `last`, then end all tasks that are left, and the thread. A second caller waits for the first. If the

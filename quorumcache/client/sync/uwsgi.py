@@ -2,18 +2,24 @@
 
 uWSGI forks without taking Python's global lock. If another thread has that lock at the moment, the worker hangs for
 ever: https://github.com/unbit/uwsgi/issues/2387. The timers of an idle client would take it many times a second.
+The fork may follow a call at once, so a call returns only when the thread sleeps again.
 """
 
 import asyncio
 import selectors
 import sys
 import threading
+import time
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from typing import Any, Final
 
 #: True in a call, and in the tasks that it starts, such as a lock's renewal. The sessions' tasks have an empty context.
 _is_for_call: Final = ContextVar("quorumcache call", default=False)
+#: A call waits so long at most for the thread to sleep.
+FALL_ASLEEP_S_MAX: Final = 2.0
+_POLL_S: Final = 0.0002
 
 
 def is_uwsgi_master() -> bool:
@@ -42,7 +48,9 @@ class SleepingSelector(selectors.DefaultSelector):
         #: Set this to False before the loop has to run to its end.
         self.may_sleep = True
         self._tasks: set[asyncio.Future[Any]] = set()
-        self._woken = threading.Event()
+        #: Held, unless the loop has to wake. An `Event` would run Python code after `_is_asleep` is set.
+        self._alarm = threading.Lock()
+        self._is_asleep = False
         self.loop = asyncio.SelectorEventLoop(self)
         self.loop.set_task_factory(self._new_task)
 
@@ -53,12 +61,32 @@ class SleepingSelector(selectors.DefaultSelector):
         try:
             return context.run(schedule)
         finally:
-            self._woken.set()
+            with suppress(RuntimeError):  # It is released already.
+                self._alarm.release()
+
+    @property
+    def has_tasks(self) -> bool:
+        """Whether work of a call keeps the loop awake."""
+        return bool(self._tasks)
+
+    def await_sleep(self, *, despite_tasks: bool) -> None:
+        """Wait until the loop sleeps. Unless `despite_tasks`, give up if a task keeps it awake."""
+        if threading.current_thread() is not threading.main_thread():  # Only that one forks.
+            return
+        end_s = time.monotonic() + FALL_ASLEEP_S_MAX
+        while self._is_sleepy() and not self._is_asleep and (despite_tasks or not self._tasks):
+            if time.monotonic() > end_s:
+                return
+            time.sleep(_POLL_S)
+
+    def _is_sleepy(self) -> bool:
+        return self.may_sleep and is_uwsgi_master()
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        if self.may_sleep and not self._tasks and is_uwsgi_master():
-            self._woken.wait()
-            self._woken.clear()
+        if not self._tasks and self._is_sleepy():
+            self._is_asleep = self._alarm.locked()
+            self._alarm.acquire()
+            self._is_asleep = False
             timeout = 0
         return super().select(timeout)
 
