@@ -61,6 +61,13 @@ class SocketFile:
         except OSError:
             return False
 
+    async def keep_touching(self) -> None:
+        """Show workers that this agent does not hang, until this is cancelled."""
+        while self.is_reachable():
+            with suppress(OSError):
+                os.utime(self.path)
+            await asyncio.sleep(LOOK_S)
+
     def remove(self) -> None:
         """Remove the path, unless it is another agent's."""
         if self.is_reachable():
@@ -89,6 +96,7 @@ async def serve(client: Client, socket_file: SocketFile) -> None:
     end = asyncio.Event()
     loop.add_signal_handler(signal.SIGTERM, end.set)
     agent = Agent(client, lambda _: None, outlasts_denial=True)
+    touching = asyncio.create_task(socket_file.keep_touching())
     try:
         await agent.start()
         async with accepting(agent, socket_file.listener), asyncio.TaskGroup() as tasks:
@@ -97,6 +105,7 @@ async def serve(client: Client, socket_file: SocketFile) -> None:
             socket_file.remove()
             work.cancel()
     finally:
+        touching.cancel()
         await client.close()
 
 

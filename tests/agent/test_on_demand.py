@@ -34,9 +34,13 @@ def client(key="writer.key", **options):
 def is_direct(cache):
     return operations_of(cache._twin).engine.has_sessions
 
-def kill_agent(cache):
+def agent_of(cache):
     path = operations_of(cache._twin).engine.knowledge.address.path
     (agent,) = [each for each in psutil.process_iter(["cmdline"]) if str(path) in (each.info["cmdline"] or ())]
+    return agent, path
+
+def kill_agent(cache):
+    agent, _ = agent_of(cache)
     agent.kill()
     with contextlib.suppress(psutil.NoSuchProcess):
         while agent.num_threads() > 1 or agent.status() != psutil.STATUS_ZOMBIE:
@@ -134,6 +138,35 @@ direct = quorumcache.SyncClient(".", key="writer.key", namespace="hidden", data_
 assert direct.get("other") == b"second"
 """)
     assert len(machine.agents()) == 1
+
+
+def test_a_hung_agent_is_replaced_and_ends_when_it_wakes(machine: Machine) -> None:
+    machine.run("""
+cache = client()
+agent, path = agent_of(cache)
+agent.suspend()
+while agent.status() != psutil.STATUS_STOPPED:
+    os.sched_yield()
+os.utime(path, (0, 0))  # It has hung for long.
+cache.set("k", b"after the hang")
+assert not is_direct(cache)
+agent.resume()
+""")
+    asyncio.run(until(lambda: len(machine.agents()) == 1))
+
+
+async def test_an_agent_that_waits_for_the_nodes_does_not_look_hung(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(on_demand.Agent, "start", lambda _: asyncio.Event().wait())
+    socket_file = on_demand.SocketFile(machine.temporary / "agent.sock")
+    with socket_file.listener:
+        serving = asyncio.create_task(on_demand.serve(Client(machine.cluster, namespace="exact"), socket_file))
+        for _ in range(2):
+            os.utime(socket_file.path, (0, 0))
+            await until(lambda: socket_file.path.stat().st_mtime > 0)
+        serving.cancel()
+        await asyncio.wait([serving])
 
 
 def test_a_failed_restart_is_an_outage_that_names_its_cause(machine: Machine) -> None:

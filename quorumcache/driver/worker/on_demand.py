@@ -1,7 +1,7 @@
 """The address of an agent that its workers start: `agent="auto"`.
 
 A lock keeps workers from starting many agents at once, but nothing else depends on it. If two agents start, the later
-one takes the socket's path, and the earlier one stops in order.
+one takes the socket's path, and the earlier one stops in order. So a hung agent is replaced like a dead one.
 """
 
 import asyncio
@@ -33,6 +33,8 @@ from quorumcache.wire.keys import SigningKey
 
 #: After a failed start, a client starts no further agent for this long.
 RETRY_S: Final = 5.0
+#: An agent touches its socket each second. It counts as hung if it has not done that for this long.
+HUNG_S: Final = 5.0
 _POLL_S: Final = 0.02
 #: The process, user and group at the other end of a socket, on Linux.
 _CREDENTIALS: Final = struct.Struct("iII")
@@ -115,9 +117,10 @@ class OnDemandAddress(AgentAddress):
         try:
             with suppress(BlockingIOError):  # Its backlog is full.
                 self.open().close()
+            os.utime(self.path.parent)  # Use the file system's clock, because a program may fake its own.
+            return self.path.parent.stat().st_mtime - self.path.stat().st_mtime < HUNG_S
         except FileNotFoundError, ConnectionRefusedError:
             return False
-        return True
 
 
 def _name_of(settings: AgentSettings) -> str:
