@@ -1,6 +1,7 @@
 """The directory of an outbox: one SQLite file for all processes of a host, and two locks."""
 
 import contextlib
+import errno
 import logging
 import os
 import sqlite3
@@ -62,14 +63,13 @@ class OutboxFile:
         """Create the file, or read all of it. A program that opens it names its cluster. Raises as `run` does."""
 
         def read_all(tables: Tables) -> None:
-            assert self._database is not None
-            if (finding := self._database.execute("PRAGMA quick_check(1)").fetchone()[0]) != "ok":
+            if (finding := tables.execute("PRAGMA quick_check(1)").fetchone()[0]) != "ok":
                 raise sqlite3.DatabaseError(finding)
             if cluster_id is not None:
                 tables.bind(cluster_id)
 
         try:
-            self.run(read_all)
+            self._run_or_peek(read_all)
         finally:
             self.close()
 
@@ -88,7 +88,7 @@ class OutboxFile:
                 with self._open_progress() as progress:
                     self._lock(progress, end_s)
                     if not self._is_open():
-                        self._open(progress)
+                        self._open_or_leave(progress)
                     result, tables = self._transact(work, progress, syncs)
             except (sqlite3.Error, OSError) as error:
                 if is_interrupt(error):  # A TimeoutError is an OSError.
@@ -104,12 +104,12 @@ class OutboxFile:
         since_s = time.monotonic()
         return await self.thread.run(lambda: self.run(work, syncs=syncs, since_s=since_s))
 
-    def read_blocking[T](self, work: Callable[[Tables], T]) -> T:
+    def read_blocking[T](self, work: Callable[[Tables], T], since_s: float | None = None) -> T:
         """Do `run` for `work` that changes nothing. If the file is open, this waits for no other process."""
         with self.thread.busy:
             try:
                 if self.is_in_transaction or not self._is_open():
-                    return self.run(work)
+                    return self._run_or_peek(work, since_s)
                 assert self._database is not None
                 try:
                     self.is_in_transaction = True
@@ -134,7 +134,8 @@ class OutboxFile:
 
     async def read_long[T](self, work: Callable[[Tables], T]) -> T:
         """Do `read_blocking` outside the event loop."""
-        return await self.thread.run(lambda: self.read_blocking(work))
+        since_s = time.monotonic()
+        return await self.thread.run(lambda: self.read_blocking(work, since_s))
 
     @contextlib.contextmanager
     def turn(self) -> Iterator[bool]:
@@ -168,6 +169,28 @@ class OutboxFile:
 
     def __del__(self) -> None:
         self.release()
+
+    def _run_or_peek[T](self, work: Callable[[Tables], T], since_s: float | None = None) -> T:
+        """Do `run`. Opening the file needs some room, so on a full disk, only read it."""
+        try:
+            return self.run(work, since_s=since_s)
+        except QueueFull:
+            with self.thread.busy, contextlib.suppress(OSError), self._open_progress() as progress:
+                self._lock(progress, time.monotonic() + FILE_WAIT_S_MAX)
+                # The exclusive mode needs no index file. It fails if a process has the file open, which then has one.
+                for mode in ("NORMAL", "EXCLUSIVE"):
+                    with contextlib.suppress(sqlite3.Error), contextlib.closing(connect(self._path, timeout=0)) as peek:
+                        peek.executescript(f"PRAGMA locking_mode={mode}; PRAGMA query_only=ON; BEGIN")
+                        if peek.execute("PRAGMA user_version").fetchone()[0] == OUTBOX_FORMAT:
+                            return work(Tables(peek))
+            raise
+
+    def _open_or_leave(self, progress: FileIO) -> None:
+        try:
+            self._open(progress)
+        except BaseException:
+            self._disconnect()  # Its locks would keep other processes from reading on a full disk.
+            raise
 
     def _disconnect(self) -> None:
         database, self._database, self._syncs, self._inode = self._database, None, None, 0
@@ -267,7 +290,7 @@ class OutboxFile:
     def _error_of(self, error: sqlite3.Error | OSError) -> QuorumCacheError:
         text = f"the outbox {self.directory} cannot be used: {error}"
         name = getattr(error, "sqlite_errorname", "")
-        if name == "SQLITE_FULL":
+        if name in ("SQLITE_FULL", "SQLITE_IOERR_SHMSIZE") or getattr(error, "errno", None) == errno.ENOSPC:
             return QueueFull(f"{text}. Make room on its disk")
         if name == "SQLITE_IOERR_FSYNC":
             return OutcomeUnknown(f"{text}. The change may be stored or not")
