@@ -100,8 +100,6 @@ class LoopThread:
         self._by_process: dict[int, _Own] = {}
         #: Under a test: the event loop of the nodes, in which a blocking call would keep them from answering.
         self._nodes_loop: asyncio.AbstractEventLoop | None = None
-        #: The connection that works in the thread.
-        self.connection: Connection | None = None
 
     def start_afresh(self) -> None:
         """Take calls again after `end`, because a test begins or ends."""
@@ -194,11 +192,7 @@ class LoopThread:
             if process != this_process():
                 leave_to_parent(own)
             elif own.loop is not None and not self._is_ending:
-                try:
-                    if self.connection is not None:  # Once the loop has ended, it would count as closed in good order.
-                        self.connection.drop()
-                finally:
-                    own.stop(own.loop)
+                own.stop(own.loop)
 
     # --- internals ---
 
@@ -237,7 +231,6 @@ class LoopThread:
 def thread_for(connection: Connection) -> LoopThread:
     """Return the thread for a blocking client of `connection`."""
     thread = LoopThread()
-    thread.connection = connection
     if connection.restarts is not None:
         thread.start_afresh()
         connection.on_restart(thread.start_afresh)

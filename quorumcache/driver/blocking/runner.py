@@ -125,7 +125,7 @@ class DriverConnection(Connection):
         vars(self).update(vars(connection))
         self.engine = engine
 
-    def __del__(self) -> None:
+    def __del__(self, _warn: object = None) -> None:
         """Leave the engine to its driver."""
 
 

@@ -397,6 +397,12 @@ def test_a_dropped_client_closes_its_drivers_sessions(distant_cluster: LocalClus
     clients = [SyncClient(distant_cluster.signed)]
     sessions = list(open_driver(clients[0])._sessions.values())
     clients[0].get("k")
+    # Hold the thread. If it ends before the finalizer runs, it closes the sessions in order, and without a warning.
+    pause = threading.Barrier(2, timeout=60)
+    clients[0]._twin._engine.loop.call_soon_threadsafe(lambda: (pause.wait(), pause.wait()))
+    pause.wait()
     with pytest.warns(ResourceWarning, match="dropped while it was connected"):  # noqa: PT031
         clients.clear()
-        _until(lambda: gc.collect() >= 0 and all(session.socket.fileno() < 0 for session in sessions))
+        gc.collect()
+    pause.wait()
+    _until(lambda: all(session.socket.fileno() < 0 for session in sessions))

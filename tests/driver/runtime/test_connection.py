@@ -119,9 +119,19 @@ async def test_a_blocking_client_that_is_dropped_ends_its_thread_and_says_so(dis
     assert not _threads()
     clients[0].get("a")
     assert _threads()
-    with pytest.warns(ResourceWarning, match="dropped while it was connected") as warned:
-        await _drop(clients, lambda: not _threads())
-    assert len(warned) == 1
+    # Hold the thread. If it ends before the finalizer runs, it closes the sessions without a warning.
+    pause = threading.Barrier(2, timeout=60)
+    clients[0]._twin._engine.loop.call_soon_threadsafe(lambda: (pause.wait(), pause.wait()))
+    pause.wait()
+
+    def drop() -> None:
+        clients.clear()
+        gc.collect()
+
+    with pytest.warns(ResourceWarning, match="dropped while it was connected"):
+        drop()
+    pause.wait()
+    await _drop(clients, lambda: not _threads())
 
 
 def _threads() -> list[threading.Thread]:
