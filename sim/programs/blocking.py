@@ -9,7 +9,7 @@ import math
 from collections import UserDict, defaultdict, deque
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import Context, copy_context
 from functools import partial
 from operator import setitem
@@ -147,6 +147,9 @@ class _LoopThread:
 
     def submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         return self._start(coroutine, copy_context())
+
+    def asleep_afterwards(self) -> AbstractContextManager[None]:
+        return nullcontext()
 
     def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:

@@ -284,11 +284,19 @@ def test_the_examples_for_web_frameworks_run(name: str, directory: Path) -> None
     assert _run_python(directory, "-c", f"{before}\n{examples}\n{check}", QUORUMCACHE_CLUSTER=cluster) == "True\n"
 
 
+def test_the_example_of_an_agent_on_demand_runs(directory: Path, monkeypatch) -> None:
+    monkeypatch.chdir(directory)
+    code = _code_of(DOCS / "python/agent.md", START)
+    exec(code.replace("writer.key", "mycluster/keys/writer-default.key"), scope := dict[str, Any]())
+    with closing(scope["cache"]) as cache:
+        assert cache.counter("visits").value() == 1
+
+
 async def test_the_example_of_the_agent_runs() -> None:
     async with LocalCluster(tls=False, op_time=30.0) as cluster:
-        agent, scope = await LocalAgent(cluster).start(), dict[str, Any]()
-        code = _code_of(DOCS / "python/agent.md").replace("/run/quorumcache/agent.sock", str(agent.path))
-        await asyncio.to_thread(exec, code, scope)
+        agent, scope = await LocalAgent(cluster).start(), dict[str, Any](SyncClient=SyncClient)
+        code = _code_of(DOCS / "python/agent.md", "Run the agent as a service")
+        await asyncio.to_thread(exec, code.replace("/run/quorumcache/agent.sock", str(agent.path)), scope)
         await asyncio.to_thread(scope["cache"].close)
         assert await (await cluster.client()).counter("visits").value() == 1
 

@@ -162,6 +162,7 @@ class FakeOperations:
     configuration = SimpleNamespace(
         max_skew_us=10**9,
         load_notice_us=10**9,
+        load_memory_us=2 * 10**9,
         q=3,
         rights_table=SimpleNamespace(may=lambda *right: True),
         group_of=lambda slot: SimpleNamespace(id=b"group"),
