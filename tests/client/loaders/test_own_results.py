@@ -305,8 +305,8 @@ def test_a_class_of_a_script_has_one_name_in_its_workers_and_importers(monkeypat
     for name in ("__main__", "__mp_main__", "job"):
         monkeypatch.setitem(sys.modules, name, script := ModuleType(name))
         script.__file__ = "/srv/job.py"
-        region = script.Region = enum.Enum("Region", "EU", module=name)
-        places.add((place_of(region.EU), place_of(region)))
+        exec("import enum\nclass Region(enum.Enum): EU = 1", vars(script))
+        places.add((place_of(script.Region.EU), place_of(script.Region)))
     assert len(places) == 1
 
 
