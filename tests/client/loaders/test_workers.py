@@ -1,15 +1,20 @@
 """A script and its workers share the results and the invalidations of a cached function, and no pickle has a secret."""
 
 import copy
+import enum
+import multiprocessing
 import pickle
+import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import cloudpickle
 import pytest
 
 from quorumcache import Client, DataKeys, Misuse, SyncClient
+from quorumcache.client.loaders.description import name_of_class
 from quorumcache.core.config import NamespaceInfo, to_toml
 from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.testing import LocalCluster
@@ -231,3 +236,13 @@ def test_a_worker_keeps_the_key_of_an_outer_list_that_has_changed(place: Path) -
     seen.append(2)
     assert pickle.loads(cloudpickle.dumps(function)).key_of() == key
     assert copy.deepcopy(function) is function
+
+
+def test_a_child_process_knows_an_enum_that_its_script_has_under_another_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = ModuleType("__mp_main__")
+    script.__file__ = "/scripts/train.py"
+    monkeypatch.setitem(sys.modules, script.__name__, script)
+    colour = vars(script)["Colour"] = enum.Enum("Color", "RED", module=script.__name__)
+    in_parent = name_of_class(colour)
+    monkeypatch.setattr(multiprocessing, "parent_process", lambda: True)
+    assert name_of_class(colour) == in_parent
