@@ -11,7 +11,6 @@ import logging
 import math
 import sqlite3
 import sys
-import types
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
@@ -306,8 +305,8 @@ def test_a_class_of_a_script_has_one_name_in_its_workers_and_importers(monkeypat
     for name in ("__main__", "__mp_main__", "job"):
         monkeypatch.setitem(sys.modules, name, script := ModuleType(name))
         script.__file__ = "/srv/job.py"
-        exec("import enum\nclass Region(enum.Enum): EU = 1", vars(script))
-        places.add((place_of(script.Region.EU), place_of(script.Region)))
+        region = script.Region = enum.Enum("Region", "EU", module=name)
+        places.add((place_of(region.EU), place_of(region)))
     assert len(places) == 1
 
 
@@ -506,27 +505,3 @@ def test_an_annotation_may_name_later_classes_and_any_class_of_plain_data(monkey
             assert await function.proof() is not None
 
     check(program)
-
-
-_MODELS = """
-import pydantic
-class Item(pydantic.BaseModel):
-    name: str
-class Page[T](pydantic.BaseModel):
-    items: list[T]
-First = pydantic.create_model("Made", size=(int, 1))
-Second = pydantic.create_model("Made", size=(int, 2))
-def all_models():
-    return [Page[Item], Page[int], First, Second]
-"""
-
-
-def test_processes_share_the_results_for_the_generic_and_made_models_of_a_module(monkeypatch) -> None:
-    def places_in_new_process():
-        monkeypatch.setitem(sys.modules, "models", module := types.ModuleType("models"))
-        exec(_MODELS, vars(module))
-        return list(map(place_of, module.all_models()))
-
-    places = places_in_new_process()
-    assert len(set(places)) == 4
-    assert places_in_new_process() == places

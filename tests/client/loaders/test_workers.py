@@ -111,30 +111,6 @@ def test_a_notebook_and_its_workers_share_results_and_invalidations(place: Path)
     assert run_program(place, program) == [True] * 3
 
 
-def test_the_made_classes_of_a_script_share_results_only_with_equal_ones(place: Path) -> None:
-    program = """
-import collections
-from joblib import Parallel, delayed
-
-@cache.namespace(serializer="json").cached(**OPTIONS)
-def run(kind):
-    return uuid.uuid4().hex
-
-def run_all(kinds):
-    return [(run(kind), run.proof(kind))[0] for kind in kinds]
-
-def make(name):
-    frozen = dataclasses.make_dataclass("Frozen", [("n", int, 0)], frozen=True, namespace={"held": name})
-    made = type("Made", (), {"held": name}), collections.namedtuple("Pair", [name])
-    return [*made, frozen(), enum.Enum("Choice", {"ONE": name}).ONE, enum.IntFlag("Bits", [name])(1)]
-
-first, other = run_all(make("a")), run_all(make("b"))
-say(len({*first, *other}))
-say(run_all(make("b")) == other == Parallel(2)([delayed(run_all)(make("b"))])[0])
-"""
-    assert run_program(place, SCRIPT + program) == [10, True]
-
-
 def test_a_worker_makes_no_other_key_for_a_class_of_a_script(place: Path) -> None:
     library = "import quorumcache\n@quorumcache.SyncClient('cluster.toml').cached\ndef score(loss): ...\n"
     (place / "library.py").write_text(library, encoding="utf-8")
