@@ -1,5 +1,6 @@
 """Overload without load."""
 
+import math
 from collections.abc import Callable
 
 from quorumcache.client import Client
@@ -11,9 +12,11 @@ def jam(client: Client, *, delay_s: float = 0.3) -> Callable[[], None]:
     window = client._engine.window
     window.fit(delay_s, 1)
     vars(window)["fit"] = lambda delay_s, used: None
+    measured_s, window._measured_s = window._measured_s, math.inf  # Such nodes would keep answering.
     window.enter(COUNT_MAX)
 
     def free() -> None:
+        window._measured_s = measured_s
         del vars(window)["fit"]
         window.leave(COUNT_MAX)
 
