@@ -2,7 +2,9 @@
 
 from typing import Final
 
+from quorumcache.core.client.loads import LoadBegin
 from quorumcache.core.client.outcome import Committed, Versions
+from quorumcache.core.messages import Position
 from quorumcache.core.model import slot_of
 from sim.protocol.adversary.forgery import Forger
 from sim.protocol.adversary.headers import prepare_damaged
@@ -18,6 +20,8 @@ from sim.protocol.world.exact_client import EXACT
 _CONTESTED: Final = [slot_of(EXACT.encode(), b"contested %d" % number) for number in range(2)]
 _MALFORMED: Final = 12
 _FALSE_MARKS: Final = 8
+_LOADERS: Final = 8
+_LOADED: Final = b"sim", b"loaded"
 
 
 class ForgeryLoad(Load):
@@ -37,6 +41,8 @@ class ForgeryLoad(Load):
         self._has_marks = "transactions" in cluster.features and bool(cluster.writers) and has_room
         if self._has_marks:
             self.repeat(_FALSE_MARKS, self._meet_false_mark)
+        if "leases" in cluster.features:
+            self.repeat(_LOADERS, self._ask_about_loader)
 
     def _stop_after_faults(self, forger: Forger) -> Program[None]:
         while self.cluster.phase == "faults":
@@ -46,6 +52,15 @@ class ForgeryLoad(Load):
     def _ask_for_malformed(self) -> Program[None]:
         prepare_damaged(self.draw.choice(self.cluster.writers))
         yield from ()
+
+    def _ask_about_loader(self) -> Program[None]:
+        """Send the requests of §3c, so that they and their answers are forged. `whole` checks their results."""
+        client = self.draw.choice(self.cluster.clients)
+        slots, clock = [slot_of(*_LOADED)], client.stopwatch
+        start = Position(client.configuration.shard_of(slots[0]))
+        yield call(client, lambda core, token: core.ask_about_loads(slots, LoadBegin(clock.read_us(), {}), token))
+        yield call(client, lambda core, token: core.scan_loads(*_LOADED, b"", start, token, clock.read_us()))
+        yield call(client, lambda core, token: core.ask_about_loads(slots, None, token))
 
     def _meet_false_mark(self) -> Program[None]:
         cluster = self.cluster
