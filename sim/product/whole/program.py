@@ -85,15 +85,16 @@ class Program:
 
     @property
     def lacks_two_nodes(self) -> bool:
-        """Whether a node still recovers, while a connection stalls or waits to be dialled. Reads may then miss."""
+        """Whether a connection stalls beside a liar or a recovering node, or waits to be dialled beside the latter."""
         client = self._agent.client if self._agent else self._kept.get("client")
-        if client is None or not self.is_ready or all(node.is_recovered for node in self._cluster.nodes):
+        is_recovering = not all(node.is_recovered for node in self._cluster.nodes)
+        if client is None or not self.is_ready or not (is_recovering or self._stage.plan.node_fault == "lying"):
             return False
         engine = operations_of(getattr(client, "_twin", client)).connection.engine
         late_until_us = self._stage.network.late_until_us
         pairs = (frozenset((self.connected.name, node.process.name)) for node in self._cluster.nodes)
         is_stalled = any(late_until_us.get(pair, 0) > self._stage.world.now_us for pair in pairs)
-        return engine.is_open and (is_stalled or bool(engine.unreachable))
+        return engine.is_open and (is_stalled or (is_recovering and bool(engine.unreachable)))
 
     @cached_property
     def site(self) -> Process:
