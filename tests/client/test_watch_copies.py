@@ -32,7 +32,7 @@ async def events_of(watch: Any, quiet_s: float = 10) -> list[Any]:
     return events
 
 
-@pytest.mark.parametrize("delay_s", [0.24, 0.42])
+@pytest.mark.parametrize("delay_s", [0.24, 0.51])
 def test_a_deletion_that_a_node_catches_up_on_does_not_follow_a_newer_write(delay_s: float) -> None:
     keys = [f"k{number}" for number in range(200)]
 
