@@ -1,4 +1,4 @@
-"""A copy that follows a watch ends up with what the writers wrote. All tests run on virtual time."""
+"""A copy that follows a watch ends up with the writers' last values. All tests run on virtual time."""
 
 import asyncio
 import time
@@ -32,7 +32,7 @@ async def events_of(watch: Any, quiet_s: float = 10) -> list[Any]:
     return events
 
 
-@pytest.mark.parametrize("delay_s", [0.24, 0.51])
+@pytest.mark.parametrize("delay_s", [0.24, 0.42, 0.51])
 def test_a_deletion_that_a_node_catches_up_on_does_not_follow_a_newer_write(delay_s: float) -> None:
     keys = [f"k{number}" for number in range(200)]
 

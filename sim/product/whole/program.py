@@ -85,7 +85,10 @@ class Program:
 
     @property
     def lacks_two_nodes(self) -> bool:
-        """Whether a connection stalls beside a liar or a recovering node, or waits to be dialled beside the latter."""
+        """Whether a read may miss, because one node lies or recovers while a connection stalls.
+
+        Beside a recovering node, a connection that waits to be dialled counts too.
+        """
         client = self._agent.client if self._agent else self._kept.get("client")
         is_recovering = not all(node.is_recovered for node in self._cluster.nodes)
         if client is None or not self.is_ready or not (is_recovering or self._stage.plan.node_fault == "lying"):
