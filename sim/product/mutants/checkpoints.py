@@ -35,7 +35,6 @@ from quorumcache.core.types.counter import Counter, share_of
 from quorumcache.core.types.ranges import contents_at
 from quorumcache.ops import shared_keys
 from quorumcache.ops.trusted_entries import Judge
-from quorumcache.redis_store.keyspace.sets import Members
 from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
 
@@ -133,11 +132,6 @@ def _expiring_member_dropped(patches: Patches) -> None:
 @_add("6, expiry: expired members are no waste", workload="members")
 def _expired_member_kept(patches: Patches) -> None:
     patches.set(named, "is_dead", lambda raw, time_us: is_dead(raw, 0))
-
-
-@_add("a moved set loses the expiry times of its members", workload="members")
-def _moved_member_eternal(patches: Patches) -> None:
-    patches.set(Members, "set", lambda self, member, expires_at_ms: self.put(member))
 
 
 @_add("a watch misses the expiry of members that are older than itself", workload="members")

@@ -210,6 +210,23 @@ async def test_databases_in_the_same_namespaces_keep_their_keys_apart(gateway: R
         assert await other.dbsize() == 2
 
 
+async def test_a_copy_in_an_exact_database_keeps_the_expiry_times_of_members(client: Client) -> None:
+    databases = {0: DatabaseNames("exact", "maps", "sets"), 1: DatabaseNames("exact")}
+    async with (
+        serving(client, databases=databases) as gateway,
+        Redis(port=gateway.port) as mixed,
+        Redis(port=gateway.port, db=1) as exact,
+        asyncio.timeout(30),
+    ):
+        await client.set_("guests").add("stays")
+        await client.set_("guests").add("leaves", ttl=1)
+        assert await mixed.copy("guests", "guests", destination_db=1)
+        members = {b"leaves"}
+        while b"leaves" in members:
+            members = await exact.smembers("guests")
+        assert members == {b"stays"}
+
+
 async def test_plain_databases_are_there_when_asked_for(client: Client) -> None:
     names = DatabaseNames("default", "maps", "sets")
     async with serving(client, databases={0: names}) as gateway, Redis(port=gateway.port) as r:
