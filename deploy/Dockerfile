@@ -1,4 +1,4 @@
-# From the repository's root: docker build --file deploy/Dockerfile --tag quorumcache:0.12.0 .
+# From the repository's root: docker build --file deploy/Dockerfile --tag quorumcache:0.13.0 .
 FROM python:3.14-slim AS build
 WORKDIR /source
 COPY pyproject.toml constraints.txt README.md LICENSE ./

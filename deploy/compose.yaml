@@ -2,7 +2,7 @@
 name: quorumcache
 
 x-service: &service
-  image: quorumcache:0.12.0
+  image: quorumcache:0.13.0
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 30s  # An orderly stop takes up to 25 s.
@@ -15,7 +15,7 @@ x-service: &service
 
 services:
   found:
-    image: quorumcache:0.12.0
+    image: quorumcache:0.13.0
     pull_policy: never
     user: "0"  # Fresh volumes belong to root. The script hands them to the image's user, and ends.
     network_mode: none

@@ -19,7 +19,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: agent
-          image: quorumcache:0.12.0  # The application needs the same version of quorumcache.
+          image: quorumcache:0.13.0  # The application needs the same version of quorumcache.
           restartPolicy: Always  # This makes it a sidecar.
           args:
             - agent

@@ -4,4 +4,4 @@ namespace: quorumcache
 resources: [nodes.yaml]
 images:
   # Build the image, push it to your registry, and put its full name into newName.
-  - {name: quorumcache, newName: quorumcache, newTag: 0.12.0}
+  - {name: quorumcache, newName: quorumcache, newTag: 0.13.0}
