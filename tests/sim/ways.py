@@ -54,8 +54,9 @@ def all_ways() -> dict[CodeType, str]:
             callees[function] = [_callee(part.func, module, owner) for part in parts if isinstance(part, ast.Call)]
             if any(map(_changes_current, parts)):
                 ways.add(function)
-    # Eviction is one way for all callers that need room. The call of a generator does nothing yet.
-    ends = {Evictor.make_room, Evictor.make_stored_room, *filter(inspect.isgeneratorfunction, callees)}
+    # Making room is one way for all callers that need it. The call of a generator does nothing yet.
+    ends = {Evictor.make_room, Evictor.make_stored_room, Evictor.make_share}
+    ends.update(filter(inspect.isgeneratorfunction, callees))
     while callers := {each for each, called in callees.items() if ways.intersection(called) - ends} - ways:
         ways |= callers
     return {
