@@ -40,7 +40,7 @@ async def test_processes_change_under_load(tmp_path: Path) -> None:
         await asyncio.sleep(1.0)
         writer = await Client.connect(first, key=keys / "writer-alice.key", timeout=30.0)
         bob = await Client.connect(first, key=keys / "writer-bob.key")
-        reader = await Client.connect(first)
+        reader = await Client.connect(first, key=keys / "read-only.key")
         async with writer, bob, reader:
             await bob.set("bobs", b"secret")
             async with Load(writer, reader, pause_s=0.01) as load:
@@ -74,7 +74,7 @@ async def test_processes_change_under_load(tmp_path: Path) -> None:
             assert all(load.acknowledged[key] <= int(final[key]) <= load.sent[key] for key in KEYS)
             assert await reader.get("bobs") is None
         print(f"{load.count} operations, {load.unknown} unknown")
-        async with await Client.connect(cluster.file) as late:
+        async with await Client.connect(cluster.file, key=keys / "read-only.key") as late:
             assert await late.get_many(KEYS, strict=True) == final
         # An administrator who has only the first cluster file gets the present one.
         told = await loop.run_in_executor(None, lambda: cluster.command("admin", "fetch", "--cluster", str(first)))
