@@ -1,4 +1,4 @@
-"""An add that may have counted is not written again in a later generation (§6, writer 8)."""
+"""An add or a touch that may have counted is not written again in a later generation (§6, writer 8)."""
 
 import pytest
 from msgspec.structs import replace
@@ -7,10 +7,12 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import (
     UNKNOWN,
     Failed,
+    Missed,
     Outcome,
     Written,
 )
-from quorumcache.core.model import PUT
+from quorumcache.core.client.pending_write import FieldWrite
+from quorumcache.core.model import PUT, header_expires_at, stamp_of
 from quorumcache.core.types.base import field_slot
 from quorumcache.core.types.counter import encode_totals
 from tests.core import transactions as tx
@@ -29,7 +31,11 @@ def add(client: Client, amount: int, field: int) -> object:
 
 def stalled_add(cluster: Cluster, slow: Client) -> tuple[object, Sent]:
     """Return the token of an add whose commit has reached two nodes, and the commits for the others."""
-    token = add(slow, 100, 2)
+    return stalled(cluster, slow, add(slow, 100, 2))
+
+
+def stalled(cluster: Cluster, slow: Client, token: object) -> tuple[object, Sent]:
+    """Do the same for any write that `slow` has just begun."""
     while not isinstance((sent := slow.take())[0][1], m.Commit):
         for node, request in sent:
             slow.deliver(node, request)
@@ -133,3 +139,41 @@ def test_an_add_does_not_count_again_if_only_a_silent_node_knows_of_the_deletion
         tell(cluster, node, ended_us=0, forgotten_us=0)
     assert isinstance(resume(cluster, slow, token, commits), Failed)
     assert fields.value_of(other, "counter") == 1
+
+
+def ends_us(cluster: Cluster) -> set[int]:
+    """Return the expiry times of the counter at all nodes."""
+    base = fields.base_slot("counter")
+    return {header_expires_at(node.slots.keys[base].base.header) for node in cluster.nodes.values()}
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_time_to_live_that_has_ended_a_key_does_not_end_the_next_one(is_deleted: bool) -> None:
+    cluster = fields.cluster_of()
+    slow, other = cluster.client(), cluster.client("w2")
+    finish(slow, add(slow, 100, 1))
+    cluster.advance(10_000)
+    slow.core.write(fields.base_slot("counter"), PUT, b"", end_us := cluster.now_us + S, "touch")
+    token, commits = stalled(cluster, slow, "touch")
+    assert fields.value_of(other, "counter") == 100
+    assert end_us in ends_us(cluster)
+    cluster.advance(10_000 if is_deleted else 2 * S)
+    if is_deleted:
+        finish(other, fields.delete_key(other, "counter"))
+    assert isinstance(tx.outcome_of(other, add(other, 1, 3)), Written)
+    assert resume(cluster, slow, token, commits) == Missed(cluster.configuration.q)
+    assert (ends_us(cluster), fields.value_of(other, "counter")) == ({0}, 1)
+
+
+def test_a_time_to_live_is_written_again_if_its_generation_has_lost_a_race() -> None:
+    """A change of epoch queues the touch again."""
+    cluster = fields.cluster_of()
+    slow, other = cluster.client(), cluster.client("w2")
+    lost = stamp_of(cluster.now_us + S, slow.core.writer, 1)
+    cluster.advance(2 * S)
+    finish(other, add(other, 1, 3))
+    touch = FieldWrite(fields.base_slot("counter"), PUT, b"", end_us := cluster.now_us + 60 * S, b"", ["touch"], 0)
+    touch.committed = lost
+    slow.core.enqueue(touch)
+    assert isinstance(tx.outcome_of(slow, "touch"), Written)
+    assert ends_us(cluster) == {end_us}
