@@ -47,6 +47,10 @@ class Room:
         """Return whether a node found no room for `slot` at `since_us` or later."""
         return slot in self._refused_us and self._refused_us[slot] >= since_us
 
+    def was_refused_above_share(self, slot: bytes, since_us: int) -> bool:
+        """Do the same as `was_refused`, but only while merged data took more than its share of a node."""
+        return self.was_refused(slot, since_us) and self.above_share_us >= since_us
+
     def lost_until_us(self, slot: bytes) -> int:
         """Return the time up to which a full node has dropped or shut out plain entries of `slot`, or -1."""
         area = self._area_of(slot)
