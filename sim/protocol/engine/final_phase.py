@@ -6,6 +6,7 @@ once more.
 
 from quorumcache.core.node.node import Node
 from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
+from quorumcache.core.types.base import field_slot, name_field
 from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
 from sim.base.record import OK
 from sim.protocol.checkers.blocked import excuse_if_blocked
@@ -163,6 +164,8 @@ def _key(cluster: Cluster, number: int, able: list[ClientProcess]) -> None:
     for turn, what in enumerate(("resolve" if is_full else first, second, "touch", "drop", first) if able else ()):
         _wait_for_room(cluster)
         writer = able[(number + turn) % len(able)]
+        if what == "remove 1" and not _has_name(cluster, base, b"1"):
+            continue  # Nodes have refused the put. A tombstone would only add data, and be refused too (§7b).
         if what == "resolve":
             cluster.wait_for_all([writer.start_keyed("read", kind, base, phase="final")])
         cluster.wait_for_all([writer.start_keyed(what, kind, base, phase="final")])
@@ -171,6 +174,12 @@ def _key(cluster: Cluster, number: int, able: list[ClientProcess]) -> None:
         cluster.wait_for_all(
             [r.start_keyed(look, kind, base, phase="final") for r, look in zip(readers, looks, strict=True)]
         )
+
+
+def _has_name(cluster: Cluster, base: bytes, name: bytes) -> bool:
+    """Return whether any correct node has an entry for this name of a set or map."""
+    slot = field_slot(base, name_field(name))
+    return any(slot in node.node.slots.current for node in cluster.nodes if is_honest(node) and node.serves(slot))
 
 
 def _plain_keys(cluster: Cluster, slots: list[bytes], able: list[ClientProcess]) -> None:
