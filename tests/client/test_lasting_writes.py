@@ -57,6 +57,19 @@ def test_nodes_full_of_maps_keep_them_and_take_all_that_adds_no_key() -> None:
     run(program, memory_mib=1)
 
 
+def test_a_burst_of_deletions_of_absent_maps_leaves_full_nodes_room_for_exact_keys() -> None:
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        exact = cache.namespace("exact")
+        await fill_with_maps(cache)
+        for burst in range(3):
+            await asyncio.gather(*(cache.map_(f"absent {burst} {number}").delete() for number in range(100)))
+            await exact.set(f"session {burst}", bytes(2000))
+        assert await exact.get("session 2") == bytes(2000)
+
+    run(program, memory_mib=1)
+
+
 def test_concurrent_writers_do_not_overfill_different_nodes() -> None:
     async def program(cluster: Any) -> None:
         writers = [await cluster.client() for _ in range(4)]

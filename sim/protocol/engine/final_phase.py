@@ -9,6 +9,7 @@ from quorumcache.core.node.upkeep.exact.recovery import ExactRecovery
 from quorumcache.core.types.base import field_slot, name_field
 from quorumcache.core.types.siblings import SIBLINGS_OF_WRITER_MAX
 from sim.base.record import OK
+from sim.protocol.checkers.base import NO_ROOM
 from sim.protocol.checkers.blocked import excuse_if_blocked
 from sim.protocol.checkers.exact_repair import leftovers
 from sim.protocol.checkers.liveness import Liveness
@@ -161,11 +162,14 @@ def _key(cluster: Cluster, number: int, able: list[ClientProcess]) -> None:
     second = {"counter": "add -1", "siblings": "resolve"}.get(kind, "remove 1")
     held = (node.node.slots.keys.get(base) for node in cluster.nodes)
     is_full = kind == "siblings" and any(key and len(key.fields) >= SIBLINGS_OF_WRITER_MAX for key in held)
+    removed = {"remove 1": field_slot(base, name_field(b"1")), "drop": base}
+    began_us = cluster.now_us
     for turn, what in enumerate(("resolve" if is_full else first, second, "touch", "drop", first) if able else ()):
         _wait_for_room(cluster)
         writer = able[(number + turn) % len(able)]
-        if what == "remove 1" and not _has_name(cluster, base, b"1"):
-            continue  # Nodes have refused the put. A tombstone would only add data, and be refused too (§7b).
+        if what in removed and _was_shut_out(cluster, base, removed[what], began_us):
+            cluster.leave_out(Liveness.name, NO_ROOM)  # A tombstone would free nothing, and be refused too (§7b).
+            continue
         if what == "resolve":
             cluster.wait_for_all([writer.start_keyed("read", kind, base, phase="final")])
         cluster.wait_for_all([writer.start_keyed(what, kind, base, phase="final")])
@@ -176,10 +180,11 @@ def _key(cluster: Cluster, number: int, able: list[ClientProcess]) -> None:
         )
 
 
-def _has_name(cluster: Cluster, base: bytes, name: bytes) -> bool:
-    """Return whether any correct node has an entry for this name of a set or map."""
-    slot = field_slot(base, name_field(name))
-    return any(slot in node.node.slots.current for node in cluster.nodes if is_honest(node) and node.serves(slot))
+def _was_shut_out(cluster: Cluster, base: bytes, slot: bytes, since_us: int) -> bool:
+    """Return whether nodes above their share have refused a write of the key, and no correct node has `slot`."""
+    if not cluster.room.was_refused_above_share(base, since_us):
+        return False
+    return not any(slot in node.node.slots.current for node in cluster.nodes if is_honest(node) and node.serves(slot))
 
 
 def _plain_keys(cluster: Cluster, slots: list[bytes], able: list[ClientProcess]) -> None:
