@@ -82,7 +82,10 @@ async def test_forked_workers_save_their_writes_and_leave_the_parents_alone(
 
 @pytest.mark.thorough
 async def test_a_program_that_never_closes_saves_at_exit(cluster: LocalCluster, tmp_path: Path) -> None:
+    """Python reports the open files only if the client's thread ends before the interpreter, which is a race."""
     text = """
+        import warnings
+        warnings.filterwarnings("ignore", "unclosed database", ResourceWarning)
         atexit.register(lambda: say(rows()))
         SyncWriteBehind(connect(), SqliteStore("app.db"), queue="queue.db", delay=600).set("k", b"1")
     """
