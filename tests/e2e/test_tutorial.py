@@ -29,7 +29,7 @@ _STEP = re.compile(r"^```sh\n([^`]*)```\n(?:\n```text\n(.*?)^```$)?", re.MULTILI
 def steady(text: str) -> str:
     """Return `text` without the parts that differ between runs: keys, measurements and the width of columns."""
     text = re.sub(r"\b[0-9a-f]{8,}\b", "HEX", text)
-    text = text.replace(", writer default say", " say")  # A client reports the liar only if it happened to ask it.
+    text = re.sub(r"(, writer [\w-]+)+ say", " say", text)  # A client reports the liar only if it happened to ask it.
     text = re.sub(r"[+-]?[\d.,]+ (ms|s|min|B|KiB)\b", "AMOUNT", text)
     return "".join(" ".join(line.split()) + "\n" for line in text.splitlines() if line.strip())
 
