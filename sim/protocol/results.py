@@ -15,6 +15,7 @@ from quorumcache.core.model import TIME_US_MAX
 from quorumcache.testing.history import Verdict
 from quorumcache.testing.timeline import LinkSpan, Span
 from sim.base.record import Access, CallLog, Op, Violation
+from sim.base.traffic import Traffic
 from sim.protocol.adversary.liar import Liar
 from sim.protocol.checkers import ALL, SEEN_BY_CLIENTS, Checker
 from sim.protocol.engine.effects import Doubt
@@ -84,6 +85,8 @@ class Run:
     work: dict[str, Counter[str]] = field(default_factory=dict)
     #: All calls of the workload, also those that `ops` has dropped.
     calls: CallLog = field(default_factory=CallLog)
+    #: The messages, bytes and signatures, if they were measured.
+    traffic: Traffic | None = None
     #: By the position in `faults`: when that fault was to end.
     fault_ends_us: dict[int, int] = field(default_factory=dict)
     #: The name of each writer, by its public key.

@@ -40,7 +40,7 @@ _DECIDING: Final = {
     _SIMULATOR: (
         *(f"protocol/{name}" for name in ("adversary", "checkers", "engine", "mutants", "scripts", "world")),
         *(f"protocol/{name}.py" for name in ("call_costs", "results", "runner", "settings", "variants")),
-        *("base", "study/cache_trace.py", "study/percentiles.py", "study/tables.py"),
+        *("base", "study/cache_trace.py", "study/conflicts.py", "study/percentiles.py", "study/tables.py"),
     ),
 }
 _SCALARS: Final = (type(None), bool, int, float, str, bytes)

@@ -4,6 +4,7 @@ The second one is imported only when it is needed, because it loads the whole cl
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from sim.protocol import call_costs, results, tracing
 from sim.protocol.engine.plan import Plan
@@ -13,7 +14,9 @@ from sim.protocol.settings import BadSetting, SimConfig
 def run_of(config: SimConfig, seed: int, plan: Plan | None = None) -> results.Run:
     """Run one seed. `plan` replaces the plan that the seed gives."""
     if config.program is None:
-        return results.run(config, seed, plan=plan, prepare=call_costs.measure)
+        meters: list[call_costs.Meter] = []
+        found = results.run(config, seed, plan=plan, prepare=lambda engine: meters.append(call_costs.measure(engine)))
+        return replace(found, traffic=meters[0].finish(found.calls, found.message_count))
     if plan is not None:
         raise BadSetting("a run has either a program or a plan: leave one of them out")
     from sim.programs.recorded_run import record_program

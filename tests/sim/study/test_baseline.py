@@ -1,5 +1,7 @@
 """A comparison with the majority quorum is fair to both sides."""
 
+from functools import partial
+
 import networkx as nx
 import pytest
 
@@ -35,3 +37,34 @@ def test_a_lost_message_costs_a_majority_as_much_as_our_protocol():
     for majority in (True, False):
         run = sim.run(majority=majority, topology=graph, faults=0, clients=1, workload=lambda draw: calls)
         assert run.ops["latency_ms"][lambda ms: ms > 100].min() == pytest.approx(260, abs=25)
+
+
+def lone_calls(draw, count=24):
+    """Writes and reads in turn. No two overlap."""
+    return [sim.Call(2 * tick, ("write", "read")[tick % 2], f"key {tick // 2}", 0) for tick in range(count)]
+
+
+def lone_row(count=24, **settings):
+    calls = partial(lone_calls, count=count)
+    return sim.run(majority=True, nodes=3, workload=calls, clients=1, faults=0, **settings).summary()
+
+
+@pytest.mark.parametrize(("round_trip_ms", "repeats"), [(300, 1), (900, 2)])
+def test_a_distant_majority_repeats_only_its_first_request(round_trip_ms, repeats):
+    """Until it has measured a round trip, a client sends again after 250 and 750 ms, as ours does."""
+    row = lone_row(200, round_trip_ms=round_trip_ms, jitter_ms=0)
+    assert (row["write_messages"], row["read_messages"]) == pytest.approx((12 + 6 * repeats / 100, 6))
+
+
+def test_a_slow_link_carries_the_bytes_that_a_majority_reports():
+    graph = nx.complete_graph(4)
+    nx.set_edge_attributes(graph, 2, "round_trip_ms")
+    nx.set_edge_attributes(graph, 10_000, "bandwidth")
+    row = lone_row(topology=graph, jitter_ms=0)
+    assert row["read_p50_ms"] == pytest.approx(2 + row["read_bytes"] / 3 / 10, rel=0.02)
+
+
+@pytest.mark.parametrize(("quorum", "rounds"), [(1, 1), (2, 2)])
+def test_a_write_to_a_partial_quorum_takes_one_round_trip(quorum, rounds):
+    row = lone_row(quorum=quorum, round_trip_ms=10, jitter_ms=0)
+    assert (row["write_p50_ms"], row["write_messages"]) == (pytest.approx(10 * rounds, rel=0.02), 6 * rounds)

@@ -174,3 +174,110 @@ def test_the_value_of_a_writer_that_attacks_is_no_forgery():
 def test_a_run_that_has_dropped_calls_has_no_such_figures():
     row = sim.run(operations=300, operations_kept=100, **WORLD).summary()
     assert all(math.isnan(row[name]) for name in COLUMNS)
+
+
+async def add_to_name(cache):
+    stock = cache.map_("stock")
+    await stock.set("tea", (await stock.get("tea") or 0) + 1)
+
+
+async def add_to_name_of_whole(cache):
+    stock = cache.map_("stock")
+    await stock.set("tea", dict(await stock.items()).get("tea", 0) + 1)
+
+
+@pytest.mark.parametrize("change", [add_to_name, add_to_name_of_whole])
+def test_one_name_of_a_map_loses_updates_as_a_plain_key_does(change):
+    async def program(cluster):
+        await in_lockstep(cluster, change, writers=4)
+        return await (await cluster.client(serializer="json")).map_("stock").get("tea")
+
+    run = sim.run(program=program, **WORLD)
+    assert (run.value, run.summary()["lost_update_share"]) == (5, 0.75)
+
+
+def test_different_names_of_a_map_lose_nothing():
+    async def add_to_own(cache):
+        stock = cache.map_("stock")
+        await stock.set(name := str(names.setdefault(cache, len(names))), dict(await stock.items()).get(name, 0) + 1)
+
+    names = {}
+    program = partial(in_lockstep, change=add_to_own, writers=4)
+    assert sim.run(program=program, **WORLD).summary()["lost_update_share"] == 0
+
+
+def test_drawn_writes_of_a_map_lose_updates_if_they_choose_the_same_name():
+    run = sim.run(workload=partial(lockstep, writers=4), clients=4, key_type="map", **WORLD)
+    writes = run.ops.query("phase == 'faults' and kind == 'write'")
+    kept = writes.groupby("start_us").field.nunique().sum()
+    assert 0 < run.summary()["lost_update_share"] == pytest.approx(1 - kept / 20)
+
+
+def test_a_false_miss_is_stale_and_loses_the_earlier_update():
+    """Only n0 gets the first of two increments, and the second one asks only n2."""
+    calls = [Call(0.1, "read", "key"), Call(0.2, "write", "key"), Call(1.1, "read", "key"), Call(1.2, "write", "key")]
+    story = "at 0 s cut n1 n2; at 1 s cut n0; at 1.05 s heal n2; never heal"
+    run = sim.run(majority=True, nodes=3, quorum=1, timeline=story, workload=lambda draw: calls, clients=1, **WORLD)
+    row = run.summary()
+    assert list(run.ops["outcome"]) == ["miss", "ok", "miss", "ok"]
+    assert (row["lost_update_share"], row["wrong_read_share"]) == (0.5, 0.5)
+    assert row["stale_max_ms"] == pytest.approx(1100 - 210, abs=1)
+
+
+async def _delete(cache):
+    await cache.set("key", 1)
+    await cache.delete("key")
+
+
+async def _expire(cache):
+    await cache.set("key", 1, ttl=1)
+    await asyncio.sleep(2)
+
+
+async def _invalidate(cache):
+    await cache.get_or_set("key", lambda: 1, ttl=60, tags=["tag"])
+    await cache.invalidate_tags("tag")
+
+
+@pytest.mark.parametrize("remove", [_delete, _expire, _invalidate])
+def test_a_true_miss_is_neither_stale_nor_a_loss(remove):
+    async def program(cluster):
+        await remove(cache := await cluster.client(serializer="json"))
+        await cache.get_or_set("key", lambda: 2, ttl=60, tags=["tag"])
+
+    row = sim.run(program=program, **WORLD).summary()
+    assert (row["hit"], row["lost_update_share"], row["wrong_read_share"]) == (0, 0, 0)
+
+
+def test_the_miss_of_an_evicted_key_is_not_wrong():
+    run = sim.run(features=["evict"], keys=16, operations=100, **WORLD)
+    calls = run.ops.query("phase == 'faults'")
+    is_written = (calls.kind == "write").groupby(calls.key).cumsum() > 1
+    assert (calls.outcome[is_written] == "miss").any()
+    assert run.summary()["wrong_read_share"] == 0
+
+
+@pytest.mark.parametrize("clients", [1, 4])
+@pytest.mark.parametrize(("read", "written"), [(1, 1), (2, 2), (0, 2)])
+def test_each_run_of_a_transactions_function_has_one_write(clients, read, written):
+    async def program(cluster):
+        runs = []
+
+        async def change(keys, transaction):
+            runs.append(keys)
+            await transaction.get_many(keys[:read])
+            for key in keys[:written]:
+                transaction.set(key, b"v")
+
+        async def work(cache):
+            for _ in range(4):
+                await cache.transact(partial(change, random.sample("abc", 2)))
+
+        caches = [await cluster.client(namespace="exact") for _ in range(clients)]
+        await asyncio.gather(*map(work, caches * (4 // clients)))
+        return len(runs)
+
+    run = sim.run(program=program, **WORLD)
+    row = run.summary()
+    assert run.verdict.is_clean
+    assert (row["write_ops"], row["conflict_share"]) == (run.value, pytest.approx(1 - 16 / run.value))

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import time
+from functools import partial
 
 import pytest
 
@@ -86,3 +87,30 @@ def test_tasks_of_one_client_count_their_wait_behind_each_other():
 
     run = sim.run(program=program, **WORLD)
     assert run.ops["latency_ms"].sum() == pytest.approx(run.value, rel=0.03)
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+def test_the_row_of_a_large_value_includes_the_time_of_its_pages(namespace):
+    async def program(cluster):
+        cache = await cluster.client(namespace=namespace)
+        took_ms = []
+        for call in (partial(cache.set, value=bytes(1_100_000)), cache.get) * 2:
+            began_s = time.monotonic()
+            await call("large")
+            took_ms.append(1000 * (time.monotonic() - began_s))
+        return took_ms
+
+    run = sim.run(program=program, **WORLD)
+    assert list(run.ops["latency_ms"]) == pytest.approx(run.value)
+    assert (run.verdict.is_clean, run.summary()["conflict_share"]) == (True, 0)
+
+
+def test_a_large_write_that_fails_in_its_pages_has_the_row_of_its_key():
+    async def program(cluster):
+        cache = await cluster.client()
+        await asyncio.sleep(2)
+        with pytest.raises(Unavailable):
+            await cache.set("large", bytes(1_100_000))
+
+    run = sim.run(program=program, timeline="at 1 s cut n0 n1; never heal")
+    assert run.ops[["key", "outcome"]].to_numpy().tolist() == [["large", "failed"]]
