@@ -19,6 +19,14 @@ _LABELS: Final = {
     "virtual_s": "virtual time (s)",
     "wall_s": "real time (s)",
 }
+#: For the columns whose name does not explain their values: the words for False and True.
+_MEANINGS: Final = {"majority": ("quorumcache", "majority quorum"), "is experiment": ("search for bugs", "experiment")}
+
+
+def meaning_of(column: str, *, is_true: bool) -> str:
+    """Return the words for True or False in a column."""
+    label = label_for(column)
+    return _MEANINGS.get(label, (f"{label}: no", f"{label}: yes"))[is_true]
 
 
 def label_for(column: str) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sim.protocol.checkers.promises import promise_of
 from sim.protocol.engine.features import HINDERING
-from sim.study.labels import label_for
+from sim.study.labels import label_for, meaning_of
 from sim.study.percentiles import samples_needed
 from sim.study.run_text import AVAILABILITY, LATENCIES, aligned, figure
 from sim.study.sweep import with_defaults
@@ -178,10 +178,13 @@ def _add_legend(picture: Figure) -> None:
 
 def _combinations(table: pd.DataFrame, names: list[str]) -> list[str]:
     rows = table[names].to_dict("records")
-    return [
-        ", ".join(f"{_word_for(name)} {_text_of(row[name])}".removeprefix("key-type ") for name in names)
-        for row in rows
-    ]
+    return [", ".join(_words_for(name, row[name]) for name in names) for row in rows]
+
+
+def _words_for(setting: str, value: object) -> str:
+    if isinstance(value, bool):
+        return meaning_of(setting, is_true=value)
+    return f"{_word_for(setting)} {_text_of(value)}".removeprefix("key-type ")
 
 
 def _word_for(setting: str) -> str:

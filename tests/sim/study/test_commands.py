@@ -109,7 +109,7 @@ def test_a_sweep_and_its_plot_count_the_runs_that_a_violation_stopped(tmp_path, 
     words = shlex.split("sweep --beyond-f --liars 0 3 --lies stale --faults 0 --operations 60 --count 1 --plot")
     assert main([*words, str(tmp_path / "plot.svg")]) == 1
     assert "availability lacks 1 of 2 runs" in capsys.readouterr().out
-    assert "lacks 1 of 2 runs" in (tmp_path / "plot.svg").read_text(encoding="utf-8")
+    assert "Not drawn: 1 of 2 runs" in (tmp_path / "plot.svg").read_text(encoding="utf-8")
 
 
 def test_the_panels_of_a_plot_share_one_legend(tmp_path):

@@ -3,9 +3,11 @@
 import re
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+import sim
 from sim.__main__ import main
 from tests.sim.study.manual import examples_of
 from tests.support.user_program import run_program
@@ -33,6 +35,19 @@ def test_own_experiments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     assert table.groupby("liars")["violations"].min().to_dict() == {1: 0, 3: 1}
     assert main(["replay", "attack.csv"]) == 2
     assert main(["replay", "attack.csv", "--code", "example"]) == 0
+
+
+@pytest.mark.slow
+def test_colliding_writers_and_the_costs_of_a_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    page = (DOCS / "simulator/runs.md").read_text(encoding="utf-8").partition("## Writers that collide")[2]
+    monkeypatch.chdir(tmp_path)
+    values: dict[str, Any] = {"sim": sim}
+    exec("\n".join(re.findall(r"(?ms)^```python\n(.*?)^```$", page)), values)
+    for (key_type, writers), share in values["lost"].groupby(["key_type", "writers"]).lost_update_share.mean().items():
+        kept = {"plain": 1, "map": 8 * (1 - (7 / 8) ** writers)}.get(key_type, writers)
+        assert share == pytest.approx(1 - kept / writers, abs=0.07 if key_type == "map" else 1e-9)
+    nodes = values["per_write"].drop("client 0")[["messages_received", "messages_sent", "signatures"]]
+    assert nodes.to_numpy().tolist() == [[2, 2, 1]] * 7
 
 
 @pytest.mark.thorough

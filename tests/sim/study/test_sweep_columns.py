@@ -42,4 +42,16 @@ def test_long_names_keep_different_labels(ends):
 def test_a_plot_counts_the_runs_without_a_place_on_its_axis():
     table = pd.DataFrame({"quorum": [None, 2, 4], "available": [1, 1, 0.5]})
     (note,) = sim.plot_sweep(table, "quorum", "available").texts
-    assert note.get_text() == "lacks 1 of 3 runs, which have no quorum"
+    assert note.get_text() == "Not drawn: 1 of 3 runs\nhave no quorum"
+    (note,) = sim.plot_sweep(table.rename(columns={"quorum": "hit"}), "available", "hit").texts
+    assert note.get_text() == "Not drawn: 1 of 3 runs\nhave no hit ratio"
+
+
+@pytest.mark.parametrize(
+    ("by", "entries"),
+    [("majority", ["quorumcache", "majority quorum"]), ("is_far", ["is far: no", "is far: yes"])],
+)
+def test_a_legend_says_what_true_and_false_stand_for(by, entries):
+    table = pd.DataFrame({"clients": [1, 1], "available": [1, 1], by: [False, True]})
+    legend = sim.plot_sweep(table, "clients", "available", by=by).get_legend()
+    assert [text.get_text() for text in legend.texts] == entries
