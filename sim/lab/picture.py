@@ -1,13 +1,14 @@
 """Draws a lab: writers, nodes and the reader, with each node's answer on its arrow."""
 
 import io
-import textwrap
 from typing import Any, Final
 
 from matplotlib import style
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
+from matplotlib.font_manager import FontProperties
 from matplotlib.patches import FancyArrowPatch, FancyBboxPatch
+from matplotlib.textpath import text_to_path
 
 from sim.lab.keys import NOTHING
 from sim.lab.lies import deed_of
@@ -30,7 +31,9 @@ _READER_Y: Final = 162
 #: Each colour comes with a word or a kind of line, so that the picture works in grey too.
 _INK, _GREY, _BLUE, _GREEN, _ORANGE, _RED = "#1c1c1c", "#707070", "#0072B2", "#007A59", "#B84A00", "#B00020"
 _FILLS: Final = {_INK: "white", _GREY: "#eeeeee", _BLUE: "#eaf4fa", _GREEN: "#e8f5f0", _ORANGE: "#fdf0e6", _RED: _RED}
-_VALUE_CHARS_MAX: Final = 24
+#: A value that is too long for its place gets smaller letters, down to this size. Then it loses its end.
+_SIZE_MIN: Final = 9
+_MARGIN: Final = 8
 
 
 def png_of(cluster: LiveCluster) -> bytes:
@@ -111,7 +114,8 @@ def _draw_node(ax: Axes, y: float, name: str, node: NodeView, answer: Answer) ->
     _write(ax, _NODES_X[0] + 8, y - 11, name, colour, 14, ha="left", weight="bold")
     _write(ax, _NODES_X[0] + 34, y - 11, state, colour, 12, ha="left")
     verb = "hides" if is_liar and answer.flaw == "forged" else "holds"
-    _write(ax, _NODES_X[0] + 8, y + 11, f"{verb} {_short(node.holds)}", _GREY if is_away else _INK, ha="left")
+    holds, size = _fitted(f"{verb} {node.holds}", _NODES_X, 13)
+    _write(ax, _NODES_X[0] + _MARGIN, y + 11, holds, _GREY if is_away else _INK, size, ha="left")
 
 
 def _draw_answer(ax: Axes, y: float, node: NodeView, answer: Answer, is_wrong: bool, *, is_linked: bool) -> None:
@@ -124,7 +128,8 @@ def _draw_answer(ax: Axes, y: float, node: NodeView, answer: Answer, is_wrong: b
         colour = _BLUE
         _arrow(ax, (left + 30, y), (left, y), colour, 2.6)
     if answer.value is not None:
-        _write(ax, middle, y - 12, _quoted(answer.value), colour, 14, weight="bold")
+        value, size = _fitted(_quoted(answer.value), (left, _BEND_X), 14, "bold")
+        _write(ax, middle, y - 12, value, colour, size, weight="bold")
     _write(ax, middle, y + 13, ", ".join(filter(None, (answer.flaw, answer.verdict))), colour)
     width = 2.6 if answer.verdict == AGREES else 1.4
     if answer.value is None and not is_linked and not node.is_stopped:
@@ -145,13 +150,14 @@ def _draw_reader(ax: Axes, vote: Vote, verifies: bool, latency_ms: float) -> Non
     ink, accent = ("white", "white") if vote.is_wrong else (_INK, _INK if vote.has_failed else colour)
     judgement = "an error, and no value" if vote.has_failed else "right"
     if vote.is_wrong:
-        judgement = f"WRONG: it should be\n{_short(vote.right)}"
+        judgement = f"WRONG: it should be\n{vote.right}"
     x = sum(_READER_X) / 2
-    result = _short(vote.result)
     _box(ax, _READER_X, _READER_Y, 136, colour)
     _write(ax, x, _READER_Y - 50, "Reader with verify" if verifies else "Reader", ink, 14, weight="bold")
-    _write(ax, x, _READER_Y - 18, textwrap.fill(result, 14), accent, 19 if len(result) < 12 else 15, weight="bold")
-    _write(ax, x, _READER_Y + 20, judgement, accent, 12.5, weight="bold" if vote.is_wrong else "normal")
+    result, size = _fitted(_in_two_lines(vote.result), _READER_X, 19 if len(vote.result) < 12 else 15, "bold")
+    _write(ax, x, _READER_Y - 18, result, accent, size, weight="bold")
+    judgement, size = _fitted(judgement, _READER_X, 12.5, weight := "bold" if vote.is_wrong else "normal")
+    _write(ax, x, _READER_Y + 20, judgement, accent, size, weight=weight)
     _write(ax, x, _READER_Y + 53, f"after {latency_ms:,.1f} ms", ink, 12)
 
 
@@ -172,8 +178,29 @@ def _write(ax: Axes, x: float, y: float, text: str, colour: str, size: float = 1
 
 
 def _quoted(value: str) -> str:
-    return value if value == NOTHING else f"“{_short(value)}”"
+    return value if value == NOTHING else f"“{value}”"
 
 
-def _short(value: str) -> str:
-    return value if len(value) <= _VALUE_CHARS_MAX else value[: _VALUE_CHARS_MAX - 1] + "…"
+def _in_two_lines(value: str) -> str:
+    """Break more than two siblings in the middle."""
+    siblings = value.split(" + ")
+    half = (len(siblings) + 1) // 2
+    return value if len(siblings) <= 2 else " + ".join(siblings[:half]) + "\n+ " + " + ".join(siblings[half:])
+
+
+def _fitted(text: str, edges: tuple[int, int], size: float, weight: str = "normal") -> tuple[str, float]:
+    """Return `text` and its size, so that each line fits between two edges."""
+    room = edges[1] - edges[0] - 2 * _MARGIN
+
+    def width_of(line: str) -> float:
+        font = FontProperties(size=size, weight=weight)
+        return text_to_path.get_text_width_height_descent(line, font, ismath=False)[0]
+
+    lines = text.split("\n")
+    size = max(_SIZE_MIN, size * min(1, room / max(1, *map(width_of, lines))))
+    for number, line in enumerate(lines):
+        end = min(len(line), room)
+        while width_of(lines[number]) > room + 1:
+            end -= 1
+            lines[number] = line[:end] + "…"
+    return "\n".join(lines), size

@@ -4,6 +4,7 @@ import pytest
 
 import sim
 from sim.lab.picture import figure_of
+from sim.lab.vote import Answer
 
 ALL = ("n0", "n1", "n2", "n3")
 
@@ -54,3 +55,36 @@ def test_the_ticks_follow_an_injected_partition_and_do_not_change_it() -> None:
 def test_split_refuses_two_lists() -> None:
     with sim.Lab() as lab, pytest.raises(sim.BadSetting, match="only the nodes on Bob's side"):
         lab.split(["n0"], ["n1", "n2", "n3"])
+
+
+@pytest.mark.parametrize("kind", ["siblings", "counter"])
+def test_the_reader_gets_a_value_as_soon_as_its_side_has_three_nodes_again(kind: str) -> None:
+    with sim.Lab() as lab:
+        lab.use(kind)
+        for with_bob in (["n0"], ["n0", "n2"], ["n0", "n2", "n3"]):
+            lab.split(with_bob)
+            lab.collide()
+        lab.split("n0", "n2")
+        assert lab.vote.has_failed
+        lab.split("n0")
+        assert (lab.vote.has_failed, lab.vote.is_wrong) == (False, False)
+
+
+@pytest.mark.parametrize("count", [2, 3, 5, 12])
+def test_long_siblings_stay_in_their_places(count: int) -> None:
+    long = " + ".join(f"Bob {number + 10}" for number in range(count))
+    with sim.Lab() as lab:
+        answers = dict.fromkeys(ALL, Answer(long, "", "agrees"))
+        lab._vote = lab.vote._replace(answers=answers, result=long, right=long, is_wrong=True)
+        lab._meanings["plain"].learn = lambda program: long
+        figure = figure_of(lab)
+    figure.draw_without_rendering()
+    (ax,) = figure.axes
+    boxes = [
+        text.get_window_extent().transformed(ax.transData.inverted())
+        for text in ax.texts
+        if "Bob 10" in text.get_text()
+    ]
+    assert len(boxes) == 4 + 4 + 2
+    for box in boxes:
+        assert any(left < box.x0 and box.x1 < right for left, right in ((200, 410), (410, 650), (706, 876)))
