@@ -1,5 +1,6 @@
 """Renders the dashboard's page from page.html. Jinja escapes every value, so a node's text stays text."""
 
+import re
 import shlex
 import statistics
 import time
@@ -28,6 +29,8 @@ from quorumcache.telemetry.node_status import StatusField
 PLACEHOLDERS: Final = {
     "ADMIN_KEY_FILE": "the file with an administrator's key. init has written one to keys/admin.key.",
     "WRITER_KEY_FILE": "the file with a writer's key. init has written one to keys/writer-default.key.",
+    "NODE_KEY_FILE": "the file with this node's key. init has written it to keys/node-NAME.key.",
+    "DATA_DIRECTORY": "the --data-dir of its last start. If it had none, leave out --storage and --data-dir.",
     "FILE": "the file of the backup.",
     "NAMESPACE": "the namespace's name.",
     "BYTES": "the most bytes that this namespace may take in each node's memory.",
@@ -45,6 +48,7 @@ _templates: Final = jinja2.Environment(
 _templates.filters["text"] = lambda value: printable(str(value)[:300])
 _templates.filters["quoted"] = lambda path: shlex.quote(printable(str(path)))
 _templates.filters["placeholders"] = lambda line: {x: PLACEHOLDERS[x] for x in shlex.split(line) if x in PLACEHOLDERS}
+_templates.filters["words"] = lambda text: re.split(r"(\S*-\S*)", text)
 _templates.filters["utc"] = lambda time_s: time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(time_s))
 _templates.filters["number"] = lambda value: f"{value:,.1f}".removesuffix(".0") if value < 100 else f"{value:,.0f}"
 
@@ -109,6 +113,8 @@ def render(
         overload_remedy=OVERLOAD_REMEDY,
         convicted_writers=found.convicted_writers,
         nodes=[_Node(found, report, usual_offset_us) for report in found.reports],
+        # A node that starts without its disk is empty. So offer a disk unless it is known that no node has one.
+        has_disks=not answering or any(x.status and x.status.get("storage") == "sqlite" for x in found.reports),
         fewest_answering=min(len(answering.keys() & names) for names in found.health.groups),
         sample=samples[-1],
         latency_ms_max=LATENCY_MS_MAX,

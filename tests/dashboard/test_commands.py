@@ -22,16 +22,17 @@ from quorumcache.ops.survey import NodeReport
 from tests.support.command_line import run
 
 
-def page_of(folder: Path, *problems: Problem) -> str:
+def page_of(folder: Path, *problems: Problem, storage: str = "memory") -> str:
     """Return a page with these problems, a loss of data, a convicted writer, and the draft in `folder`."""
     cluster = read_cluster_file(folder).configuration
-    reports = [NodeReport(node, {"configuration": cluster.digest.hex()}) for node in cluster.nodes]
+    reports = [NodeReport(node, {"configuration": cluster.digest.hex(), "storage": storage}) for node in cluster.nodes]
     loss = Loss(("n0", "n1"), 0, is_recent=True)
     health = replace(judge(cluster, reports), problems=list(problems), notes=[], loss=loss)
     history = SampleHistory()
     history.add(found := Examination(cluster, reports, health, ["eve"], None, None), 0)
     draft = draft_in(folder / "next.toml", cluster)
-    return html.unescape(render(found, history.samples, draft, cluster_file=folder / "cluster.toml"))
+    page = render(found, history.samples, draft, cluster_file=folder / "cluster.toml")
+    return html.unescape(re.sub(r'<span class="word">(.*?)</span>', r"\1", page))
 
 
 def commands_in(page: str) -> list[str]:
@@ -89,6 +90,7 @@ def test_each_command_works(folder: Path, tmp_path: Path) -> None:
 
     assert run("backup", values["FILE"], "--cluster", folder, "--key", values["WRITER_KEY_FILE"])[0] == 0
     commands = {each for kind in REMEDIES for each in commands_in(page_of(folder, Problem("n3", kind, "")))}
+    commands = {each for each in commands if shlex.split(each)[1] not in ("node", "keygen")}  # See the next test.
     assert len(commands) >= 8
     for command in sorted(commands, key=lambda each: "revoke-writer" in each):
         (folder / "next.toml").unlink(missing_ok=True)
@@ -96,3 +98,29 @@ def test_each_command_works(folder: Path, tmp_path: Path) -> None:
     carry_out(commands_in(page_of(folder))[-1], "--yes")
     carry_out(commands_in(page_of(folder))[-1])
     assert read_cluster_file(folder).configuration.epoch == 2
+
+
+@pytest.mark.parametrize("storage", ["memory", "sqlite"])
+def test_a_dead_node_and_a_new_one_get_the_disk_that_the_others_have(folder: Path, storage: str) -> None:
+    commands = commands_in(page_of(folder, Problem("n3", "down", ""), storage=storage))
+    starts = [each for each in commands if each.startswith("quorumcache node ")]
+    assert ["--storage sqlite --data-dir" in each for each in starts] == [storage == "sqlite"] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_new", [False, True])
+def test_the_command_for_a_node_starts_it_with_a_disk(folder: Path, is_new: bool) -> None:
+    values = {"NODE_KEY_FILE": "keys/node-n3.key", "DATA_DIRECTORY": "data-n3"}
+    commands = commands_in(page_of(folder, Problem("n3", "down", ""), storage="sqlite"))
+    dead, keygen, new = (
+        [sys.executable, "-m", "quorumcache.cli", *(values.get(word, word) for word in shlex.split(each)[1:])]
+        for each in commands
+        if shlex.split(each)[1] in ("node", "keygen")
+    )
+    subprocess.run(keygen, cwd=folder, check=True, capture_output=True)
+    with subprocess.Popen(new if is_new else dead, cwd=folder, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert ("wait" if is_new else "n3 listens on") in process.stderr.readline()
+        finally:
+            process.kill()
+    assert is_new or (folder / "data-n3" / "entries.sqlite").exists()

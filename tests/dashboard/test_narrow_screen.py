@@ -40,6 +40,20 @@ while (walker.nextNode()) {
 }
 return broken;
 """
+#: Returns the number of options in commands and advice, and those that take several lines.
+BROKEN_OPTIONS = r"""
+const options = [];
+const walker = document.createTreeWalker(document.querySelector("#problems"), NodeFilter.SHOW_TEXT);
+while (walker.nextNode()) {
+  for (const found of walker.currentNode.data.matchAll(/--[a-z-]+|replace-node/g)) {
+    const range = new Range();
+    range.setStart(walker.currentNode, found.index);
+    range.setEnd(walker.currentNode, found.index + found[0].length);
+    options.push([found[0], new Set([...range.getClientRects()].map((x) => x.top)).size]);
+  }
+}
+return [options.length, options.filter(([, lines]) => lines > 1)];
+"""
 #: Returns the least distance between the texts of two neighbours in the tables of Redis commands.
 GAP = """
 function box(cell) {
@@ -82,6 +96,8 @@ def test_only_names_wrap(browser: webdriver.Chrome, tmp_path: Path, width: int) 
     assert "<td>28.6 %</td>" in page
     assert "<td>GEORADIUSBYMEMBER_RO</td>" in page
     assert browser.execute_script(BROKEN) == []
+    count, broken = browser.execute_script(BROKEN_OPTIONS)
+    assert (count >= 6, broken) == (True, [])
     assert browser.execute_script(GAP) >= 6
     assert browser.execute_script("const x = document.querySelector('.scroll'); return x.scrollWidth <= x.clientWidth")
     assert browser.execute_script("return document.documentElement.scrollWidth") <= width

@@ -44,7 +44,11 @@ def _page(found: Examination, draft: ConfigurationDraft | None = None) -> str:
     history = SampleHistory()
     history.add(_found(), 0)
     history.add(found, 5)
-    return render(found, history.samples, draft).encode().decode()
+    return _without_spans(render(found, history.samples, draft).encode().decode())
+
+
+def _without_spans(page: str) -> str:
+    return re.sub(r'<span class="word">(.*?)</span>', r"\1", page)
 
 
 def test_each_client_process_counts_once_with_its_latest_figures() -> None:
@@ -204,7 +208,8 @@ def test_each_command_names_the_cluster_and_no_count_is_negative() -> None:
     history = SampleHistory()
     history.add(found := _found(first=None, rest=None), 0)
     page = render(found, history.samples, None, cluster_file=Path("/srv/my cluster/cluster.toml"))
-    commands = re.findall(r'<code id="code-.*?">(.*?)</code>', page)
+    commands = re.findall(r'<code id="code-.*?">(.*?)</code>', _without_spans(page))
+    commands = [each for each in commands if "new.key" not in each]  # These run on another machine.
     assert commands
     assert all(html.unescape(each).endswith(" --cluster '/srv/my cluster/cluster.toml'") for each in commands)
     assert '<dt>Failures left</dt><dd class="value">0</dd>' in page
