@@ -215,3 +215,9 @@ def test_each_command_names_the_cluster_and_no_count_is_negative() -> None:
     assert '<dt>Failures left</dt><dd class="value">0</dd>' in page
     assert "3 too many in the group" in page
     assert "-3" not in page
+
+
+def test_the_page_says_that_gateways_count_as_clients() -> None:
+    page = _page(_found(signed_claim("w1", None, counts={"operations": 9})))
+    assert "9 operations of 1 client, including gateways" in page
+    assert "the gateways' own calls" in page

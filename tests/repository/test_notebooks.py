@@ -59,14 +59,35 @@ def test_no_cell_fails_on_purpose_or_hides_its_progress(path: Path) -> None:
     assert [line for cell in cells for line in cell["source"] if re.search(r"\bassert|Assertion|progress=", line)] == []
 
 
-def execute(name: str, change: str | None, *checks: str) -> None:
-    """Run a notebook with `change` in place of its cell to change, and then `checks`. Raises if a cell fails."""
+@each_notebook
+def test_each_suggested_value_is_tried(path: Path) -> None:
+    cells = json.loads(path.read_text(encoding="utf-8"))["cells"]
+    (source,) = ("".join(cell["source"]) for cell in cells if cell["metadata"].get("tags") == ["parameters"])
+    comments = " ".join(re.findall(r"#(.*)", source))
+    texts = " ".join("".join(cell["source"]) for cell in cells if cell["cell_type"] == "markdown")
+    checks = CHECKS[path.stem]
+    tried = [re.sub(r"#.*", "", source), checks["exercise"], *checks["invited"]]
+    tried += [edit["new"] for edit in checks.get("edits", ())]
+    values = re.findall(r'"[^"]+"|(?<![\w.])\d+(?:\.\d+)?', comments)
+    for value in values:
+        assert any(re.search(rf"= {re.escape(value)}(?![\d.])", each) for each in tried), value
+    for code in re.findall(r"(?:Try|Set) `(.+?)`", texts):
+        assert any(code in each for each in tried), code
+
+
+def execute(name: str, change: str | None, *checks: str, edit: tuple[str, str] = ("", "")) -> None:
+    """Run a notebook with `change` in place of its cell to change, and then `checks`. Raises if a cell fails.
+
+    `edit` is a text of another cell, and its replacement.
+    """
     import nbformat
     from nbclient import NotebookClient
 
     notebook = nbformat.read(FOLDER / f"{name}.ipynb", as_version=4)
     (changed,) = (cell for cell in notebook.cells if cell.metadata.get("tags") == ["parameters"])
     changed.source = change or changed.source
+    for cell in notebook.cells:
+        cell.source = cell.source.replace(*edit)
     notebook.cells += map(nbformat.v4.new_code_cell, checks)
     NotebookClient(notebook, timeout=300).execute()
 
@@ -89,5 +110,12 @@ def test_the_answer_to_the_exercise_is_true(path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("name", "change"), [(name, x) for name, checks in CHECKS.items() for x in checks["invited"]])
-def test_an_invited_change_runs(name: str, change: str) -> None:
-    execute(name, change)
+def test_the_text_is_true_with_a_suggested_value(name: str, change: str) -> None:
+    execute(name, change, CHECKS[name]["claims"])
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("name", "edit"), [(name, x) for name, own in CHECKS.items() for x in own.get("edits", ())])
+def test_a_suggested_edit_has_the_result_that_the_text_says(name: str, edit: dict[str, str]) -> None:
+    execute(name, None, edit["answer"], edit=(edit["old"], edit["new"]))

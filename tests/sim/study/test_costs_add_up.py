@@ -142,6 +142,11 @@ def test_overlapping_reads_and_writes_of_a_client_keep_their_own_costs(system, m
     assert row["read_messages"] > messages / 2
 
 
+def test_the_requests_of_a_load_are_background():
+    row = sim.run(workload=lone_calls, clients=1, features=["copies"], **WORLD).summary()
+    assert row["read_messages"] < 12
+
+
 def test_the_table_of_costs_has_the_share_of_each_process():
     """For a write, a node gets two requests, and signs one of its two replies."""
     costs = sim.run(workload=lone_calls, clients=1, **WORLD).costs.set_index(["purpose", "process"])
