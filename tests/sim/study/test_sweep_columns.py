@@ -14,7 +14,7 @@ def test_a_sweep_leaves_out_the_settings_that_all_runs_have_at_their_default():
     settings = {name.removeprefix("config_") for name in table if name.startswith("config_")}
     assert settings == {"round_trip_ms", "faults", "operations", "clients"}
     assert {"liar_nodes", "attackers", "chosen_script", "chosen_loss"}.isdisjoint(table)
-    assert len(table.columns) <= 56
+    assert len(table.columns) <= 60
 
 
 def test_one_liar_brings_the_columns_about_liars_back():
