@@ -105,7 +105,8 @@ class CopyReads:
         found = []
         hits_count = 0
         for key, slot, copy, read in zip(wanted, slots, known, outcomes, strict=True):
-            outcome = await operations.whole(slot, read) if type(read) is Found and is_root(read.salted) else read
+            is_large = type(read) is Found and is_root(read.salted)
+            outcome = await operations.try_whole(slot, read) if is_large else read
             if copy is not None and outcome is copy.data:
                 hits_count += 1
             elif copies.wants(slot, outcome):

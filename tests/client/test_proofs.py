@@ -14,7 +14,7 @@ from quorumcache.cli.app import app
 from quorumcache.client.large_values.layout import layout_of
 from quorumcache.core.config import NamespaceInfo, SignedConfiguration, amend, to_toml
 from quorumcache.core.model import PUT, SALT_BYTES
-from quorumcache.driver.values.envelope import TAGGED
+from quorumcache.core.types.envelopes import TAGGED
 from quorumcache.testing import LocalCluster
 from tests.support.backups import run_beside
 

@@ -66,9 +66,9 @@ async def read(operations: Operations, slots: Sequence[bytes], *, trusts_misses:
 
 
 async def read_values(operations: Operations, slots: Sequence[bytes]) -> list[Outcome]:
-    """Do `read`, and `Operations.whole` for each outcome."""
+    """Do `read`, and `Operations.try_whole` for each outcome."""
     outcomes = await read(operations, slots)
-    return [await operations.whole(slot, outcome) for slot, outcome in zip(slots, outcomes, strict=True)]
+    return [await operations.try_whole(slot, outcome) for slot, outcome in zip(slots, outcomes, strict=True)]
 
 
 async def read_stamped(operations: Operations, slot: bytes) -> Outcome:

@@ -6,7 +6,7 @@ A mark holds a key's old and new value. Of a string in pages, it holds only the 
 from typing import Final, NamedTuple
 
 from quorumcache.core.client.transaction import marks
-from quorumcache.driver.values.envelope import TAGGED, into_pages, present
+from quorumcache.driver.values.envelope import has_label, into_pages, present
 from quorumcache.redis_store.executor.commits import changes_of, database_of
 from quorumcache.redis_store.keyspace.pages import ValuePages
 from quorumcache.redis_store.keyspace.view import Name, View
@@ -75,5 +75,5 @@ def _saved_bytes(record: Record) -> int:
     data = record.data or b""
     if len(data) <= _ROOT_BYTES or kind_in(data) is not None:
         return 0
-    looks_tagged = not data.startswith(TAGGED) and (present(data).data or b"").startswith(TAGGED)
-    return 0 if looks_tagged else len(data) - _ROOT_BYTES
+    looks_labelled = not has_label(data) and has_label(present(data).data or b"")
+    return 0 if looks_labelled else len(data) - _ROOT_BYTES

@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable
 
+from quorumcache.core.types.envelopes import PREAMBLE_BYTES_MAX
 from quorumcache.redis_store.database import STRING
-from quorumcache.redis_store.keyspace.keys import Keys
+from quorumcache.redis_store.keyspace.keys import Keys, check_start
 from quorumcache.redis_store.structures import long_string
 from quorumcache.redis_store.structures.long_string import LongString
 
@@ -67,5 +68,6 @@ class String:
         if self._value is None or self._long is None:
             self._keys.change_string(self._key, bytes(self._short))
         else:
+            check_start(self._long.read(0, PREAMBLE_BYTES_MAX))
             self._value.body = self._long.save()
             self._keys.save(self._value)

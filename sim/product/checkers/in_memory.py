@@ -34,6 +34,7 @@ class InMemory:
             namespace="exact",
             cluster_us=lambda: 0,
             lifetime_us=lambda ttl: 0,
+            may_read=lambda slot: True,
             writer=None,  # `DEL` then asks no nodes for loaders.
         )
         self.database = Database(0, cast(Any, operations), None, None, shared=True)
@@ -68,15 +69,14 @@ class InMemory:
             call = CommandCall(command, arguments, self.session, self.database)
             try:
                 reply = command.atomic(call, Keys(self.view, self.database, 1, self._seed))
-            except NotLoaded:
-                if not self.view.missing_pages.keys() <= self.pages.keys():
-                    return ErrorReply(DAMAGED)  # A gateway would delete the key.
-                self._load(snapshot)
-                continue
-            except (ErrorReply, Blocked) as error:
+            except (NotLoaded, ErrorReply, Blocked) as error:
                 reply = error
-            self._commit(snapshot)
-            return reply
+            if not isinstance(reply, NotLoaded) and not self.view.missing_pages:
+                self._commit(snapshot)
+                return reply
+            if not self.view.missing_pages.keys() <= self.pages.keys():
+                return ErrorReply(DAMAGED)  # A gateway would delete the key.
+            self._load(snapshot)
 
     def _load(self, snapshot: RecordSnapshot) -> None:
         snapshot.pages.update({slot: self.pages[slot] for slot in self.view.missing_pages})

@@ -92,15 +92,16 @@ def test_pages_change_no_reply_and_no_event(patches_bytes: int, monkeypatch: pyt
 
 
 def test_a_command_reads_and_writes_only_the_pages_that_it_touches() -> None:
+    """It also reads the first page, which shows whether the string counts as missing."""
     redis = InMemory()
     redis.run("set", "k", LONG * 2)
     for words, reads_count in (
-        (("strlen", "k"), 0),
-        (("append", "k", "more"), 0),
-        (("setrange", "k", 100, "other"), 0),
-        (("setbit", "k", 8 << 20, 1), 1),
+        (("strlen", "k"), 1),
+        (("append", "k", "more"), 1),
+        (("setrange", "k", 100, "other"), 1),
+        (("setbit", "k", 8 << 20, 1), 2),
         (("getrange", "k", STRING_PAGE_BYTES - 5, STRING_PAGE_BYTES + 5), 2),
-        (("bitcount", "k", -9, -1), 1),
+        (("bitcount", "k", -9, -1), 2),
     ):
         assert not isinstance(redis.run(*words), ErrorReply)
         assert (len(redis.view.snapshot.pages), len(redis.view.pages)) == (reads_count, 0), words

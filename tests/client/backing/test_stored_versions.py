@@ -7,11 +7,11 @@ from quorumcache.driver.values import envelope
 VERSION = 0x0006_6400_0000_0007
 EXPIRY_US = VERSION + 60_000_000
 FORMS = [
-    ("c1716301 00 00000001 0000000000000000 76", envelope.mark_queued(b"v"), VERSION, 0),
-    ("c1716301 00 00000007 0000000000000000 76", envelope.mark_version(b"v", VERSION, expires=False), VERSION - 99, 0),
+    ("c1716301 00 00000001 0000000000000000 76", envelope.with_stamp_as_version(b"v"), VERSION, 0),
+    ("c1716301 00 00000007 0000000000000000 76", envelope.with_version(b"v", VERSION, expires=False), VERSION - 99, 0),
     (
         "c1716301 00 00000000 4006640000000007 76",
-        envelope.mark_version(b"v", VERSION, expires=True),
+        envelope.with_version(b"v", VERSION, expires=True),
         VERSION - 99,
         EXPIRY_US,
     ),
@@ -27,5 +27,5 @@ def test_a_mark_tells_the_version_and_keeps_value_and_expiry(text, stored, stamp
 
 
 def test_other_values_have_no_version() -> None:
-    for stored in (b"", b"v", envelope.escape(envelope.mark_queued(b"v")), envelope.wrap(b"v", 1, EXPIRY_US)):
+    for stored in (b"", b"v", envelope.escape(envelope.with_stamp_as_version(b"v")), envelope.wrap(b"v", 1, EXPIRY_US)):
         assert envelope.version_in(stored, VERSION) == 0
