@@ -72,10 +72,11 @@ test-slow: $(READY)  ## Run the tests marked slow: long loads, browsers, Postgre
 test-lowest: $(READY)  ## Test with the lowest versions of the dependencies, and each extra by itself.
 	.ci/lowest $(PY) $(ARGS)
 
-test-newest:  ## Run make test with the newest Python of conda-forge, in a copy of the checkout. Needs micromamba.
+test-newest:  ## Run make test with the newest libraries and the newest Python of conda-forge, in a copy of the checkout. Needs micromamba.
 	rm -rf build/newest && mkdir -p build/newest/checkout
 	micromamba create --quiet --yes --prefix $(CURDIR)/build/newest/python --override-channels --channel conda-forge python
 	git ls-files -z | tar --null -cf - -T - | tar -xf - -C build/newest/checkout
+	: > build/newest/checkout/constraints.txt
 	build/newest/python/bin/python --version
 	CFLAGS=-O0 $(MAKE) -C build/newest/checkout test PYTHON=$(CURDIR)/build/newest/python/bin/python
 
