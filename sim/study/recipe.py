@@ -23,10 +23,12 @@ from sim.base.latencies import Latencies
 from sim.base.topology import Topology
 from sim.protocol.checkers import ALL
 from sim.protocol.engine.plan import Plan
-from sim.protocol.settings import BadSetting, SimConfig, name_of
+from sim.protocol.settings import BadSetting, SimConfig, agreed, name_of
 from sim.study.cache_trace import CacheTrace
 from sim.study.code_digest import SIMULATOR_DIGEST, client_digest, source_digest
 
+#: Saved recipes may have these names of settings.
+_FORMER_NAMES: Final = {"byzantine_nodes": "liars", "schemes": "writer_attacks", "drama": "script", "over": "beyond_f"}
 _OWN_SETTINGS: Final = ("own_lies", "own_schemes", "own_faults", "checkers", "workload", "program", "variant")
 _INCLUDED_PARTS: Final[dict[str, Any]] = {name_of(part): part for part in (*ALL, steady)}
 
@@ -158,6 +160,9 @@ def config_of(recipe: Recipe, code: Iterable[Any] = (), *, anyway: bool = False)
             "Install the version that made it, or give `anyway=True` to see whether the result is still the same"
         )
     settings = {"no_script": False} | recipe.settings  # A recipe lists defaults too, which nobody has given.
+    for former in _FORMER_NAMES.keys() & settings.keys():
+        name = _FORMER_NAMES[former]
+        settings[name] = agreed(name, settings.get(name), settings.pop(former))
     if settings.pop("share_maps", False):
         raise OtherCode("this result was made with maps that are shared with Redis. Only 0.12.0 can repeat it")
     if settings.get("program"):

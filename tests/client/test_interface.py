@@ -171,11 +171,6 @@ async def test_call_timeout_limits_each_call() -> None:
             await (await cluster.client(call_timeout=0.5)).get("k")
 
 
-async def test_a_read_that_is_always_strict_warns_about_strict_false(client: Client) -> None:
-    with pytest.deprecated_call():
-        assert await client.counter("k").value(strict=False) == 0
-
-
 async def test_the_names_of_a_map_do_not_depend_on_its_values(client: Client) -> None:
     await client.map_("user").set_many({"name": b'"Ada"', "photo": b"\xff"})
     assert await client.namespace(serializer="json").map_("user").names() == ["name", "photo"]

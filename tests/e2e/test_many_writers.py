@@ -73,9 +73,9 @@ async def _run(directory: Path, writers: int, count: int, kills: int) -> None:
         async with await cluster.client(names[0]) as client:
             _judge(
                 directory,
-                await client.counter("count").value(strict=True),
-                await client.set_("members").members(strict=True),
-                {name: int(value) for name, value in (await client.map_("items").items(strict=True)).items()},
+                await client.counter("count").value(),
+                await client.set_("members").members(),
+                {name: int(value) for name, value in (await client.map_("items").items()).items()},
             )
 
 

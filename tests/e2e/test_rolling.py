@@ -89,7 +89,7 @@ async def test_a_rolling_restart_loses_nothing(storage: str) -> None:
             assert verdict.is_clean, verdict.examples
             assert verdict.reads_found > 200
             assert await client.get_many(list(QUIET), strict=True) == QUIET
-            assert load.added <= await client.set_("grows").members(strict=True)
+            assert load.added <= await client.set_("grows").members()
             assert len(load.added) > 20
         await all_agree(cluster)
 

@@ -13,14 +13,8 @@ import quorumcache
 
 def main(cluster: str, name: str) -> None:
     def expect(read: Callable[[], object], wanted: object) -> None:
-        """Check that `read` returns `wanted`.
-
-        The old client gets five attempts, because it reports a miss if one node recovers and another is 200 ms late.
-        """
-        for _ in range(5 if name == "old" else 1):
-            if (found := read()) == wanted:
-                return
-        raise AssertionError(f"the {name} client read {found} instead of {wanted}")
+        found = read()
+        assert found == wanted, f"the {name} client read {found} instead of {wanted}"
 
     def count(number: int) -> None:
         exact, epoch = client.within("exact"), client.configuration.epoch

@@ -20,12 +20,8 @@ TARGET_IN_BODY: Final = f"substr(body, 8, {TARGET_BYTES})"
 #: A clock that is further behind the time of a copy is wrong.
 _BEHIND_US_MAX: Final = 60_000_000
 
-#: A worker of format 3 adds 1 to `turn` for each round. It would ignore conflicts and the copy, so it must not deliver.
+#: Each round adds this to `turn`. A file may have a trigger of 0.13.0, which refuses a step of 1.
 TURN_STEP: Final = 2
-_REFUSE_FORMAT_3: Final = """
-CREATE TRIGGER IF NOT EXISTS refuse_format_3 BEFORE UPDATE OF turn ON about
-WHEN NEW.turn = OLD.turn + 1 AND EXISTS (SELECT 1 FROM kept)
-BEGIN SELECT RAISE(ABORT, 'it keeps a copy, so only workers of a later version deliver it. Restart this one'); END"""
 
 #: A namespace and a prefix.
 Prefix = tuple[str, bytes]
@@ -113,7 +109,6 @@ class Prefixes:
     def keep(self, wanted: Iterable[Prefix]) -> None:
         """Add prefixes. The others stay, because another program may need them amid an outage. Raises Misuse."""
         self._execute(f"CREATE INDEX IF NOT EXISTS waiting_by_target ON waiting ({TARGET_IN_BODY})")
-        self._execute(_REFUSE_FORMAT_3)
         for namespace, prefix in sorted(wanted):
             if self.covering(namespace, prefix) is not None:
                 continue

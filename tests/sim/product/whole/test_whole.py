@@ -12,7 +12,6 @@ import pytest
 
 from quorumcache.client import Client, Lock, NearCache, SyncClient, Transaction, Watch
 from quorumcache.client.collections.counter import CounterHandle
-from quorumcache.client.collections.handle import Handle
 from quorumcache.client.collections.maps import MapHandle
 from quorumcache.client.collections.sets import SetHandle
 from quorumcache.client.collections.siblings import SiblingsHandle
@@ -63,8 +62,7 @@ def spy_on(owner: type, name: str, unused: set[str], monkeypatch: pytest.MonkeyP
         return
     signature = inspect.signature(method)
     title = f"{owner.__module__.rpartition('.')[2] if owner in BACKENDS else owner.__name__}.{name}"
-    deprecated = {"strict"} if issubclass(owner, Handle) else set()
-    options = signature.parameters.keys() - deprecated - {"kwargs", "_unknown"} if owner in WITH_OPTIONS else set()
+    options = signature.parameters.keys() - {"kwargs", "_unknown"} if owner in WITH_OPTIONS else set()
     unused.update([title, *(f"{title}({each})" for each in options)])
 
     @functools.wraps(method)
