@@ -58,8 +58,8 @@ class Conviction:
     def file_name(self) -> str:
         """Return a file name that says who is convicted. Proofs of one kind against one key share the name."""
         kind = type(self.proof).__name__.lower()
-        mark = blake2b(self.key + self.configuration.digest, digest_size=4).hexdigest()
-        return f"{self.role}-{self.name}-{kind}-{mark}.evidence"
+        suffix = blake2b(self.key + self.configuration.digest, digest_size=4).hexdigest()
+        return f"{self.role}-{self.name}-{kind}-{suffix}.evidence"
 
 
 def make_evidence(proof: Proof, signed: SignedConfiguration) -> bytes:

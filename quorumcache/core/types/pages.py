@@ -7,8 +7,8 @@ from quorumcache.core.model import slot_parts
 
 PAGE_PREFIX: Final = b"\0\xffp"
 #: The id of a large value begins with this, unless a Redis gateway wrote it. So no binary key is a page by chance.
-CLIENT_ID_MARK: Final = b"\xc1qpg"
-CLIENT_PAGE_PREFIX: Final = PAGE_PREFIX + CLIENT_ID_MARK
+CLIENT_ID_MAGIC: Final = b"\xc1qpg"
+CLIENT_PAGE_PREFIX: Final = PAGE_PREFIX + CLIENT_ID_MAGIC
 #: The end of the key of a tag's token, or of a gateway's receipt.
 TOKEN_END: Final = CLIENT_PAGE_PREFIX + b"tag"
 

@@ -4,7 +4,7 @@ import sys
 from contextlib import suppress
 from typing import Any
 
-from quorumcache.driver.values.data import MARK, DataSerializer
+from quorumcache.driver.values.data import MAGIC, DataSerializer
 from quorumcache.driver.values.interrupts import is_interrupt
 from quorumcache.driver.values.tables import (
     CellBudget,
@@ -40,7 +40,7 @@ class ArrowSerializer:
 
     def loads(self, data: bytes) -> Any:
         try:
-            if not data.startswith(MARK):
+            if not data.startswith(MAGIC):
                 return value_in_stream(data, CellBudget(len(data)))
             if not _is_frame(frame := DataSerializer().loads(data)):
                 raise ValueError(f"it is a {type(frame).__name__}")

@@ -1,6 +1,6 @@
 """The serializer "data": plain values, arrays and tables in nested containers, without pickle.
 
-The format is `MARK` and then MessagePack. A type that MessagePack lacks is one of its extensions. An array is in the
+The format is `MAGIC` and then MessagePack. A type that MessagePack lacks is one of its extensions. An array is in the
 format of the serializer "numpy", and a table in Arrow's. A library is imported only when a value needs it.
 """
 
@@ -21,7 +21,7 @@ from quorumcache.driver.values.tables import CellBudget, stream_of_table, table_
 from quorumcache.errors import InvalidValue
 
 #: No value of another built-in serializer begins with this, except for bytes.
-MARK: Final = b"\xffqd\x01"
+MAGIC: Final = b"\xffqd\x01"
 NESTING_MAX: Final = 64
 _FIXED_SIZE: Final = frozenset((NoneType, bool, float))
 _INTEGERS: Final = range(-(1 << 63), 1 << 64)
@@ -44,7 +44,7 @@ class DataSerializer:
 
     def dumps(self, value: Any) -> bytes:
         try:
-            data = MARK + _encode(_Writer().pack(value))
+            data = MAGIC + _encode(_Writer().pack(value))
         except _Refusal as refusal:
             place = "".join(reversed(refusal.steps))
             raise InvalidValue(f"value{place:.200} cannot be stored: {refusal}") from None
@@ -159,9 +159,9 @@ def _step_to(key: Any) -> str:
 
 
 def _value_in(data: bytes) -> Any:
-    if not data.startswith(MARK):
-        raise ValueError("it lacks the mark of this format")
-    return _Reader(CellBudget(len(data))).unpack(memoryview(data)[len(MARK) :])
+    if not data.startswith(MAGIC):
+        raise ValueError("it does not begin as this format does")
+    return _Reader(CellBudget(len(data))).unpack(memoryview(data)[len(MAGIC) :])
 
 
 class _Reader:

@@ -27,7 +27,7 @@ from quorumcache.driver.values.unknown_fields import (
     unknown_fields,
     would_erase,
 )
-from quorumcache.driver.values.unset_fields import MARK, copy_unset, marked, without_marked
+from quorumcache.driver.values.unset_fields import TAB, copy_unset, with_tabs, without_unset
 from quorumcache.errors import InvalidValue, Misuse
 
 #: The serializers of the results that are no JSON, by the package and the name of their class.
@@ -85,7 +85,7 @@ class TypedSerializer:
         try:
             data = self._encode(value)
             if self._is_same(value, back := self._read(data)):
-                return (self._with_marks(value, back, data) if self._hints.needs_pydantic else data), back
+                return (self._with_unset(value, back, data) if self._hints.needs_pydantic else data), back
         except Exception as error:  # A validator may raise anything.
             if is_interrupt(error):
                 raise
@@ -97,7 +97,7 @@ class TypedSerializer:
 
     def loads(self, data: bytes) -> Any:
         try:
-            return self._read_marked(data) if self._hints.needs_pydantic and MARK in data else self._read(data)
+            return self._read_with_unset(data) if self._hints.needs_pydantic and TAB in data else self._read(data)
         except Exception as error:  # A validator may raise anything.
             if is_interrupt(error):
                 raise
@@ -134,11 +134,11 @@ class TypedSerializer:
 
     def writes_as(self, value: Any, data: bytes) -> bool:
         """Return whether `data` is the type's own JSON for `value`, and so has no unknown fields."""
-        return self._encode(value) == data.replace(MARK, b"")
+        return self._encode(value) == data.replace(TAB, b"")
 
     def unknown_by_place(self, data: bytes) -> dict[Place, bytes]:
         """Return the unknown fields of each record in `data`. It has no records if the type cannot read it."""
-        if (value := _read_or_none(self, data := data.replace(MARK, b""))) is None:
+        if (value := _read_or_none(self, data := data.replace(TAB, b""))) is None:
             return {}
         forms = _Forms(data, value, tree_of(data), tree_of(self._encode(value)))
         self._drop_former_names(forms, are_all_probed=True)
@@ -146,7 +146,7 @@ class TypedSerializer:
 
     def _forms_of(self, source: bytes) -> _Forms | None:
         """Return None if the type cannot read `source`, or would write the same bytes."""
-        source = source.replace(MARK, b"")
+        source = source.replace(TAB, b"")
         if (value := _read_or_none(self, source)) is None or (known := self._encode(value)) == source:
             return None
         return _Forms(source, value, tree_of(source), tree_of(known))
@@ -170,14 +170,14 @@ class TypedSerializer:
             self._hints.check(value)
         return value
 
-    def _read_marked(self, data: bytes) -> Any:
-        """Leave the marked fields unset, unless that gives another value, as after a change of a default."""
+    def _read_with_unset(self, data: bytes) -> Any:
+        """Leave the fields between tabs unset, unless that gives another value, as after a change of a default."""
         whole = self._read(data)
-        short = _read_or_none(self, without_marked(data))
+        short = _read_or_none(self, without_unset(data))
         return short if self._is_same(whole, short) else whole
 
-    def _with_marks(self, value: Any, back: Any, whole: bytes) -> bytes:
-        """Return `whole` with marks for the unset fields of `value`. This changes `back`, the copy that was read."""
+    def _with_unset(self, value: Any, back: Any, whole: bytes) -> bytes:
+        """Return `whole` with tabs around the unset fields of `value`. This changes `back`, the copy that was read."""
         try:
             if (short := self._encode(value, exclude_unset=True)) == whole:
                 return whole
@@ -187,7 +187,7 @@ class TypedSerializer:
             if is_interrupt(error):
                 raise
             return whole
-        return marked(whole, short)
+        return with_tabs(whole, short)
 
 
 class _Forms(NamedTuple):

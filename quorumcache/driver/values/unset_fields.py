@@ -1,4 +1,4 @@
-"""Marks the unset fields of a model in its JSON. Each stands between two tabs, which other readers skip as space.
+"""Shows the unset fields of a model in its JSON. Each stands between two tabs, which other readers skip as space.
 
 Without these fields, a stored value would change with the reader's defaults. No string of JSON has a raw tab.
 """
@@ -13,7 +13,7 @@ import msgspec
 
 from quorumcache.driver.values.sameness import SCALARS, is_model, is_same, parts_of
 
-MARK: Final = b"\t"
+TAB: Final = b"\t"
 _members: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _items: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _encode: Final = msgspec.json.encode
@@ -68,14 +68,14 @@ def _is_default(content: Any, default: Any) -> bool:
     return (type(content) in _EMPTY and not content and content == default) or is_same(content, default)
 
 
-def marked(whole: bytes, short: bytes) -> bytes:
-    """Return `whole` with marks around the fields that `short` lacks."""
+def with_tabs(whole: bytes, short: bytes) -> bytes:
+    """Return `whole` with tabs around the fields that `short` lacks."""
     if whole == short:
         return whole
     try:
         if whole.startswith(b"["):
             pairs = zip(_items(whole), _items(short), strict=True)
-            return b"[%b]" % b",".join(marked(bytes(item), bytes(other)) for item, other in pairs)
+            return b"[%b]" % b",".join(with_tabs(bytes(item), bytes(other)) for item, other in pairs)
         members, kept = _members(whole), _members(short)
     except ValueError, msgspec.DecodeError:  # A model's own serializer may write anything.
         return whole
@@ -84,15 +84,15 @@ def marked(whole: bytes, short: bytes) -> bytes:
     for name, content in members.items():
         comma = b"," if parts else b""
         if name in kept:
-            comma = MARK + comma + MARK if comma and not has_kept else comma
-            part = content if content == kept[name] else marked(bytes(content), bytes(kept[name]))
+            comma = TAB + comma + TAB if comma and not has_kept else comma
+            part = content if content == kept[name] else with_tabs(bytes(content), bytes(kept[name]))
             parts += comma, _encode(name), b":", part
             has_kept = True
         else:
-            parts += MARK, comma, _encode(name), b":", content, MARK
-    return b"{%b}" % b"".join(parts).replace(2 * MARK, b"")
+            parts += TAB, comma, _encode(name), b":", content, TAB
+    return b"{%b}" % b"".join(parts).replace(2 * TAB, b"")
 
 
-def without_marked(data: bytes) -> bytes:
+def without_unset(data: bytes) -> bytes:
     """Return the JSON of only the set fields."""
-    return b"".join(data.split(MARK)[::2])
+    return b"".join(data.split(TAB)[::2])

@@ -4,14 +4,14 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from quorumcache.core.model import VALUE_BYTES_MAX
-from quorumcache.driver.values.envelope import LONG_STRING_MARK
+from quorumcache.driver.values.envelope import LONG_STRING_MAGIC
 from quorumcache.redis_store.structures.long_string import LongString
 from quorumcache.redis_store.structures.tree import Decoded, PagedMap, PageSource
 
 
 def page_numbers(pages: PageSource, body: bytes) -> list[int]:
     """Return the numbers of all pages below a root's `body`. Only the branches of a tree are read."""
-    return (LongString if body.startswith(LONG_STRING_MARK) else PagedMap)(pages, body).page_numbers()
+    return (LongString if body.startswith(LONG_STRING_MAGIC) else PagedMap)(pages, body).page_numbers()
 
 
 class ReadOnlyPages:

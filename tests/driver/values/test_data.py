@@ -20,7 +20,7 @@ from msgspec.msgpack import Ext, encode
 
 from fuzz.data_samples import FRAMES, SAMPLES, SCALARS
 from quorumcache.driver.values.arrays import TooLarge
-from quorumcache.driver.values.data import MARK, NESTING_MAX
+from quorumcache.driver.values.data import MAGIC, NESTING_MAX
 from quorumcache.driver.values.serializers import serializer_of
 from quorumcache.driver.values.tables import stream_of_frame, stream_of_table
 from quorumcache.errors import InvalidValue
@@ -193,7 +193,7 @@ def _stream(table: pa.Table) -> bytes:
     ids=lambda _: "",
 )
 def test_forged_bytes_are_refused_within_the_limit_of_memory(forged: Any) -> None:
-    data = MARK + encode(forged)
+    data = MAGIC + encode(forged)
     tracemalloc.start()
     try:
         with pytest.raises(InvalidValue, match="is no data"):

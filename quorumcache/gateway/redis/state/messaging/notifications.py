@@ -43,7 +43,7 @@ _NAMED: Final = {
 _CLASSES: Final = {event: letter for letter, events in _NAMED.items() for event in events.split()}
 
 #: The prefix of the channels for keyspace events, and of patterns for them.
-_MARK: Final = b"__key"
+_EVENTS_PREFIX: Final = b"__key"
 _FLUSH: Final = b"flushdb"
 #: How long an observed change waits for a gateway to name it.
 NAMING_S: Final = 0.5
@@ -160,8 +160,8 @@ class Notifications:
         self._histories.clear()
 
     def _ask_for_events(self, names: Iterable[bytes]) -> bool:
-        marks = (_MARK, b"*", b"_*", b"__*") if self.is_configured else _MARK
-        return any(name.startswith(marks) for name in names)
+        starts = (_EVENTS_PREFIX, b"*", b"_*", b"__*") if self.is_configured else _EVENTS_PREFIX
+        return any(name.startswith(starts) for name in names)
 
     def interest(self) -> Interest:
         """Return the subscriptions at this gateway."""
