@@ -116,7 +116,7 @@ def _hint_needs_no_quorum(patches: Patches) -> None:
 
 @_add("6, expiry: a count includes expired members", workload="members")
 def _expired_member_counted(patches: Patches) -> None:
-    patches.set(field_keys, "EXPIRIES_MARK", b"")
+    patches.set(field_keys, "EXPIRIES_MAGIC", b"")
 
 
 @_add("6, expiry: a full read shows expired members", workload="members")
