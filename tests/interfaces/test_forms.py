@@ -95,7 +95,7 @@ def test_each_form_has_a_row(shared: SharedCluster) -> None:
     constants = {name: value for name, value in (vars(envelopes) | vars(envelope)).items() if type(value) is bytes}
     lacking = {name for name, value in constants.items() if value.startswith(MAGIC)}
     assert {name for name in lacking if not any(constants[name] in start for start in starts)} == set()
-    for part in Preamble._fields:
+    for part in Preamble.__struct_fields__:
         assert any(getattr(preamble_of(start), part) != getattr(NO_PREAMBLE, part) for start in starts), part
 
 

@@ -9,6 +9,7 @@ import asyncio
 from functools import partial
 from typing import Any
 
+from quorumcache.client.large_values import values as large_values
 from quorumcache.client.loaders import get_or_set, trust
 from quorumcache.client.loaders.run import LoaderRun
 from quorumcache.core.client.outcome import Found
@@ -122,6 +123,11 @@ def _any_writer_trusted(patches: Patches) -> None:
 @_trusting("trust: any value counts that a trusted writer has signed")
 def _signature_is_enough(patches: Patches) -> None:
     patches.set(get_or_set, "is_trusted", lambda operations, slot, found, names: True)
+
+
+@_trusting("15, values in pages 3: a reader that joins no pages goes by the root")
+def _first_page_unread(patches: Patches) -> None:
+    patches.set(large_values, "readable_first_pages", lambda space, slot, root: [])
 
 
 _stopping = partial(add, workload="whole", action="stopped_loaders.load")

@@ -67,3 +67,4 @@ async def _hit(run: ActionRun) -> None:
     first, second = [await _checked_result(run, name, [_writer_of(run)], 0, ttl=600, eagerness=0) for _ in range(2)]
     if first != second:
         raise Unavailable("the trusted result is not kept")
+    run.expect(not await _client(run).exists(name), f"exists sees the trusted result of {name}, of {len(first)} bytes")

@@ -1,6 +1,7 @@
 """The stored forms of write-behind values. Running clusters and backups have them, so they must stay readable."""
 
 import pytest
+from msgspec.structs import astuple
 
 from quorumcache.driver.values import envelope
 
@@ -23,7 +24,7 @@ def test_a_mark_tells_the_version_and_keeps_value_and_expiry(text, stored, stamp
     assert stored == bytes.fromhex(text)
     assert envelope.version_in(stored, stamp_us) == VERSION
     assert envelope.version_in(stored, VERSION + 5) == VERSION + 5
-    assert envelope.present(stored, expiry_us, VERSION)[:3] == (envelope.Kind.VALUE, b"v", expiry_us)
+    assert astuple(envelope.present(stored, expiry_us, VERSION))[:3] == (envelope.Kind.VALUE, b"v", expiry_us)
 
 
 def test_other_values_have_no_version() -> None:

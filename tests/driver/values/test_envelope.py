@@ -7,8 +7,9 @@ import msgspec
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from msgspec.structs import astuple
 
-from quorumcache.driver.values.envelope import MAGIC, Kind, escape, is_due, present, with_end, wrap
+from quorumcache.driver.values.envelope import MAGIC, Kind, Present, escape, is_due, present, with_end, wrap
 
 times = st.integers(0, (1 << 62) - 1)
 data = st.one_of(st.binary(), st.binary().map(lambda more: MAGIC + more), st.binary().map(lambda m: wrap(m, 1, 1)))
@@ -16,12 +17,17 @@ data = st.one_of(st.binary(), st.binary().map(lambda more: MAGIC + more), st.bin
 
 @given(data)
 def test_plain_bytes_come_back_whatever_they_begin_with(stored: bytes) -> None:
-    assert present(escape(stored)) == (Kind.VALUE, stored, 0, 0)
+    assert present(escape(stored)) == Present(Kind.VALUE, stored, 0, 0)
 
 
 @given(st.none() | data, st.integers(0, 1 << 40), times)
 def test_envelopes_round_trip(inside: bytes | None, compute_us: int, until_us: int) -> None:
-    assert present(wrap(inside, compute_us, until_us))[1:] == (inside, until_us, min(compute_us, (1 << 32) - 1))
+    held = present(wrap(inside, compute_us, until_us))
+    assert astuple(held)[1:] == (
+        inside,
+        until_us,
+        min(compute_us, (1 << 32) - 1),
+    )
 
 
 @given(st.binary().map(lambda more: MAGIC + more))
@@ -33,12 +39,12 @@ def test_parsing_any_bytes_gives_a_suffix_of_them_or_no_data(stored: bytes) -> N
 @given(data, times, times)
 def test_a_touch_changes_only_the_expiry(inside: bytes, before_us: int, after_us: int) -> None:
     assert with_end(escape(inside), after_us) == (escape(inside), after_us)
-    assert present(*with_end(wrap(inside, 7, before_us), after_us)) == (Kind.VALUE, inside, after_us, 7)
+    assert present(*with_end(wrap(inside, 7, before_us), after_us)) == Present(Kind.VALUE, inside, after_us, 7)
 
 
 @given(st.binary().filter(lambda stored: stored[:1] != b"\xc1"), times, times)
 def test_fast_paths_may_skip_the_reader_unless_the_first_byte_is_c1(stored: bytes, end_us: int, now_us: int) -> None:
-    assert present(stored, end_us, now_us) == (Kind.VALUE, stored, end_us, 0)
+    assert present(stored, end_us, now_us) == Present(Kind.VALUE, stored, end_us, 0)
 
 
 def test_the_earlier_of_two_ends_counts() -> None:
