@@ -140,7 +140,7 @@ async def test_a_proof_may_be_any_bytes_but_no_proof_is_not_valid(team: LocalClu
 
 
 async def test_a_large_value_cannot_pass_for_a_tagged_result(team: LocalCluster) -> None:
-    with pytest.raises(InvalidValue, match="mark a result with tags"):
+    with pytest.raises(InvalidValue, match="begin the label of a cached result"):
         await (await team.client("ada")).set("k", TAGGED + LARGE)
 
 
