@@ -49,6 +49,9 @@ FRAMES: Final[dict[str, pd.DataFrame]] = {
     "crossed": pd.crosstab(_AGES["n"] > 1, _AGES["age"]),
     "intervals": pd.DataFrame({"a": pd.interval_range(pd.Timestamp(0, tz=UTC), periods=2)}),
     "freq": pd.DataFrame({"a": [1, 2]}, pd.date_range("2024", periods=2, freq="ME", tz=_BERLIN, name="month")),
+    "holidays": pd.DataFrame({"a": [1, 2]}, pd.bdate_range("2024", periods=2, freq="C", holidays=["2024-01-02"])),
+    "unique labels": pd.DataFrame({"a": [1, 2]}).set_flags(allows_duplicate_labels=False),
+    "index of arrow": pd.DataFrame({"a": [1, 2]}, pd.Index(["x", "y"], pd.ArrowDtype(pa.string()))),
     "equal labels": pd.DataFrame([[1, 2.5, True]], columns=["a", "a", 0]),
     "empty": pd.DataFrame(),
 }

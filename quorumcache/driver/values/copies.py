@@ -5,7 +5,8 @@ two jobs may well pass through the same states.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
+from enum import Enum
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
@@ -15,6 +16,8 @@ from quorumcache.driver.values.sameness import SCALARS, Place, parts_of
 #: With how many records one copy is compared. This keeps the cost linear.
 CANDIDATES_MAX: Final = 16
 _ABSENT: Final = object()
+#: Python has one object for each of these. Its releases differ in the upper end.
+_SHARED_INTEGERS: Final = range(-5, 1025)
 
 
 class ReadRecord(NamedTuple):
@@ -30,7 +33,8 @@ class ReadRecord(NamedTuple):
 class Originals:
     """The records that a transaction has read. As candidates, those with rare fields go first, then early ones."""
 
-    def __init__(self, records: list[ReadRecord]) -> None:
+    def __init__(self, records: list[ReadRecord], literals: Container[Any]) -> None:
+        self._literals = literals
         self._fields_at = {(record.slot, record.place): record.fields for record in records}
         self._holders: defaultdict[tuple[Any, int], list[ReadRecord]] = defaultdict(list)
         for record in records:
@@ -38,9 +42,10 @@ class Originals:
                 self._holders[name, _identity(content)].append(record)
 
     def of(self, copy: Any, slot: bytes, place: Place) -> Iterator[ReadRecord]:
-        """Yield the records of other slots that gave `copy` more fields than the record that it replaces.
+        """Yield the records of other places that gave `copy` more fields than the record that it replaces.
 
-        A field that could be from both counts for neither.
+        A field that could be from both counts for neither. Within one value, no call can declare a new record. So
+        there, half of the fields have to be from the original, and one of them for certain.
         """
         fields = parts_of(copy) or {}
         replaced = self._fields_at.get((slot, place), {})
@@ -48,10 +53,22 @@ class Originals:
         kept = {name for name in fields if name not in arrived or fields[name] == replaced.get(name, _ABSENT)}
         holders = sorted((self._holders[name, _identity(fields[name])] for name in fields if name in arrived), key=len)
         for other in islice(chain.from_iterable(holders), CANDIDATES_MAX):
-            if other.slot != slot:
-                taken = _taken(fields, other.fields)
-                if len(taken & arrived) > len(kept - taken):
-                    yield other
+            taken = _taken(fields, other.fields)
+            if (other.slot, other.place) == (slot, place) or len(taken & arrived) <= len(kept - taken):
+                continue
+            is_certain = any(self._is_unique(fields[name], other.fields[name]) for name in taken & arrived)
+            if other.slot != slot or (is_certain and 2 * len(taken) >= len(fields)):
+                yield other
+
+    def _is_unique(self, content: Any, original: Any) -> bool:
+        """Return whether `content` is `original` itself, and no object that Python or the type shares among records."""
+        if content is not original or content is None or isinstance(content, bool | Enum):
+            return False
+        if isinstance(content, int):
+            return content not in _SHARED_INTEGERS and content not in self._literals
+        if isinstance(content, str | bytes):
+            return len(content) > 1 and content not in self._literals
+        return bool(content != ())
 
 
 def _taken(fields: Mapping[Any, Any], source: Mapping[Any, Any]) -> set[Any]:

@@ -5,17 +5,19 @@ format of the serializer "numpy", and a table in Arrow's. A library is imported 
 """
 
 import sys
+from collections.abc import Iterable
 from enum import IntEnum
+from operator import countOf
 from types import NoneType
 from typing import Any, Final
 
 import msgspec
 from msgspec.msgpack import Ext
 
-from quorumcache.driver.values.arrays import NumpySerializer, TooLarge, array_in, check_content_size
+from quorumcache.driver.values.arrays import FLOAT_BYTES, NumpySerializer, TooLarge, array_in, check_content_size
 from quorumcache.driver.values.frames import FrameReader, form_of_pandas
 from quorumcache.driver.values.interrupts import is_interrupt
-from quorumcache.driver.values.polars_frames import frame_of_table, is_of_polars, table_of_polars
+from quorumcache.driver.values.polars_frames import check_size_of_polars, frame_of_table, is_of_polars, table_of_polars
 from quorumcache.driver.values.scalars import form_of_scalar, scalar_in
 from quorumcache.driver.values.tables import CellBudget, stream_of_table, table_in_stream
 from quorumcache.errors import InvalidValue
@@ -103,6 +105,9 @@ class _Writer:
         self._size += size
         check_content_size(self._size)
 
+    def _count_floats(self, items: Iterable[Any]) -> None:
+        self._count(FLOAT_BYTES * countOf(map(type, items), float))
+
     def _pack_by_type(self, value: Any) -> Any:
         kind = type(value)
         if kind in (str, bytes):
@@ -123,12 +128,14 @@ class _Writer:
 
     def _pack_items(self, items: Any) -> list[Any]:
         self._count(len(items))
+        self._count_floats(items)
         if _FIXED_SIZE.issuperset(map(type, items)):
             return list(items)
         return [self.pack(item, f"[{at}]") for at, item in enumerate(items)]
 
     def _pack_dict(self, value: dict[Any, Any]) -> Any:
         self._count(len(value))
+        self._count_floats(value.values())
         pairs = [(self.pack(key, ".keys()"), self.pack(item, _step_to(key))) for key, item in value.items()]
         has_plain_keys = not any(type(key) is Ext for key, _ in pairs)
         return dict(pairs) if has_plain_keys else Ext(_Code.PAIRS.value, _encode(pairs))
@@ -142,7 +149,9 @@ class _Writer:
             return self._leaf(_Code.ARROW, stream_of_table(value))
         if is_of_polars(value):
             code = _Code.POLARS_FRAME if hasattr(value, "columns") else _Code.POLARS_SERIES
-            return self._leaf(code, stream_of_table(table_of_polars(value)))
+            check_size_of_polars(value, self._size)
+            # All columns of a process share their categories, so only those in use belong to the value.
+            return self._leaf(code, stream_of_table(table_of_polars(value), keeps_categories=False))
         if (form := form_of_pandas(value, self.pack)) is not None:
             return Ext(_Code.PANDAS.value, _encode(form))
         advice = "Call its collect()" if type(value).__name__ == "LazyFrame" else _ADVICE

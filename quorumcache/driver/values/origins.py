@@ -1,7 +1,7 @@
 """Keeps a transaction or an `update` from parting a record and its unknown fields.
 
 A whole value that was read keeps these fields under any key. Any other object gets the fields that are stored in its
-place. So a change is refused if a nested object moves to other fields, or if a copy comes from another key.
+place. So a change is refused if a nested object moves to other fields, or if a copy comes from another place.
 """
 
 from collections import Counter
@@ -89,18 +89,21 @@ class Origins:
         self._copies.pop(slot, None)
 
     def check_copies(self, before: Collection[bytes | None], after: Collection[bytes | None]) -> None:
-        """Raise InvalidValue if a copy from another key would get other unknown fields, or its original's would vanish.
+        """Raise InvalidValue if a moved copy would get other unknown fields, or its original's would vanish.
 
-        The arguments have the bytes of all slots of the transaction.
+        The arguments have the bytes of all slots of the change.
         """
-        if not self._copies or len(after) < 2:
+        if self._typed is None or not self._copies:
             return
         old, new = (Counter(x for data in side for x in self._unknown_in(data).values()) for side in (before, after))
         lost = old - new
-        originals = Originals(sorted(self._read_records(), key=lambda record: record.unknown not in lost))
+        records = sorted(self._read_records(), key=lambda record: record.unknown not in lost)
+        originals = Originals(records, self._typed.literals)
         for key, slot, place, copy, unknown in self._copied_records():
             for original in originals.of(copy, slot, place):
                 if original.unknown != unknown and (unknown or original.unknown in lost):
+                    if original.slot == slot:
+                        raise _refusal(key, "has a copy of a nested object from another place", _HOW_TO_MOVE)
                     raise _refusal(key, f"looks like a copy from the key {original.key[:80]!r}", _HOW_TO_DECLARE)
 
     def _copied_records(self) -> Iterator[tuple[Key, bytes, Place, Any, bytes]]:

@@ -8,12 +8,15 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
+from quorumcache.driver.values.arrays import check_content_size
 from quorumcache.driver.values.tables import CellBudget, require_pyarrow
 
 #: The keys of the metadata in which Polars describes a Categorical or an Enum.
 _OWN_METADATA: Final = re.compile(rb"_PL_(CATEGORICAL|ENUM_VALUES)\d*")
 #: Cells that take no stored bits, such as those of the type Null, take less than a byte in Polars.
 _CELLS_FOR_ONE: Final = 8
+_ROWS_AT_ONCE: Final = 1 << 20
+_OFFSET_BYTES: Final = 8
 
 
 def is_of_polars(value: Any) -> bool:
@@ -33,6 +36,28 @@ def table_of_polars(value: Any) -> Any:
         except ValueError, pyarrow.ArrowException, polars.exceptions.PanicException:
             raise ValueError(f"its column {name!r:.40} has the type {kind}, which Arrow lacks. Use cast") from None
     return frame.to_arrow()
+
+
+def check_size_of_polars(value: Any, size: int) -> None:
+    """Raise TooLarge if a DataFrame or Series does not fit beside `size` bytes. Its cells may share their memory."""
+    frame = value.to_frame() if type(value) is sys.modules["polars"].Series else value
+    for rows in frame.iter_slices(_ROWS_AT_ONCE):
+        for cells in rows.iter_columns():
+            size += 0 if cells.dtype.is_object() else _least_size(cells.to_physical())
+            check_content_size(size)
+
+
+def _least_size(cells: Any) -> int:
+    """Return bytes that Arrow needs for a Series of a physical type."""
+    polars = sys.modules["polars"]
+    if cells.dtype == polars.Struct:
+        return sum(map(_least_size, cells.struct.unnest().iter_columns()))
+    if cells.dtype in (polars.List, polars.Array):
+        return _least_size(cells.explode())
+    if cells.dtype in (polars.String, polars.Binary):
+        return int(cells.cast(polars.Binary).bin.size().cast(polars.UInt64).sum()) + _OFFSET_BYTES * len(cells)
+    bits = re.search(r"\d+", str(cells.dtype))  # As in "Int32".
+    return len(cells) * (int(bits[0]) if bits else cells.dtype == polars.Boolean) // 8
 
 
 def frame_of_table(table: Any, budget: CellBudget) -> Any:
@@ -55,7 +80,8 @@ def _check_field(field: Any) -> None:
     from pyarrow import types
 
     kind = field.type
-    is_nested = types.is_large_list(kind) or types.is_fixed_size_list(kind) or types.is_struct(kind)
+    is_list = types.is_large_list(kind) or types.is_fixed_size_list(kind)
+    is_nested = is_list or types.is_struct(kind) or types.is_map(kind)
     is_category = types.is_dictionary(kind) and types.is_large_string(kind.value_type)
     is_text = types.is_large_string(kind) or types.is_large_binary(kind)
     is_number = types.is_primitive(kind) or types.is_decimal128(kind) or types.is_null(kind)

@@ -136,6 +136,11 @@ class TypedSerializer:
         """Return whether `data` is the type's own JSON for `value`, and so has no unknown fields."""
         return self._encode(value) == data.replace(TAB, b"")
 
+    @property
+    def literals(self) -> frozenset[Any]:
+        """See `TypeHints.literals`."""
+        return self._hints.literals
+
     def unknown_by_place(self, data: bytes) -> dict[Place, bytes]:
         """Return the unknown fields of each record in `data`. It has no records if the type cannot read it."""
         if (value := _read_or_none(self, data := data.replace(TAB, b""))) is None:

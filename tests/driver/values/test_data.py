@@ -82,7 +82,6 @@ class _OwnZone(tzinfo):
         (pl.Series("a", [object()]), "its column 'a' has the type Object"),
         (pd.DataFrame({"a": ["secret", object()]}), r"\[1\]\['a'\]\.iloc\[1\] cannot"),
         (pd.DataFrame({"a": pd.arrays.SparseArray([1])}), r"\['a'\] has the type Sparse"),
-        (pd.bdate_range("2024", periods=3, freq="C", holidays=["2024-01-02"]), "freq = None"),
     ],
     ids=lambda each: each if isinstance(each, str) and each.isascii() else "",
 )

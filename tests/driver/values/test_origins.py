@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from copy import deepcopy
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 import pydantic
@@ -650,3 +650,54 @@ async def test_random_moves_and_copies_keep_each_records_unknown_fields_or_are_r
             moved_count += moves_owners or moves_pets
             assert twins_in(await newer.get_many(keys)) == twins_in(stored)
     assert moved_count > 5
+
+
+@dataclass(frozen=True)
+class Card:
+    title: str
+    state: Literal["to do", "done"]
+    is_urgent: bool = False
+    points: int = 1
+
+
+@dataclass
+class Board:
+    todo: dict[str, Card]
+    done: dict[str, Card]
+
+
+BOARD = {"todo": {"7": {"title": "Tea", "state": "to do", "is_urgent": False, "points": 1, "owner": "Ada"}}, "done": {}}
+
+
+async def change_board(client: Client, change: Callable[[Board], Board], in_transaction: bool) -> Any:
+    """Let an older release change the board, and return what a newer one reads."""
+    newer, older = (client.namespace("exact", serializer=each) for each in ("json", Board))
+    await newer.set("board", BOARD)
+    if in_transaction:
+        async with older.transaction() as t:
+            t.set("board", change(await t.get("board")))
+    else:
+        await older.update("board", change)
+    return await newer.get("board")
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+async def test_a_changed_copy_that_moves_within_its_value_is_refused(client: Client, in_transaction: bool) -> None:
+    def finish(board: Board) -> Board:
+        board.done["7"] = replace(board.todo.pop("7"), state="done")
+        return board
+
+    with pytest.raises(InvalidValue, match="a copy of a nested object"):
+        await change_board(client, finish, in_transaction)
+    assert await client.namespace("exact", serializer="json").get("board") == BOARD
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+async def test_a_new_record_may_come_while_a_similar_one_goes(client: Client, in_transaction: bool) -> None:
+    def next_card(board: Board) -> Board:
+        gone = board.todo.pop("7")
+        board.done["8"] = Card("Milk", gone.state)
+        return board
+
+    milk = {"title": "Milk", "state": "to do", "is_urgent": False, "points": 1}
+    assert await change_board(client, next_card, in_transaction) == {"todo": {}, "done": {"8": milk}}

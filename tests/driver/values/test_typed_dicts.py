@@ -51,3 +51,17 @@ def test_only_valid_values_are_stored_and_read(kind: Any, valid: Any, invalid: b
     with pytest.raises(InvalidValue):
         serializer.loads(invalid)
     assert Order.__pydantic_config__ == {"extra": "forbid"}
+
+
+def test_the_configuration_of_a_typed_dict_counts_by_itself() -> None:
+    @pydantic.with_config(pydantic.ConfigDict(str_max_length=3))
+    class User(TypedDict):
+        name: str
+
+    class Admin(User):
+        level: int
+
+    assert serializer_of(User).loads(b'{"name": "Ada"}') == {"name": "Ada"}
+    for kind, stored in ((User, b'{"name": "too long"}'), (list[Admin], b'[{"name": "too long", "level": 1}]')):
+        with pytest.raises(InvalidValue, match="at most 3"):
+            serializer_of(kind).loads(stored)
