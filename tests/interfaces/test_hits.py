@@ -28,13 +28,15 @@ Caller = Callable[[Client, Load], Call]
 
 
 class Row(NamedTuple):
-    """`first` meets an empty cache. All calls after it are hits, of `first` and `second` in turn."""
+    """`first` meets an empty cache. After one call of each kind, all are hits."""
 
     first: Caller
     second: Caller
     #: The most round trips of the miss: a read, and a write under a lease.
     miss_trips: float = 4
     hit_trips: tuple[int, int] = (1, 1)
+    #: The loads in all turns.
+    loads: int = 1
     #: The callers of one client share a load.
     crowd_loads: int = 2
     #: The most loads after the crowd. If the result of `second` has won, `first` may be unable to use it.
@@ -108,6 +110,12 @@ ROWS = {
     "cached, by position and by name": Row(cached(7), cached(named={"number": 7})),
     "cached, with and without a default": Row(cached(7), cached(7, 1)),
     "cached with a label": Row(cached((7, 8)), cached((7, 8))),
+    # Each spelling loads once. One of two results that race for an empty key is lost.
+    "cached, with a list and a tuple": Row(cached([7]), cached((7,)), loads=2, reloads=1),
+    "cached, with two orders of names": Row(cached({"a": 1, "b": 2}), cached({"b": 2, "a": 1}), loads=2, reloads=1),
+    "cached, large, in two spellings": Row(
+        cached([7]), cached((7,)), miss_trips=math.inf, hit_trips=(2, 2), loads=2, reloads=1, value=LARGE
+    ),
     "cached with a template, and get_or_set": Row(cached(7, key="menu:{number}"), get_or_set()),
     "ReadThrough, and get_or_set": Row(read_through, get_or_set()),
     "get_or_set, and three reads in a scope": Row(get_or_set(), in_scope),
@@ -167,7 +175,7 @@ def test_two_kinds_of_caller_take_turns(name: str) -> None:
         return miss_trips, turns, loader.count
 
     miss_trips, turns, loads_count = run(program)
-    assert (loads_count, turns) == (1, [row.hit_trips] * TURNS_COUNT)
+    assert (loads_count, turns) == (row.loads, [row.hit_trips] * TURNS_COUNT)
     assert miss_trips <= row.miss_trips
 
 

@@ -15,7 +15,7 @@ import aiohttp
 import pytest
 
 from quorumcache import ABSENT, Client, ReadThrough, WriteBehind, WriteThrough
-from quorumcache.client.loaders import tags
+from quorumcache.client.loaders import get_or_set, labels, tags
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.testing import LocalCluster
 from tests.support.backups import redis_over
@@ -82,7 +82,7 @@ async def _cached(program: Program, name: str, *, ends: str = "", **options: Any
         return VALUE
 
     function = program.cache.cached(compute, **options)
-    for argument in ([name], (name,), (name,)):  # The tuple's result has a label.
+    for argument in ([name], (name,), (name,)):  # The tuple's result is stored beside that of the list.
         await function(argument)
     if ends:
         await (function.clear() if ends == "clear" else function.invalidate([name]))
@@ -249,6 +249,8 @@ async def leak_of(row: Row) -> str:
 @pytest.mark.parametrize("name", ROWS)
 async def test_the_room_comes_back(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tags, "TOKEN_S_MIN", TTL_S)
+    for module in (labels, get_or_set):
+        monkeypatch.setattr(module, "RIVAL_S", TTL_S)
     assert await leak_of(ROWS[name]) == ""
 
 

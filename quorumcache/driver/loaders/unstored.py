@@ -1,4 +1,4 @@
-"""Counts the results of loaders that the cache has not stored, and warns if that keeps happening.
+"""Counts the results of loaders that the cache has not stored, and warns if that keeps happening, or will.
 
 Callers get such a result all the same. So without these counts, a cache that stores nothing would look healthy.
 """
@@ -47,11 +47,12 @@ class UnstoredResults:
         key_streak = self._key_streaks[slot] = self._key_streaks.pop(slot, 0) + 1
         if len(self._key_streaks) > KEYS_MAX:
             del self._key_streaks[next(iter(self._key_streaks))]
-        keeps_happening = key_streak >= KEY_STREAK_MAX or self._client_streak >= CLIENT_STREAK_MAX
+        is_streak = key_streak >= KEY_STREAK_MAX or self._client_streak >= CLIENT_STREAK_MAX
+        keeps_happening = is_streak or reason == "too_large"  # The next result will be no smaller.
         if keeps_happening and time.monotonic() >= self._next_warnings_s.get(reason, -math.inf):
             self._next_warnings_s[reason] = time.monotonic() + WARNING_INTERVAL_S
             _log.warning(  # The text names no key, because a key may be a secret.
-                "loaders in the namespace %r run again and again, because their results are not stored. The last "
+                "loaders in the namespace %r will run again and again, as their results are not stored. The last "
                 'time, %s. counts["results_%s"] has the total',
                 namespace,
                 _CAUSES[reason],

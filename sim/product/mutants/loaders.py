@@ -12,6 +12,7 @@ from typing import Any
 from quorumcache.client.large_values import values as large_values
 from quorumcache.client.loaders import get_or_set, trust
 from quorumcache.client.loaders.run import LoaderRun
+from quorumcache.client.loaders.tags import label_of
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.model import TIME_US_MAX
 from quorumcache.core.node.handlers import loads as load_handlers
@@ -81,7 +82,9 @@ def _late_caller_joins(patches: Patches) -> None:
 
 @_add("tags: a result counts with any later token", workload="whole", action="tags.load")
 def _label_ignores_headers(patches: Patches) -> None:
-    patches.wrap(get_or_set, "label_of", lambda real: lambda tokens: real({x: y[:1] for x, y in tokens.items()}))
+    patches.wrap(
+        get_or_set, "label_of", lambda real: lambda tokens, call: real({x: y[:1] for x, y in tokens.items()}, call)
+    )
 
 
 @_add("tags: a caller shares a run that has other tokens", workload="whole", action="tags.load")
@@ -110,6 +113,11 @@ def _large_result_ignores_tokens(patches: Patches) -> None:
         return cached_in(operations, slot, outcome, policy, label)
 
     patches.set(get_or_set, "_cached_in", with_own_label)
+
+
+@_add("labels: a result beside a key ignores that key's entry", workload="whole", action="labels.load")
+def _beside_ignores_entry(patches: Patches) -> None:
+    patches.set(get_or_set, "label_of", lambda tokens, call: label_of({} if call else tokens, call))
 
 
 _trusting = partial(add, workload="whole", action="trust.load")

@@ -14,6 +14,7 @@ from sim.product.whole import (
     exact,
     explanations,
     http,
+    labels,
     listings,
     loaders,
     locks,
@@ -59,7 +60,7 @@ FEATURES: Final = {
     "http": Feature(http, ("default", "exact", "counters")),
 }
 _PARTS: Final = dict.fromkeys(
-    (*(each.part for each in FEATURES.values()), edges, duties, explanations, tags, stopped_loaders, trust)
+    (*(each.part for each in FEATURES.values()), edges, duties, explanations, tags, stopped_loaders, trust, labels)
 )
 ACTIONS: Final[dict[str, Action]] = {each.name: each for part in _PARTS for each in part.ACTIONS}
 #: The actions that write nothing. A client with a read-only key makes some of their calls.

@@ -114,6 +114,8 @@ async def load(run: ActionRun) -> None:
         return
     key, (ttl, life) = run.key, run.ttl()
     options = _options(run, life)
+    if options["timeout"] and life.ttl_s == math.inf:
+        ttl = math.inf  # A timeout needs a ttl.
     ownership = _Ownership(run, options)
     # The results of this program's loaders, each with its time.
     loaded: list[tuple[bytes | None, Span]] = run.program.kept(("loaded", key), list)

@@ -63,6 +63,10 @@ def key(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     return FunctionKeys(function, None, Known()).key_of(args, kwargs)
 
 
+def place(function: Callable[..., Any], *args: Any) -> tuple[Any, Any]:
+    return FunctionKeys(function, None, Known()).place_of(args, {})
+
+
 def text(template: str, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     return FunctionKeys(function, template, Known()).key_of(args, kwargs)
 
@@ -163,14 +167,15 @@ def test_the_number_of_remembered_functions_is_limited(monkeypatch: pytest.Monke
     assert KNOWN_FUNCTIONS_MAX >= 1000
 
     def report_for(tenant: int) -> Callable[[], Any]:
-        return lambda: tenant
+        connection = object()
+        return lambda: (tenant, connection)
 
     known = Known()
-    distinct(*[FunctionKeys(report_for(tenant), None, known).key_of((), {}) for tenant in range(9)])
+    distinct(*[FunctionKeys(report_for(tenant), None, known, "#v1").key_of((), {}) for tenant in range(9)])
     assert len(known) == 3
 
 
-def test_two_nested_functions_with_one_name_and_different_code_are_refused() -> None:
+def test_two_nested_functions_with_one_name_and_different_code_differ_in_their_labels() -> None:
     def make(kind: str) -> Callable[[], str]:
         if kind == "a":
 
@@ -184,9 +189,9 @@ def test_two_nested_functions_with_one_name_and_different_code_are_refused() -> 
         return load
 
     known = Known()
-    FunctionKeys(make("a"), None, known).key_of((), {})
-    with pytest.raises(Misuse, match="already decorated with other code"):
-        FunctionKeys(make("b"), None, known).key_of((), {})
+    one, other = (FunctionKeys(make(kind), None, known).place_of((), {}) for kind in "ab")
+    assert one.key == other.key
+    assert one.label != other.label
 
 
 def test_lambdas_are_told_apart_by_their_code() -> None:
@@ -261,7 +266,7 @@ def test_recursive_functions_have_keys() -> None:
 
 
 def test_functions_of_main_are_told_apart_by_file_name_or_by_code() -> None:
-    """Functions of a script have its file name in their keys. In a console, their code tells them apart.
+    """Functions of a script have its file name in their keys. In a console, only their labels tell them apart.
 
     The module's name cannot tell them apart, because it is `__main__` in every script and console.
     """
@@ -273,17 +278,18 @@ def test_functions_of_main_are_told_apart_by_file_name_or_by_code() -> None:
     by_name = module("__main__", __file__="/srv/shop/views.py", __spec__=ModuleSpec("shop.views", None))
     assert key(by_name.load, 7) == key(shop.load, 7)
     cells = [module("__main__", f"def load(user): return {value}").load for value in (1, 2, 2)]
-    assert key(cells[0], 7) != key(cells[1], 7) == key(cells[2], 7)
+    assert key(cells[0], 7) == key(cells[1], 7)
+    assert place(cells[0], 7) != place(cells[1], 7) == place(cells[2], 7)
 
 
-def test_an_edited_cell_gets_another_key_in_a_notebook_with_a_file() -> None:
-    def key_in(file: str, value: int, origin: str = "<cell 1>") -> str:
+def test_an_edited_cell_gets_another_label_in_a_notebook_with_a_file() -> None:
+    def place_in(file: str, value: int, origin: str = "<cell 1>") -> Any:
         code: Any = compile(f"def load(): return {value}", origin, "exec")
-        return key(module("__main__", code, __file__=file).load)
+        return place(module("__main__", code, __file__=file).load)
 
-    assert key_in("prices.py", 1) == key_in("prices.py", 1, "<cell 2>")
-    distinct(key_in("prices.py", 1), key_in("prices.py", 2), key_in("taxes.py", 1))
-    assert key_in("prices.py", 1, "prices.py") == "prices.load"
+    assert place_in("prices.py", 1) == place_in("prices.py", 1, "<dynamic-code>")
+    distinct(place_in("prices.py", 1), place_in("prices.py", 2), place_in("taxes.py", 1))
+    assert place_in("prices.py", 1).key == place_in("prices.py", 2).key == "prices.load"
 
 
 def test_a_default_that_cannot_be_part_of_a_key_is_allowed_unless_it_is_passed() -> None:
@@ -304,9 +310,9 @@ def test_a_default_that_cannot_be_part_of_a_key_is_allowed_unless_it_is_passed()
         *(("__main__", x) for x in ("np.full(9999, N)", "lambda: N", "[min, max][N]", "[object(), N]")),
     ],
 )
-def test_another_default_gives_another_key(name: str, default: str) -> None:
+def test_another_default_gives_another_result(name: str, default: str) -> None:
     texts = (f"import re\ndef load(x={default.replace('N', digit)}): ..." for digit in "001")
-    first, same, other = (key(module(name, text, np=np).load) for text in texts)
+    first, same, other = (place(module(name, text, np=np).load) for text in texts)
     assert first == same != other
 
 
@@ -330,7 +336,7 @@ def test_a_default_that_cannot_be_read_fails_no_call_in_a_notebook() -> None:
             raise TypeError("the data is on a GPU")
 
     defaults = Tensor(1), Tensor(1), Tensor(2), Tensor()
-    first, same, other, without_text = (key(module("__main__", "def load(x=w): ...", w=w).load) for w in defaults)
+    first, same, other, without_text = (place(module("__main__", "def load(x=w): ...", w=w).load) for w in defaults)
     assert first == same
     assert len({first, other, without_text}) == 3
 

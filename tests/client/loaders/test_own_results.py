@@ -174,9 +174,8 @@ def test_only_containers_that_look_the_same_share_a_result(leaves: list[Any], da
 
 
 @pytest.mark.parametrize("value", [7, "a", None, [1, [2]], {"a": 1, "b": 2}, {1, 2}, _TIMES[2], _TIMES[-2], np.eye(2)])
-def test_an_ordinary_call_has_no_label(value: Any) -> None:
-    assert not place_of(value)[1]
-    assert not FunctionKeys(lambda *args, **more: 0, None, Known()).place_of((value,), {"a": value}).label
+def test_an_equal_call_has_the_same_label(value: Any) -> None:
+    assert place_of(value) == place_of(copy.deepcopy(value))
 
 
 @pytest.mark.parametrize("pair", [([1], (1,)), ({1}, frozenset({1})), (7, np.int8(7)), ({1: 1, 2: 2}, {2: 2, 1: 1})])
@@ -195,10 +194,16 @@ def test_equal_content_has_one_key_however_it_lies_in_memory() -> None:
         (frame[1:], fresh),
         (pl.concat([frame[1:2], frame[2:]], rechunk=False), fresh),
         (pa.concat_tables([table[1:2], table[2:]]), fresh.to_arrow().select(["a"])),
-        (sparse.csr_array(([2, 1], [1, 0], [0, 2])), sparse.csr_array([[1, 2]])),
         (used, Config(1)),
     ):
         assert place_of(one) == place_of(other)
+
+
+def test_the_order_of_a_sparse_matrixs_entries_changes_its_label_and_not_its_key() -> None:
+    """A function can see that order, as in `edges.data`."""
+    one, other = place_of(sparse.csr_array(([2, 1], [1, 0], [0, 2]))), place_of(sparse.csr_array([[1, 2]]))
+    assert one[0] == other[0]
+    assert one[1] != other[1]
 
 
 @pytest.mark.parametrize("template", [None, "k:{value}"])
@@ -305,8 +310,8 @@ def test_a_class_of_a_script_has_one_name_in_its_workers_and_importers(monkeypat
     for name in ("__main__", "__mp_main__", "job"):
         monkeypatch.setitem(sys.modules, name, script := ModuleType(name))
         script.__file__ = "/srv/job.py"
-        region = script.Region = enum.Enum("Region", "EU", module=name)
-        places.add((place_of(region.EU), place_of(region)))
+        exec("import enum\nclass Region(enum.Enum):\n EU = 1\nSize = enum.Enum('Size', 'S')", vars(script))
+        places.add((place_of(script.Region.EU), place_of(script.Region), place_of(script.Size.S)[0]))
     assert len(places) == 1
 
 
@@ -314,7 +319,7 @@ def test_a_line_that_leaves_its_try_block_changes_the_code() -> None:
     hashes = set()
     for body in (" return a[1]\n except KeyError: return 0", "except KeyError: return 0\n else: return a[1]"):
         exec(f"def load(rows):\n try:\n  a = rows[0]\n {body}", scope := {})
-        hashes.add(FunctionKeys(scope["load"], None, Known()).code_hash)
+        hashes.add(FunctionKeys(scope["load"], None, Known()).place_of(([],), {}).label)
     assert len(hashes) == 2
 
 

@@ -109,7 +109,7 @@ async def test_a_loader_that_waits_for_a_thread_never_begins_after_its_timeout(c
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
     busy, runs = asyncio.create_task(asyncio.to_thread(time.sleep, 10)), []
     with pytest.raises(DeadlineExceeded):
-        await cache.cached(lambda: runs.append(1), key="k", timeout=1)()
+        await cache.cached(lambda: runs.append(1), key="k", ttl=60, timeout=1)()
     assert not busy.done()
     await asyncio.sleep(20)
     assert not runs
@@ -220,7 +220,7 @@ async def test_a_late_result_does_not_undo_a_write_or_a_delete(cache, blocking):
 @simulated
 async def test_the_error_of_a_late_run_is_counted(cache, blocking):
     with pytest.raises(DeadlineExceeded):
-        await cache.cached(lambda: time.sleep(1) or 1 / 0, key="k", timeout=0.2)()
+        await cache.cached(lambda: time.sleep(1) or 1 / 0, key="k", ttl=60, timeout=0.2)()
     assert cache.counts["loader_errors_hidden"] == 1
 
 

@@ -1,4 +1,4 @@
-"""A script's function has the key of its module's function, but takes only the results of its own code."""
+"""A script's function has the key of its module's function. Each takes only the results of its own code."""
 
 import pytest
 
@@ -38,7 +38,7 @@ def test_a_program_that_imports_a_script_gets_and_invalidates_its_results():
         assert (await script(7), runs) == ("a", ["a", "a"])
 
         namesake = load_of(other, runs, "b", "main")
-        assert (await namesake(7), await other.get(namesake.key_of(7)), await script(7)) == ("b", "b", "a")
+        assert (await namesake(7), await other.get(namesake.key_of(7)), await script(7)) == ("b", None, "a")
 
     calmly(program)
 

@@ -136,7 +136,7 @@ def test_a_thread_that_is_interrupted_before_its_loader_runs_holds_up_nobody(
     found = None
     for _ in range(5):
         with suppress(Unavailable):  # A caller that waits for this loader is told to try again.
-            found = sync_client.get_or_set("interrupted", lambda: b"v", timeout=1)
+            found = sync_client.get_or_set("interrupted", lambda: b"v", 60, timeout=1)
     assert found == b"v"
 
 
