@@ -40,6 +40,7 @@ _DATA_KEYS_FORMAT: Final = "quorumcache data keys 1"
 _FOR_ID: Final = b"qc data id"
 _FOR_VALUES: Final = b"qc data values"
 _FOR_NAMES: Final = b"qc data names"
+_FOR_DIGESTS: Final = b"qc data digests"
 
 
 class DataKeys:
@@ -126,6 +127,10 @@ class DataKeys:
                 f"the value names the data key {id_.hex()}, which does not decrypt it: it was encrypted for another "
                 "key of the cache, another write or another cluster, or was altered; an authorised writer put it there"
             ) from None
+
+    def _digest(self, place: bytes, value: bytes) -> bytes:
+        """Return 16 bytes that stand for `value` at `place`. Without the first key, nobody can test a guess."""
+        return blake2b(place + value, key=self._keys[0], digest_size=16, person=_FOR_DIGESTS).digest()
 
     def _secrets(self) -> tuple[list[bytes], bytes | None]:
         """Return the arguments from which a worker makes the same keys as its agent."""

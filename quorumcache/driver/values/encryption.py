@@ -32,6 +32,10 @@ class Encryption:
         """Encrypt `value` for the write of `slot` with `stamp`."""
         return self._keys.seal(place_of(self._cluster_id, slot), stamp, value)
 
+    def digest(self, slot: bytes, value: bytes) -> bytes:
+        """Return a keyed hash of `value` in `slot`."""
+        return self._keys._digest(place_of(self._cluster_id, slot), value)
+
     def open(self, slot: bytes, stamp: bytes, sealed: bytes) -> bytes:
         """Decrypt a value that was read from `slot` with `stamp`. Raises CannotOpen."""
         return self._keys.open(place_of(self._cluster_id, slot), stamp, sealed)
