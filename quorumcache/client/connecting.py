@@ -17,6 +17,7 @@ from quorumcache.driver.worker.keyring import AgentKeyring
 from quorumcache.driver.worker.view import AgentView
 from quorumcache.errors import ConfigurationError, KeyFileError, Misuse
 from quorumcache.files.founding import cluster_file_of, read_cluster_file, writer_key_paths
+from quorumcache.files.paths import expanded_path
 from quorumcache.files.variables import VARIABLES as VARIABLES
 from quorumcache.files.variables import VERIFY_VARIABLE, variable
 from quorumcache.wire.keys import SigningKey, verify
@@ -126,8 +127,8 @@ def load_cluster(
             "address of a Redis gateway, use a Redis client"
         )
     else:
-        signed = read_cluster_file(Path(cluster))
-        file = cluster_file_of(Path(cluster))
+        file = cluster_file_of(expanded_path(cluster))
+        signed = read_cluster_file(file)
     configuration = signed.configuration
     until_s = configuration.valid_until_us // 1_000_000
     if until_s and time.time() >= until_s:

@@ -20,6 +20,7 @@ from nacl.bindings import (
 from nacl.exceptions import CryptoError
 
 from quorumcache.errors import CannotOpen, KeyFileError
+from quorumcache.files.paths import expanded_path
 from quorumcache.files.secret_file import create_secret_file, lines_of, read_secret, remedy_for
 from quorumcache.files.text_file import NotText
 
@@ -154,12 +155,12 @@ def write_data_keys(path: str | os.PathLike[str], keys: DataKeys) -> None:
     lines = [_DATA_KEYS_FORMAT, *(f"key: {key.hex()}" for key in keys._keys)]
     if keys._names is not None:
         lines.append(f"names: {keys._names.hex()}")
-    create_secret_file(Path(path), "".join(f"{line}\n" for line in lines))
+    create_secret_file(expanded_path(path), "".join(f"{line}\n" for line in lines))
 
 
 def read_data_keys(path: str | os.PathLike[str]) -> DataKeys:
     """Return the data keys in a file, in its order. Raises KeyFileError, which never shows the file's content."""
-    file = Path(path)
+    file = expanded_path(path)
     hint = "Make a key with: quorumcache keygen FILE --role data"
     keys, problem = read_secret(file, partial(_data_keys_from, file), hint=hint)
     if keys is None:

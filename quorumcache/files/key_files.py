@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from quorumcache.errors import KeyFileError
+from quorumcache.files.paths import expanded_path
 from quorumcache.files.secret_file import SECRET_BYTES_MAX, create_secret_file, lines_of, read_secret, remedy_for
 from quorumcache.files.text_file import NotText
 from quorumcache.wire.keys import SigningKey
@@ -23,7 +24,7 @@ def write_key_file(path: str | os.PathLike[str], key: SigningKey, *, role: str) 
     `role` is one of KEY_ROLES. `read_key_file` can check it. Raises KeyFileError if the file exists or cannot be
     written. No incomplete file stays behind.
     """
-    path = Path(path)
+    path = expanded_path(path)
     if role not in KEY_ROLES:
         raise KeyFileError(f"{path}: the role {role[:40]!r} is unknown; use one of {', '.join(KEY_ROLES)}")
     create_secret_file(
@@ -37,7 +38,7 @@ def read_key_file(path: str | os.PathLike[str], *, role: str | None = None) -> S
     Raises KeyFileError, which names the file and says what to do. Reasons are a missing or damaged file, one that is no
     regular file, another role, and on POSIX a file that other users can access.
     """
-    file = Path(path)
+    file = expanded_path(path)
     hint = _ADMIN_HINT if role == "admin" else "Make a key with: quorumcache keygen"
     key, problem = read_secret(file, partial(key_from, file, role=role), hint=hint)
     if key is None:

@@ -12,6 +12,7 @@ from quorumcache.core.config import Configuration, SignedConfiguration
 from quorumcache.core.config.files import parse_toml, to_toml
 from quorumcache.errors import ConfigurationError, InvalidProof
 from quorumcache.files.founding import cluster_file_of, read_cluster_file
+from quorumcache.files.paths import expanded_path
 from quorumcache.files.signing import history_beside
 from quorumcache.wire.keys import verify
 
@@ -55,7 +56,7 @@ def trust_in_cluster(cluster: str | os.PathLike[str] | SignedConfiguration) -> T
         file = None
         history = [cluster]
     else:
-        file = cluster_file_of(Path(cluster))
+        file = cluster_file_of(expanded_path(cluster))
         history = [read_cluster_file(file), *history_beside(file)]
     present = history[0].configuration
     digests = [each.configuration.digest for each in history]
