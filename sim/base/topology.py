@@ -16,6 +16,7 @@ import msgspec
 import networkx as nx
 
 from quorumcache.errors import Misuse
+from quorumcache.files.paths import expanded_path
 from sim.base.fibre import FIBRE, fibre_round_trip_ms, position_of
 from sim.base.graph_files import read_graph
 from sim.base.latencies import PLACES_MAX, ROUND_TRIP_MS_MAX
@@ -76,7 +77,7 @@ def topology_of(source: Any, *, is_fibre: bool = False) -> Topology | str:
     A name stays as it is. With `is_fibre`, an edge without a time gets that of light in fibre.
     """
     if isinstance(source, PathLike) or (isinstance(source, str) and Path(source).suffix):
-        source = read_graph(Path(source))
+        source = read_graph(expanded_path(source))
     if isinstance(source, Topology | str):
         return source
     if isinstance(source, Mapping):

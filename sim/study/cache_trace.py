@@ -4,11 +4,11 @@ import random
 from collections.abc import Iterator
 from hashlib import blake2b
 from os import PathLike
-from pathlib import Path
 from typing import Final
 
 from quorumcache.cli.trace import TraceOperation, read_trace
 from quorumcache.errors import Misuse
+from quorumcache.files.paths import expanded_path
 from quorumcache.testing.calls import WORKLOAD_CALLS_MAX, Call, CallKind
 from sim.protocol.settings import BadSetting
 
@@ -31,7 +31,7 @@ class CacheTrace:
             raise BadSetting(
                 f"a trace needs a limit from 1 to {WORKLOAD_CALLS_MAX:,} and a rate above 0, not {limit} and {rate}"
             )
-        self.path = Path(path)
+        self.path = expanded_path(path)
         self.limit = limit
         self.rate = rate
         self.columns = columns

@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from quorumcache.core.model import slot_parts
+from quorumcache.files.paths import expanded_path
 from quorumcache.version import VERSION
 from sim.base.record import MISS, OK, PENDING, UNKNOWN, Access, Op
 from sim.protocol.results import Run
@@ -41,7 +42,7 @@ def save(found: Run, recipe: Recipe, path: str | PathLike[str], form: str = "lin
     else:
         write = foreign_histories.for_porcupine if form == "porcupine" else foreign_histories.for_elle
         text, count = write(found, recipe)
-    Path(path).write_text(text, encoding="utf-8", newline="\n")
+    expanded_path(path).write_text(text, encoding="utf-8", newline="\n")
     return count
 
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from quorumcache.files.paths import expanded_path
 from sim.protocol.settings import BadSetting
 from sim.study import saved
 from sim.study.recipe import Recipe, config_of
@@ -96,11 +97,16 @@ def add_parser(commands: Any) -> None:
     )
     parser.add_argument("source", help="a table (CSV or Parquet), a history, a report, or a recipe")
     parser.add_argument(
-        "--code", type=Path, action="append", default=[], metavar="FILE", help="run this Python file for its functions"
+        "--code",
+        type=expanded_path,
+        action="append",
+        default=[],
+        metavar="FILE",
+        help="run this Python file for its functions",
     )
     parser.add_argument("--anyway", action="store_true", help="run even if the code differs")
     parser.add_argument("--jobs", type=int, default=1, metavar="N", help="how many processes run seeds")
-    parser.add_argument("--out", type=Path, metavar="FILE", help="save the fresh table as CSV or Parquet")
+    parser.add_argument("--out", type=expanded_path, metavar="FILE", help="save the fresh table as CSV or Parquet")
     parser.set_defaults(do=_replay)
 
 

@@ -12,6 +12,7 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from quorumcache.files.paths import expanded_path
 from quorumcache.files.text_file import NotText, read_text
 from sim.protocol.settings import BadSetting
 from sim.study import tables
@@ -60,7 +61,7 @@ def save_table(table: pd.DataFrame, path: str | PathLike[str]) -> None:
         if "\r" in text:  # The writer quotes only the characters of its own line ends.
             text = table.to_csv(index=has_index, lineterminator="\r\n")
         # A Byzantine node can put zero bytes into keys, and readers of CSV refuse these.
-        Path(path).write_text(text.replace("\0", "\\x00"), encoding="utf-8", newline="")
+        expanded_path(path).write_text(text.replace("\0", "\\x00"), encoding="utf-8", newline="")
 
 
 def _as_text(cell: object) -> object:
@@ -73,7 +74,7 @@ def _as_saved(cell: str) -> str:
 
 def read_table(path: str | PathLike[str]) -> pd.DataFrame:
     """Return the table in a CSV or Parquet file, also if a spreadsheet has saved it. Raises BadSetting."""
-    file = Path(path)
+    file = expanded_path(path)
     return _parquet(file) if _is_parquet(file) else _csv(_text_of(file), file)
 
 
@@ -90,7 +91,7 @@ def recipes_in(source: Any) -> tuple[list[Recipe], pd.DataFrame | None]:
         return _in_table(source, "the table")
     if not isinstance(source, str | PathLike):
         raise BadSetting(f"{source!r:.80} is neither a table, a row, a file nor a recipe")
-    file = Path(source)
+    file = expanded_path(source)
     if _is_parquet(file):
         return _in_table(_parquet(file), str(file))
     text = _text_of(file).lstrip()
