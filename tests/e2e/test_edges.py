@@ -46,7 +46,7 @@ def _changed(cluster: LocalCluster, **changes: object) -> SignedConfiguration:
 @pytest.mark.attack
 async def test_another_cluster_epoch_or_key_is_a_clear_error_at_the_handshake() -> None:
     async with LocalCluster() as cluster:
-        with pytest.raises(Unavailable, match="belongs to cluster 'local', the client asks for 'other'"):
+        with pytest.raises(Unavailable, match=r"belongs to cluster 'local-[0-9a-f]+', the client asks for 'other'"):
             await _connect(_changed(cluster, cluster_id="other"))
         with pytest.raises(Unavailable, match="must load the newer configuration"):
             await _connect(_changed(cluster, epoch=2, previous=cluster.configuration.digest))

@@ -35,7 +35,10 @@ def test_a_directory_keeps_its_data_and_its_ports(tmp_path: Path, monkeypatch: p
     with up(tmp_path, "--liar") as first, SyncClient(serializer="json", connect_timeout=60) as cache:
         cache.set("price", 42)
         assert all(cache.get("price") == 42 for _ in range(50))
-        assert repr(cache) == "<SyncClient of cluster local, namespace default, writer default>"
+        assert (
+            repr(cache)
+            == f"<SyncClient of cluster {cache.configuration.cluster_id}, namespace default, writer default>"
+        )
         with cache.lock("job", 600) as lock:
             assert "'job' in namespace exact, held" in repr(lock)
         with SyncClient(tmp_path) as reader, pytest.raises(PermissionDenied, match="key="):

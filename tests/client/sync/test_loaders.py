@@ -31,7 +31,7 @@ def test_the_blocking_client_has_the_methods_of_the_async_one() -> None:
 
 def test_a_blocking_client_exposes_its_properties_and_outcomes(sync_client: SyncClient) -> None:
     assert sync_client.unreachable == {}
-    assert sync_client.configuration.cluster_id == "local"
+    assert sync_client.configuration.cluster_id.startswith("local-")
     assert len(sync_client.writer or b"") == 32
     assert sync_client.within("default").namespace_name == "default"
     assert isinstance(sync_client.write("told", b"v", ttl=60), Written)
