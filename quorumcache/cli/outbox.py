@@ -27,7 +27,7 @@ def outbox(
         str | None,
         typer.Option(
             metavar="NUMBERS",
-            help="Retry these dead letters, such as 3,4. 'all' leaves out undecided ones and conflicts.",
+            help="Retry these dead letters, such as 3,4. 'all' leaves out undecided and outdated ones, and conflicts.",
         ),
     ] = None,
     drop: Annotated[str | None, typer.Option(metavar="NUMBERS", help="Delete these dead letters, or 'all'.")] = None,
@@ -45,7 +45,8 @@ def outbox(
     Example: [bold]quorumcache outbox /var/lib/shop/outbox --retry 3,4[/bold]
     """
     from quorumcache.client.outbox.attendance import backlog_warning
-    from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
+    from quorumcache.client.outbox.changes import OUTBOX_FILE
+    from quorumcache.client.outbox.file import OutboxFile
     from quorumcache.client.outbox.prefixes import Prefixes
 
     retried = _numbers_in(retry)
@@ -56,7 +57,13 @@ def outbox(
     try:
         file.check(None)
         if retry is not None:
-            say(f"Repeated: {file.run(lambda tables: tables.retry(retried), syncs=True)}", err=as_json)
+            count = file.run(lambda tables: tables.retry(retried), syncs=True)
+            say(f"Repeated: {count}", err=as_json)
+            if retried is not None and count < len(set(retried)):
+                raise Misuse(
+                    "the other letters do not exist, have no change, or would undo a later change of their key: "
+                    "change such a key yourself, and drop its letter"
+                )
         if drop is not None:
             say(f"Dropped: {file.run(lambda tables: tables.drop(dropped), syncs=True)}", err=as_json)
         if forget is not None:

@@ -8,12 +8,14 @@ import sqlite3
 import struct
 import time
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from io import FileIO
 from pathlib import Path
 from typing import Final
 
+from quorumcache.client.outbox.changes import OUTBOX_FILE
 from quorumcache.client.outbox.incarnations import mount_of
+from quorumcache.client.outbox.prefixes import Prefix, Prefixes
 from quorumcache.client.outbox.tables import OUTBOX_FORMAT, OUTBOX_SCHEMA, Tables
 from quorumcache.client.sqlite_presence import Presence
 from quorumcache.client.sqlite_thread import SqliteThread
@@ -24,9 +26,9 @@ from quorumcache.errors import Misuse, OutcomeUnknown, QueueFull, QuorumCacheErr
 from quorumcache.files import disk
 from quorumcache.storage.connection import connect, create_private
 
-OUTBOX_FILE: Final = "outbox.sqlite"
 #: A transaction waits so long for those of other threads and processes.
 FILE_WAIT_S_MAX: Final = 10.0
+REPLACED: Final = "the outbox's file was removed or replaced, so any changes and dead letters in it are lost"
 _APPLICATION_ID: Final = 0x71636F62  # "qcob"
 _LOG_BYTES_MAX: Final = 4 << 20
 #: A commit writes each changed page whole, so small pages make it quick.
@@ -46,6 +48,12 @@ class OutboxFile:
 
     def __init__(self, directory: str) -> None:
         _release_copies()
+        #: The prefixes that a file gets if it replaces the one which this process has used.
+        self.prefixes: Collection[Prefix] = ()
+        #: Whether that has happened. `flush` reports and resets it.
+        self.was_replaced = False
+        #: The file's inode and its column `last`, after this process's latest transaction.
+        self._known_inode = self._known_last = 0
         self.directory = directory
         self._path = os.path.join(directory, OUTBOX_FILE)
         self._progress_path = os.path.join(directory, "progress")
@@ -238,7 +246,7 @@ class OutboxFile:
         )
         self._presence.enter_database(self._path)
 
-        def prepare(tables: Tables) -> None:
+        def prepare(tables: Tables) -> bool:
             self._presence.enter_index(self._path)
             if is_new:
                 self._create(database, inode)
@@ -247,10 +255,20 @@ class OutboxFile:
                 database.execute(f"PRAGMA user_version={OUTBOX_FORMAT}")
             tables.note_mount(mount_of(self._path))
             _compare(tables, inode, *(_PROGRESS.unpack(noted) if len(noted) == _PROGRESS.size else (0, 0)))
+            # A file that no process has open may pass its inode on to the next one.
+            is_another = is_new or inode != self._known_inode or tables.fact("last") < self._known_last
+            if not (self._known_inode and is_another):
+                return False
+            if not tables.buried:
+                tables.note_loss(REPLACED)
+            Prefixes(tables).restore(list(self.prefixes))
+            return True
 
-        self._tell(self._transact(prepare, progress, syncs=True)[1])
+        is_replaced, tables = self._transact(prepare, progress, syncs=True)
+        self.was_replaced |= is_replaced
+        self._tell(tables)
         progress.seek(0)
-        self._inode = inode
+        self._inode = self._known_inode = inode
 
     def _create(self, database: sqlite3.Connection, inode: int) -> None:
         for statement in OUTBOX_SCHEMA.split(";"):
@@ -273,10 +291,11 @@ class OutboxFile:
         with database:
             database.execute("BEGIN IMMEDIATE")
             result = work(tables)
-            reached = _PROGRESS.pack(*database.execute("SELECT last, sends FROM about").fetchone())
+            last, sends = database.execute("SELECT last, sends FROM about").fetchone()
+        self._known_last = last
         if database.total_changes != changes_count:
             try:
-                progress.write(reached)
+                progress.write(_PROGRESS.pack(last, sends))
             except OSError as error:  # The transaction counts, so its caller must get no error.
                 if is_interrupt(error):
                     raise

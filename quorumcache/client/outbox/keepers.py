@@ -23,6 +23,7 @@ class Keepers:
         self._operations = operations
         self._wanted = wanted
         self._running: dict[Prefix, tuple[Keeper, asyncio.Task[None]]] = {}
+        self._warned: set[str] = set()
 
     @property
     def are_running(self) -> bool:
@@ -38,7 +39,7 @@ class Keepers:
         """Start the missing tasks in the running event loop."""
         for place, bytes_max in () if self.are_running else list(self._wanted.items()):
             if place not in self._running:
-                keeper = Keeper(self._file, self._operations, place, bytes_max)
+                keeper = Keeper(self._file, self._operations, place, bytes_max, self._warned)
                 task = asyncio.create_task(keeper.run(), name="keeping a copy", context=context_without_scope())
                 self._running[place] = keeper, task
 

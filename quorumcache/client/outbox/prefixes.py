@@ -125,6 +125,14 @@ class Prefixes:
                     )
             self._execute("INSERT INTO kept (namespace, prefix) VALUES (?, ?)", (namespace, prefix))
 
+    def restore(self, wanted: Iterable[Prefix]) -> None:
+        """Do `keep` in a file that has replaced a lost one. Another process may have added longer prefixes first."""
+        for namespace, prefix in wanted:
+            for kept in self.all():
+                if kept.namespace == namespace and kept.prefix.startswith(prefix) and kept.prefix != prefix:
+                    self.forget(kept.place)
+            self.keep([(namespace, prefix)])
+
     def forget(self, place: Prefix) -> bool:
         """Erase a prefix with its copy. Its waiting changes stay. Return whether it was kept."""
         if self._execute("DELETE FROM kept WHERE namespace = ? AND prefix = ?", place).rowcount:

@@ -22,7 +22,8 @@ from quorumcache.cli.app import app
 from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.metrics import client_metrics
 from quorumcache.client.outbox import attendance, counters, courier, delivery, file, incarnations, tables
-from quorumcache.client.outbox.file import OUTBOX_FILE, OutboxFile
+from quorumcache.client.outbox.changes import OUTBOX_FILE
+from quorumcache.client.outbox.file import OutboxFile
 from quorumcache.core.client.outcome import Written
 from quorumcache.core.config import NamespaceInfo, amend
 from quorumcache.core.model import PUT
@@ -89,6 +90,12 @@ def after_next(monkeypatch: Any, step: str, act: Any) -> None:
 def execute(directory: Path, script: str) -> None:
     with closing(sqlite3.connect(directory / OUTBOX_FILE)) as database:
         database.executescript(script)
+
+
+def load_sample(directory: Path, name: object, cluster: LocalCluster) -> None:
+    execute(directory, (STORED / f"outbox-{name}.sql").read_text())
+    execute(directory, f"UPDATE about SET inode = {(directory / OUTBOX_FILE).stat().st_ino}")
+    execute(directory, f"UPDATE about SET cluster = '{cluster.configuration.cluster_id}' WHERE cluster = 'local'")
 
 
 # --- delivery ---
@@ -324,9 +331,12 @@ async def test_a_repeated_letter_undoes_no_later_change(client: Client, tmp_path
     await outbox.map_("m").remove("a")
     await outbox.map_("m").set("b", b"new")
     await drained(outbox)
-    await outbox.retry_dead()
-    assert not (await drained(outbox)).dead_letters
+    assert await outbox.retry_dead() == 1
+    await drained(outbox)
     assert await client.map_("m").items() == {"b": b"new", "c": b"old"}
+    first, second = await outbox.dead_letters()
+    assert (first.name, second.name) == ("a", "b")
+    assert CliRunner().invoke(app, ["outbox", str(tmp_path), "--retry", str(first.number)]).exit_code == 2
 
 
 # --- the file ---
@@ -583,8 +593,7 @@ async def test_a_stopped_delivery_ends_a_flush_and_loses_nothing(
 @pytest.mark.parametrize("number", range(1, tables.OUTBOX_FORMAT + 1))
 async def test_a_file_of_each_format_is_delivered(cluster: LocalCluster, tmp_path: Path, number: int) -> None:
     """Never make the sample again. A further format gets a further one."""
-    execute(tmp_path, (STORED / f"outbox-{number}.sql").read_text())
-    execute(tmp_path, f"UPDATE about SET inode = {(tmp_path / OUTBOX_FILE).stat().st_ino}")
+    load_sample(tmp_path, number, cluster)
     client = await cluster.client(serializer="json")
     outbox = client.outbox(tmp_path)
     assert await outbox.retry_dead() == 1
@@ -785,8 +794,7 @@ async def test_short_runs_share_the_wait_after_a_killed_delivery(tmp_path: Path)
 
 
 async def test_a_stored_file_with_early_changes_is_delivered(cluster: LocalCluster, tmp_path: Path) -> None:
-    execute(tmp_path, (STORED / "outbox-3-early.sql").read_text())
-    execute(tmp_path, f"UPDATE about SET inode = {(tmp_path / OUTBOX_FILE).stat().st_ino}")
+    load_sample(tmp_path, "3-early", cluster)
     client = await cluster.client()
     await client.outbox(tmp_path).flush(30)
     assert await client.counter("n").value() == 5
