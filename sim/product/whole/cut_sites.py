@@ -11,8 +11,9 @@ from functools import partial
 from typing import Any, Final
 
 from quorumcache.client import Client, Outbox
-from quorumcache.client.outbox.conflicts import OutboxConflict
+from quorumcache.client.outbox.conflicts import OnConflict, OutboxConflict
 from quorumcache.client.outbox.file import OutboxFile
+from quorumcache.client.outbox.keeping import Keep
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.errors import DeadLettered
 from sim.machines.process import current
@@ -21,14 +22,14 @@ from sim.product.world.cluster import Cluster
 from sim.product.world.stage import Stage
 
 _KEEP: Final = {"default": ["cat:"], "maps": ["cart:"], "counters": ["sold:"]}
-_WRITERS: Final = ("app", "leaked")
+WRITERS: Final = ("app", "leaked")
 #: A plain key, a name of a map that exists, and a name of a map that the sites create.
 _PLACES: Final = ("cat:tea", "cart:old", "cart:new")
 _ADDS_COUNT: Final = 12
 _CUT_S: Final = 8
 _BEAT_US: Final = 3_000_000
 #: A killed keeper's term has to end, and the next keeper has to read all keys.
-_SETTLING_S: Final = 20
+SETTLING_S: Final = 20
 _FLUSH_S_MAX: Final = 180
 #: Each edit adds another power of this, so that a value shows how often it has each edit.
 _RADIX: Final = 4
@@ -47,32 +48,42 @@ async def _write(target: Client[Any] | Outbox, place: str, value: int) -> None:
     await (target.set(place, value) if place.startswith("cat:") else target.map_(place).set("tea", value))
 
 
-class _Site:
+class Site:
     """A directory, and the process that has it open."""
 
-    def __init__(self, cluster: Cluster, writer: str, has_rule: bool) -> None:
+    def __init__(self, cluster: Cluster, writer: str, keep: Keep, rule: OnConflict | None) -> None:
         self._cluster = cluster
         self._writer = writer
-        self.has_rule = has_rule
+        self._keep = keep
+        self._rule = rule
+        self.has_rule = rule is not None
         self._directory = cluster.stage.directory()
         self.process = cluster.stage.process(f"site {writer}")
-        self._outbox: Outbox | None = None
+        self._client: Client[Any] | None = None
+        #: By the namespace.
+        self._outboxes: dict[str, Outbox] = {}
 
     def restart(self) -> None:
+        """Kill the process. The next one opens the directory with its first call."""
         self._cluster.stage.kill(self.process)
-        self.process, self._outbox = self._cluster.stage.process(f"site {self._writer}"), None
+        self.process = self._cluster.stage.process(f"site {self._writer}")
+        self._client, self._outboxes = None, {}
 
-    async def run[T](self, work: Callable[[Outbox], Awaitable[T]]) -> T:
+    async def run[T](self, work: Callable[[Outbox], Awaitable[T]], namespace: str = "default") -> T:
+        """Return the result of `work` in the site's process."""
+
         def begin() -> Awaitable[T]:
-            if self._outbox is None:
-                client = self._cluster.client(self._writer).namespace(serializer="json")
-                rule = _add_up if self.has_rule else None
-                self._outbox = client.outbox(self._directory, keep=_KEEP, on_conflict=rule)
-            return work(self._outbox)
+            if self._client is None:
+                self._client = self._cluster.client(self._writer)
+            if namespace not in self._outboxes:
+                client = self._client.namespace(namespace, serializer="json")
+                self._outboxes[namespace] = client.outbox(self._directory, keep=self._keep, on_conflict=self._rule)
+            return work(self._outboxes[namespace])
 
         return await self._cluster.stage.run_in(self.process, begin)
 
     async def flush(self) -> None:
+        """Wait until the earlier changes are delivered, or one is a dead letter."""
         with suppress(DeadLettered):  # The verdict looks at the letters.
             await self.run(lambda outbox: outbox.flush(_FLUSH_S_MAX))
 
@@ -84,7 +95,7 @@ class CutSites:
         self._stage = stage
         self._draw = draw = stage.world.random("cut sites")
         self._cluster = cluster = Cluster(stage, "sites", has_real_times=True)
-        self._sites = [_Site(cluster, writer, has_rule=draw.random() < 0.8) for writer in _WRITERS]
+        self._sites = [Site(cluster, writer, _KEEP, _add_up if draw.random() < 0.8 else None) for writer in WRITERS]
         self._office = stage.process("office")
         self._is_disk_slow = False
         self._are_reads_late = False
@@ -120,7 +131,7 @@ class CutSites:
         await self._edit_apart()
         await asyncio.gather(*(site.flush() for site in self._sites))
         self._is_disk_slow = self._writes_together = False
-        await asyncio.sleep(_SETTLING_S)
+        await asyncio.sleep(SETTLING_S)
         for place in _PLACES:
             await self._judge(place)
         for process in (self._office, *(site.process for site in self._sites)):
@@ -161,7 +172,7 @@ class CutSites:
             if count > 1 or not (count or letters):
                 self._verdict(f"{place} has the edit of site {number} {count} times, and its letters are {letters}")
             for letter in letters:
-                if letter.cause != "conflict" or (site.has_rule and "perhaps after" not in letter.message):
+                if letter.cause not in (("undecided",) if site.has_rule else ("undecided", "conflict")):
                     self._verdict(f"site {number} has a needless dead letter: {letter}")
             shown = await site.run(lambda outbox: _read(outbox, place))
             self._verdict("" if shown == value else f"site {number} shows {shown} for {place}, and the cluster {value}")
