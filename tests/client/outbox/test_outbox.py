@@ -228,7 +228,7 @@ async def test_a_further_add_takes_one_read_and_one_write(client: Client, tmp_pa
     assert [type(request).__name__ for request in sent] == ["ReadEntry", "WriteSlot"]
 
 
-async def test_receipts_stay_and_take_no_room_of_changes(client: Client, tmp_path: Path) -> None:
+async def test_confirmations_stay_and_take_no_room_of_changes(client: Client, tmp_path: Path) -> None:
     outbox = client.outbox(tmp_path)
     empty = await outbox.status()
     await asyncio.gather(*(outbox.counter(f"{number:0200}").add() for number in range(40)))

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from quorumcache import Client
+from quorumcache.client.outbox.confirmations import Confirmations
 from quorumcache.client.outbox.counters import CounterDelivery
-from quorumcache.client.outbox.receipts import Receipts
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.testing import LocalCluster
 from sim.machines.outbox_files import clone_outbox
@@ -101,19 +101,19 @@ async def test_twins_that_part_before_their_first_add_need_no_dead_letter(client
     assert await client.counter("n").value() == 2
 
 
-async def test_the_receipt_of_a_new_counter_is_due_before_its_end(client: Client, tmp_path: Path) -> None:
+async def test_the_confirmation_of_a_new_counter_is_due_before_its_end(client: Client, tmp_path: Path) -> None:
     await (outbox := client.outbox(tmp_path)).counter("n", ttl=60).add()
     await outbox.flush()
-    due_us = await outbox._courier().file.call(lambda tables: Receipts(tables).next_us())
+    due_us = await outbox._courier().file.call(lambda tables: Confirmations(tables).next_us())
     assert client._operations.left_s(due_us) < await client.counter("n").ttl()
 
 
 async def later_letters(client: Client, disk: Path) -> list[tuple[str, int]]:
-    """Return the dead letters after a round for which all receipts are due."""
-    outbox, due, settle = client.outbox(disk), Receipts.due, Receipts.settle
+    """Return the dead letters after a round for which all confirmations are due."""
+    outbox, due, settle = client.outbox(disk), Confirmations.due, Confirmations.settle
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Receipts, "due", lambda self, *_: due(self, 2**62))
-        patch.setattr(Receipts, "settle", lambda self, found, _: settle(self, found, 2**62))
+        patch.setattr(Confirmations, "due", lambda self, *_: due(self, 2**62))
+        patch.setattr(Confirmations, "settle", lambda self, found, _: settle(self, found, 2**62))
         await outbox.set_("other").add("change")
         await drained(outbox, 30)
     return [(letter.cause, letter.amount) for letter in await outbox.dead_letters()]
