@@ -20,6 +20,7 @@ from nacl.bindings import (
 from nacl.exceptions import CryptoError
 
 from quorumcache.errors import CannotOpen, KeyFileError
+from quorumcache.files.paths import expanded_path
 from quorumcache.files.secret_file import create_secret_file, lines_of, read_secret, remedy_for
 from quorumcache.files.text_file import NotText
 
@@ -40,6 +41,7 @@ _DATA_KEYS_FORMAT: Final = "quorumcache data keys 1"
 _FOR_ID: Final = b"qc data id"
 _FOR_VALUES: Final = b"qc data values"
 _FOR_NAMES: Final = b"qc data names"
+_FOR_DIGESTS: Final = b"qc data digests"
 
 
 class DataKeys:
@@ -127,6 +129,10 @@ class DataKeys:
                 "key of the cache, another write or another cluster, or was altered; an authorised writer put it there"
             ) from None
 
+    def _digest(self, place: bytes, value: bytes) -> bytes:
+        """Return 16 bytes that stand for `value` at `place`. Without the first key, nobody can test a guess."""
+        return blake2b(place + value, key=self._keys[0], digest_size=16, person=_FOR_DIGESTS).digest()
+
     def _secrets(self) -> tuple[list[bytes], bytes | None]:
         """Return the arguments from which a worker makes the same keys as its agent."""
         return list(self._keys), self._names
@@ -149,12 +155,12 @@ def write_data_keys(path: str | os.PathLike[str], keys: DataKeys) -> None:
     lines = [_DATA_KEYS_FORMAT, *(f"key: {key.hex()}" for key in keys._keys)]
     if keys._names is not None:
         lines.append(f"names: {keys._names.hex()}")
-    create_secret_file(Path(path), "".join(f"{line}\n" for line in lines))
+    create_secret_file(expanded_path(path), "".join(f"{line}\n" for line in lines))
 
 
 def read_data_keys(path: str | os.PathLike[str]) -> DataKeys:
     """Return the data keys in a file, in its order. Raises KeyFileError, which never shows the file's content."""
-    file = Path(path)
+    file = expanded_path(path)
     hint = "Make a key with: quorumcache keygen FILE --role data"
     keys, problem = read_secret(file, partial(_data_keys_from, file), hint=hint)
     if keys is None:
