@@ -31,7 +31,7 @@ def test_the_blocking_client_has_the_methods_of_the_async_one() -> None:
 
 def test_a_blocking_client_exposes_its_properties_and_outcomes(sync_client: SyncClient) -> None:
     assert sync_client.unreachable == {}
-    assert sync_client.configuration.cluster_id == "local"
+    assert sync_client.configuration.cluster_id.startswith("local-")
     assert len(sync_client.writer or b"") == 32
     assert sync_client.within("default").namespace_name == "default"
     assert isinstance(sync_client.write("told", b"v", ttl=60), Written)
@@ -136,7 +136,7 @@ def test_a_thread_that_is_interrupted_before_its_loader_runs_holds_up_nobody(
     found = None
     for _ in range(5):
         with suppress(Unavailable):  # A caller that waits for this loader is told to try again.
-            found = sync_client.get_or_set("interrupted", lambda: b"v", timeout=1)
+            found = sync_client.get_or_set("interrupted", lambda: b"v", 60, timeout=1)
     assert found == b"v"
 
 
