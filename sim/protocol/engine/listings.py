@@ -9,7 +9,7 @@ from typing import Final
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Failed, Listed, Outcome
-from quorumcache.core.model import slot_of
+from quorumcache.core.model import slot_of, slot_parts
 from sim.base.record import OK
 from sim.protocol.engine.cluster import Cluster
 from sim.protocol.world.clients import ClientProcess
@@ -18,6 +18,8 @@ NAME: Final = "listing"
 _NAMESPACE: Final = b"sim"
 #: The key of the feature "leases". Its operations are not in the run's history.
 LEASED_SLOT: Final = slot_of(_NAMESPACE, b"leased")
+#: The same for the start of the keys of the feature "cancelled".
+LEFT_PREFIX: Final = b"left "
 #: Each attempt of a listing may take one part for each key, and so many more.
 _SPARE_PARTS: Final = 200
 _MOVES_MAX: Final = 3
@@ -31,6 +33,10 @@ def list_all(cluster: Cluster) -> None:
     for number, count in enumerate(_COUNTS):
         if not cluster.world.stopped:
             _list_once(cluster, cluster.clients[number % len(cluster.clients)], count)
+
+
+def _is_of_load(slot: bytes) -> bool:
+    return slot == LEASED_SLOT or slot_parts(slot)[1].startswith(LEFT_PREFIX)
 
 
 def _list_once(cluster: Cluster, client: ClientProcess, count: int) -> None:
@@ -65,7 +71,7 @@ def _list_once(cluster: Cluster, client: ClientProcess, count: int) -> None:
             cluster.fail(NAME, f"a listing failed although all faults had ended: {detail}")
             return
         doubtful = [slot_of(_NAMESPACE, outcome.keys[place]) for place in outcome.doubtful]
-        reads = [client.start("read", slot, phase="listing") for slot in doubtful if slot != LEASED_SLOT]
+        reads = [client.start("read", slot, phase="listing") for slot in doubtful if not _is_of_load(slot)]
         cluster.wait_for(lambda reads=reads: all(op.end_us is not None for op in reads))  # type: ignore[misc]
         gone = {op.slot for op in reads if op.outcome != OK}
         listed += [slot for slot in (slot_of(_NAMESPACE, key) for key in outcome.keys) if slot not in gone]
@@ -77,7 +83,7 @@ def _list_once(cluster: Cluster, client: ClientProcess, count: int) -> None:
         return
     if len(set(listed)) < len(listed):
         cluster.fail(NAME, f"keys were listed twice: {sorted(slot for slot in listed if listed.count(slot) > 1)}")
-    elif strange := set(listed) - {*cluster.slots, LEASED_SLOT}:
+    elif strange := {slot for slot in listed if not _is_of_load(slot)} - set(cluster.slots):
         cluster.fail(NAME, f"keys were listed that nobody wrote: {sorted(strange)}")
     elif not cluster.plan.entries_max and (missing := wanted - set(listed)):
         cluster.fail(NAME, f"reads found these keys, but the listing lacks them: {sorted(missing)}")
