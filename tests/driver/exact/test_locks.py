@@ -1,11 +1,15 @@
 """Locks report if they ended too early, last as long as the work if renewed, and do not wait for themselves."""
 
 import asyncio
+import contextvars
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import fastapi
+import httpx
 import pytest
 
 from quorumcache.client import Client, SyncClient
@@ -88,6 +92,63 @@ async def test_blocking_locks_do_the_same(cluster: LocalCluster) -> None:
                 locks.delete("job")
             with pytest.raises(ZeroDivisionError), locks.lock("job", 30, renew=True):
                 raise ZeroDivisionError
+
+    await asyncio.to_thread(work)
+
+
+@pytest.mark.parametrize("is_shared", [False, True], ids=["own objects", "one object"])
+async def test_requests_take_turns_at_a_lock_in_a_blocking_dependency(cluster: LocalCluster, is_shared: bool) -> None:
+    """FastAPI gives the second request the thread that took the lock for the first one."""
+    cache = await asyncio.to_thread(SyncClient, cluster.signed, key=cluster.writers["default"], namespace="locks")
+    shared, app = cache.lock("report", 600), fastapi.FastAPI()
+    has_begun, steps = asyncio.Event(), list[str]()
+
+    def locked() -> Iterator[None]:
+        with shared if is_shared else cache.lock("report", 600):
+            yield
+
+    @app.get("/report", dependencies=[fastapi.Depends(locked)])
+    async def report() -> None:
+        steps.append("in")
+        has_begun.set()
+        await asyncio.sleep(0.2)
+        steps.append("out")
+
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as visitor:
+        first = asyncio.ensure_future(visitor.get("/report"))
+        await has_begun.wait()
+        answers = await asyncio.gather(first, *(visitor.get("/report") for _ in range(3)))
+    assert ([each.status_code for each in answers], steps) == ([200] * 4, ["in", "out"] * 4)
+    assert not await asyncio.to_thread(cache.exists, "report")
+    await asyncio.to_thread(cache.close)
+
+
+async def test_a_thread_does_not_wait_for_itself_in_a_copied_context(cluster: LocalCluster) -> None:
+    def work() -> None:
+        with SyncClient(cluster.signed, key=cluster.writers["default"], namespace="locks") as cache:
+            (lock := cache.lock("job", 600, wait=30)).acquire()
+            for again in (lock, cache.lock("job", 600, wait=30)):
+                with pytest.raises(Misuse):
+                    contextvars.copy_context().run(again.acquire)
+            assert lock.release()
+
+    await asyncio.to_thread(work)
+
+
+async def test_a_request_that_waited_in_vain_neither_frees_nor_keeps_the_lock(cluster: LocalCluster) -> None:
+    def work() -> None:
+        client = SyncClient(cluster.signed, key=cluster.writers["default"], namespace="locks")
+        with client as cache, ThreadPoolExecutor(1) as pool:
+
+            def as_request(*call: Any) -> Any:
+                return pool.submit(contextvars.Context().run, *call).result()
+
+            as_request((lock := cache.lock("job", 600, wait=0.1)).__enter__)
+            with pytest.raises(Unavailable, match="others held the lock"):
+                as_request(lock.acquire)
+            assert (as_request(lock.release), cache.exists("job")) == (False, True)
+            as_request(lock.__exit__, None, None, None)
+            assert not cache.exists("job")
 
     await asyncio.to_thread(work)
 
