@@ -7,7 +7,7 @@ import asyncio
 import inspect
 import tempfile
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -104,6 +104,20 @@ async def _deferred(program: Program, name: str) -> None:
         await program.cache.set(name, VALUE, ttl=TTL_S)
 
 
+async def _cancelled(program: Program, name: str) -> None:
+    """Leave each kind of write after its first message. Whether it lands or not, nothing of it may stay."""
+    cache, exact, counter = program.cache, program.exact, program.cache.counter(name, ttl=TTL_S)
+    await counter.add(1)
+    writes = (cache.set(name, VALUE, ttl=TTL_S), exact.set(name, VALUE, ttl=TTL_S), counter.expire(TTL_S))
+    for write in (*writes, cache.delete(name), exact.delete(name), counter.delete()):
+        task = asyncio.ensure_future(write)
+        for _ in range(3):
+            await asyncio.sleep(0)
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await task
+
+
 async def _read_through(program: Program, name: str) -> None:
     store = FakeStore()
     store.rows[name.encode()] = 1, VALUE
@@ -155,6 +169,7 @@ ROWS = {
     "large exact set, delete": large_row(lambda p, k: p.exact.set(k, LARGE), lambda p, k: p.exact.delete(k)),
     "near": row(lambda p, k: p.cache.near().set(k, VALUE, ttl=TTL_S)),
     "scope": row(_deferred),
+    "cancelled writes": row(_cancelled),
     "get_or_set": row(lambda p, k: p.cache.get_or_set(k, lambda: VALUE, TTL_S, stale=TTL_S)),
     "get_or_set with a lock": row(lambda p, k: p.exact.get_or_set(k, lambda: VALUE, TTL_S, lock="exact")),
     "get_or_set with trust": row(lambda p, k: p.cache.get_or_set(k, lambda: VALUE, TTL_S, trust=["default"])),

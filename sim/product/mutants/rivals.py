@@ -56,3 +56,8 @@ def _write_never_ends(patches: Patches) -> None:
 @add("4, write 8: an abandoned put outbids later writes", workload="whole", has_late_writes=True)
 def _abandoned_put_outbids(patches: Patches) -> None:
     patches.set(abandoned, "is_abandoned", lambda context, write: False)
+
+
+@add("4, write 8: an abandoned deletion of a counter is committed late", workload="whole", has_late_writes=True)
+def _late_end_is_committed(patches: Patches) -> None:
+    patches.set(abandoned, "is_late_end", lambda context, write, now_us: False)

@@ -8,6 +8,7 @@ from sim.base.patches import Patches
 from sim.base.self_check import SelfCheck
 from sim.protocol.mutants import (
     anti_entropy,
+    cancelled,
     client_epochs,
     client_exact,
     client_fields,
@@ -41,7 +42,7 @@ from sim.protocol.settings import BadSetting
 _ALL: Final = mutants_in(
     *(nodes, recovery, anti_entropy, clients, copies, listings, fields, client_fields),
     *(exact, exact_batches, exact_repair, client_exact, proofs, primary, client_primary),
-    *(epochs, client_epochs, revocation, joining, lasting, loads, transactions),
+    *(epochs, client_epochs, revocation, joining, lasting, loads, transactions, cancelled),
 )
 #: Mutants that the search of transactions catches, each in the world that its aim names.
 SEARCHED: Final = {name: mutant for name, mutant in _ALL.items() if "world" in mutant.aim}

@@ -106,7 +106,8 @@ class CancelledLoad(Load):
         kind, later = self.draw.choice((PUT, DELETE)), self.draw.choice(_LATER)
         if later != "load":
             yield write(late, slot, PUT, _OLD)
-        if not (yield from self._call_and_leave(cut, slot, kind)):
+        # A loader rightly replaces a deletion that nodes have seen long before.
+        if not (yield from self._call_and_leave(cut, slot, kind, may_be_heard=later != "load")):
             return
         outcome = None
         if later == "load":
@@ -150,13 +151,14 @@ class CancelledLoad(Load):
                 cluster.fail(_NAME, f"the deletion of the map {key!r} is committed long after its caller has left")
                 return
 
-    def _call_and_leave(self, cut: _Cut, slot: bytes, kind: int) -> Program[bool]:
+    def _call_and_leave(self, cut: _Cut, slot: bytes, kind: int, *, may_be_heard: bool = True) -> Program[bool]:
         """Begin a write about when the cut does, and leave it. Return once others' writes count as later.
 
         Return False if the key has missed the cut.
         """
         cluster, early = self.cluster, cut.early
-        call_us = cut.begins_us - self.draw.choice((0, 1, 4)) * self.draw.randrange(early.core.round_us + 1)
+        rounds = self.draw.choice((0, 1, 4)) if may_be_heard else 0
+        call_us = cut.begins_us - self.draw.randrange(rounds * early.core.round_us + 1)
         if cluster.now_us > call_us:
             return False
         yield self._until(call_us)
