@@ -77,6 +77,12 @@ async def put_in_a_row(cache: Any) -> None:
     await asyncio.gather(*(cache.set("key", b"early %d" % number) for number in range(3)))
 
 
+async def put_in_a_transaction(cache: Any) -> None:
+    async with cache.transaction() as transaction:
+        transaction.set("key", b"early")
+        transaction.set("second", b"early")
+
+
 async def load(cache: Any) -> None:
     await cache.get_or_set("key", lambda: b"old", ttl=600)
 
@@ -101,6 +107,7 @@ async def read_through(cache: Any) -> None:
         ("exact", put(b"early"), put(b"new"), b"new"),
         ("exact", put(b"early"), delete, None),
         ("exact", put_in_a_row, put(b"new"), b"new"),
+        ("exact", put_in_a_transaction, put(b"new"), b"new"),
         ("exact", delete, put(b"new"), b"new"),
     ],
 )
@@ -113,6 +120,11 @@ def test_a_later_write_stays(space: str, early: Call, later: Call, wanted: bytes
 @pytest.mark.parametrize(("early", "wanted"), [(delete, None), (put(b"early"), b"early")], ids=["delete", "set"])
 def test_a_result_of_a_loader_goes(space: str, later: Call, early: Call, wanted: bytes | None) -> None:
     assert after_cut(nothing, early, later, get, space) == wanted
+
+
+@pytest.mark.parametrize("later", [nothing, load])
+def test_a_transaction_lands_unless_a_later_write_is_in_its_way(later: Call) -> None:
+    assert after_cut(nothing, put_in_a_transaction, later, get, "exact") == b"early"
 
 
 async def delete_others(cache: Any) -> None:

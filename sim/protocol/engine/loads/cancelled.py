@@ -183,7 +183,7 @@ class CancelledLoad(Load):
             return None
         condition = Condition(since_us, seen.header and header_stamp(seen.header), is_load=is_load)
         earliest_us = header_time(seen.header) + STAMP_STEP_US if seen.header else 0
-        value = _OLD if is_load else seen.salted[SALT_BYTES:]
+        value = seen.salted[SALT_BYTES:] if isinstance(seen, Found) else _OLD
         times = StampRange(earliest_us, TIME_US_MAX, condition=condition)
         return (yield write(client, slot, PUT, value, stamp_range=times))
 
