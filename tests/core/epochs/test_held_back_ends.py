@@ -1,10 +1,12 @@
 """§9, former keys: a writer that has left cannot end later fields with a certificate that it kept."""
 
+from dataclasses import replace
+
 import pytest
 
 from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import UNAVAILABLE, Missed, Written
-from quorumcache.core.config import amend
+from quorumcache.core.config import RightInfo, amend
 from quorumcache.core.model import Entry, header_expires_at
 from quorumcache.core.node.upkeep import adoption
 from quorumcache.core.proofs import certificate
@@ -28,7 +30,7 @@ def after_retirement(
 ) -> tuple[Move, m.Commit]:
     """Give only `holders` w2's deletion of a set, or its `new_ttl_s`. Retire w2 `age_s` later. Return the commit."""
     before = configuration(shards=1)
-    after = amend.successor_of(before, nodes=with_nodes(before, list(nodes)).nodes, writers=leave(before, "w2").writers)
+    after = replace(leave(before, "w2"), nodes=with_nodes(before, list(nodes)).nodes)
     move, kept = Move(after, before), []
     staying, leaving, answer = move.old.client("w1"), move.old.client("w2"), move.old.answer
     finish(staying, put(staying, "set", b"early"))
@@ -113,6 +115,15 @@ def test_a_node_that_missed_the_later_fields_does_not_become_the_liars_second_ho
 def test_an_end_needs_no_holders_while_it_is_young(age_s: int, code: int, new_ttl_s: int, leave) -> None:
     move, commit = after_retirement(set(), new_ttl_s=new_ttl_s, leave=leave, age_s=age_s)
     assert [move.new.answer(index, commit).codes[0] for index in range(4)] == [code] * 4
+
+
+def test_a_held_back_time_to_live_needs_holders_once_its_writer_may_only_write() -> None:
+    def without_delete(before, name: str):
+        spaces = tuple(replace(x, writers=("w1",)) for x in before.namespaces)
+        return amend.successor_of(before, namespaces=spaces, rights=(RightInfo((name,), "set", ("read", "write")),))
+
+    move, commit = after_retirement(set(), new_ttl_s=2000, leave=without_delete)
+    assert [move.new.answer(index, commit).codes[0] for index in range(4)] == [m.ORPHAN] * 4
 
 
 def test_a_deletion_that_no_node_holds_is_not_taken() -> None:
