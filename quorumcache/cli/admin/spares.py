@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
 
 import typer
 
+from quorumcache.cli.admin.anchor import warn_without_anchor
 from quorumcache.cli.admin.plan import current, show_spares
 from quorumcache.cli.admin.records import SignedOption, record_at
 from quorumcache.cli.admin.withdraw import signed_another
@@ -67,6 +68,7 @@ def sign_spares(
 
     Example: [bold]quorumcache admin sign-spares PUBLIC_KEY@10.0.0.9:7411 --key admin.key[/bold]
     """
+    from quorumcache.core.config.parties import parties_in
     from quorumcache.core.proofs.withdrawals import SignedAnother
     from quorumcache.files.key_files import read_key_file
     from quorumcache.files.spares import SignedPlan, read_plan, sign_plan, write_plan
@@ -76,6 +78,7 @@ def sign_spares(
         raise Misuse("--only and --down-for belong to a new plan: name its spares too")
     record = record_at(key, noted)
     file, config = current(cluster)
+    warn_without_anchor(file, config)
     plan = plan_path(file, plan)
     wanted = _plan_of(config, spares, names_in(only), down_for or _DOWN_S_DEFAULT) if spares else None
     signed = SignedPlan(wanted) if wanted and not plan.exists() else read_plan(plan)
@@ -87,6 +90,13 @@ def sign_spares(
     if signed.plan.first != config:
         raise Misuse(f"{plan} was made for a configuration of epoch {signed.plan.first.epoch}, but {file} has another")
     show_spares(signed.plan, plan)
+    say("\n".join(f"  {line}" for line in signed.plan.in_full()))
+    if parties_in(config):
+        say(
+            "  Warning: whoever holds the complete plan can replace any of these nodes by a spare, also a healthy one, "
+            "or stop the cluster for good. The last signer holds it. Sign only if you trust that party with this",
+            fg="yellow",
+        )
     secret = read_key_file(key, role="admin")
     if not yes and not typer.confirm("Sign it?"):
         raise Misuse("nothing was signed")

@@ -68,6 +68,17 @@ def _delete_plans(files: Iterable[Path], digest: bytes) -> None:
             raise ConfigurationError(f"{file}: cannot be deleted: {problem.strerror}.") from None
 
 
+def _warn_of_deadlock(withdrawals: Withdrawals, draft: bytes, admin: bytes) -> None:
+    """Warn if the withdrawal of `admin` would not end the draft."""
+    more = withdrawals.lacking(draft) - 1
+    if more > 0 and admin not in withdrawals.by(draft):
+        console_of().print(
+            f"  [yellow]Warning:[/yellow] the draft ends only after {more} more withdrawal(s), and your signature can "
+            "no longer complete it. If another administrator stays silent, it may be neither completed nor ended. Its "
+            "signers can then sign no other change. So first agree who else withdraws it"
+        )
+
+
 def withdraw(
     key: Annotated[Path, typer.Option("--key", "-k", help="An administrator's key file.", show_default=False)],
     draft: Annotated[
@@ -136,6 +147,8 @@ def withdraw(
     if has_signed and not deleted:
         ways = next_commands(digest, file, key, noted, Withdrawals(file, config))
         raise ConfigurationError(f"this key signed the draft {digest.hex()[:16]}. {ways}")
+    if not has_signed:
+        _warn_of_deadlock(Withdrawals(file, config), digest, secret.public)
     question = "This key can then never sign the draft. This cannot be undone. Withdraw it?"
     if has_signed:
         question = (

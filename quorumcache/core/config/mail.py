@@ -38,6 +38,11 @@ def out_of_mail(mail: str) -> str | None:
     return "\n".join(lines) if is_set_apart and not _LIKE_A_SETTING.search(f"{before}\n{after}") else None
 
 
+def without_layout(mail: str) -> str:
+    """Return `mail` without the characters that mail programs add when they wrap or quote lines."""
+    return re.sub(r"[\s>]+", "", mail)
+
+
 def _wrapped(text: str) -> str:
     """Return a pattern for `text` with line breaks at any place."""
     return r"\s*".join(map(re.escape, "".join(text.split())))

@@ -10,7 +10,9 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from quorumcache.core.config.amend import replace_node
+from quorumcache.core.config.differences import differences
 from quorumcache.core.config.model import Configuration
+from quorumcache.core.config.permissions import key_changes
 from quorumcache.core.config.rules import DIGEST_BYTES, check_range, fault
 from quorumcache.core.config.succession import check_distinct
 
@@ -83,6 +85,16 @@ class SparePlan:
                 check_distinct(found[before][leaving[0]], before)
             level = [after for before in level for after in found[before].values()]
         return found
+
+    def in_full(self) -> list[str]:
+        """Return what the spares may do, and each difference that any replacement makes. Drafts have the same lines."""
+        keys: dict[str, None] = {}
+        parts: dict[str, None] = {}
+        for before, successors in self.successors.items():
+            keys |= dict.fromkeys(key_changes(next(iter(successors.values())), before))
+            for after in successors.values():
+                parts |= dict.fromkeys(differences(after, before))
+        return [*keys, "In full, each replacement makes some of these changes:", *(f"  {x}" for x in sorted(parts))]
 
     def describe(self) -> list[str]:
         """Return what the plan allows, in lines for people."""
