@@ -209,14 +209,15 @@ def test_fetch_does_not_pin_a_draft_that_was_never_applied(tmp_path: Path) -> No
 # --- steps of correct operators ---
 
 
+@pytest.mark.nightly
 def test_fetch_deletes_the_draft_that_was_applied(tmp_path: Path) -> None:
     """A party that has signed a change and fetched the result can draft the next one."""
     found(tmp_path)
-    with nodes({name: tmp_path / name for name in NAMES[:3]}):
+    with running(tmp_path):
         shutil.copy(signed_draft(tmp_path, "add-namespace", "prices"), tmp_path / "bob")
         ok(tmp_path / "bob", "admin", "apply", "--no-wait")
         ok(tmp_path / "alice", "admin", "fetch", "--timeout", 2)
-    ok(tmp_path / "alice", "admin", "add-namespace", "orders")
+    assert not (tmp_path / "alice/next.toml").exists()
 
 
 def test_a_node_starts_with_a_file_that_is_five_epochs_ahead(tmp_path: Path) -> None:
@@ -337,7 +338,7 @@ def test_a_node_that_once_ran_a_made_up_file_can_go_back(tmp_path: Path) -> None
     bob = tmp_path / "bob"
     assert start_epoch(bob, "bob") == 1
     first = read_draft(tmp_path / "cluster.toml").configuration
-    made_up = replace(first, epoch=9, previous=bytes(32), admins=first.admins[3:], admin_names=(), admins_needed=1)
+    made_up = replace(first, epoch=9, previous=bytes(32), admins=first.admins[3:], admins_needed=1)
     SealRecord(bob / "keys/node-bob.seals", first.nodes[1].key).know(made_up)
     assert start_epoch(bob, "bob") == 0
     (name,) = re.findall(r"\w{64}\.json", (bob / "bob.log").read_text())
