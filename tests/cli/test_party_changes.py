@@ -157,3 +157,35 @@ def test_a_repeated_party_new_replaces_no_key_that_was_put_away(tmp_path: Path, 
         (erin / name).unlink()
     assert "Put the key back" in refusal(erin, "party", "new", "erin", "--address", "erin.invalid:7411")
     assert not any((erin / name).exists() for name in gone)
+
+
+def test_the_guard_of_a_rotated_name_knows_a_kept_key(tmp_path: Path) -> None:
+    own = init(tmp_path)
+    own_change(own, "rotate-key", "default", new_key(own, "new.key"), "--keep-old")
+    assert "revoke-writer default.1" in refusal(own, "admin", "revoke-writer", "default")
+
+
+def test_drafts_warn_until_a_kept_key_is_retired(tmp_path: Path) -> None:
+    own = init(tmp_path)
+    own_change(own, "rotate-key", "default", new_key(own, "new.key"), "--keep-old")
+    warning = "default.1 counts as an earlier key of default"
+    assert warning in ok(own, "admin", "retire-writer", "default", "--out", "other.toml")
+    assert warning not in ok(own, "admin", "retire-writer", "default.1")
+
+
+def test_a_mailed_draft_brings_no_withdrawn_signature_back(tmp_path: Path) -> None:
+    found(tmp_path)
+    draft = signed_draft(tmp_path, "add-namespace", "prices")
+    mailed = draft.read_text()
+    ok(draft.parent, "admin", "withdraw", "--deleted", "--key", "keys/admin-alice.key")
+    draft.write_text(mailed)
+    assert "1 more needed" in ok(draft.parent, "admin", "show")
+    assert "withdrawn by alice" in refusal(draft.parent, "admin", "apply", "--timeout", 1)
+
+
+def test_a_damaged_copy_is_named_while_signatures_are_missing(tmp_path: Path) -> None:
+    found(tmp_path)
+    draft = signed_draft(tmp_path, "add-namespace", "prices", signers=NAMES[:2])
+    draft.with_name("carol.toml").write_text(draft.read_text().replace(" = ", " =\N{NO-BREAK SPACE}", 1))
+    for text in (ok(draft.parent, "admin", "show"), refusal(draft.parent, "admin", "apply")):
+        assert re.search(r"not counted: carol\.toml: .*no-break space", text)

@@ -225,3 +225,13 @@ async def test_writers_that_replace_each_other_are_told_once(team: LocalCluster,
         assert [await result(eve, b"eve", trust=["eve"]), await result(ci, b"ci")] == [b"eve", b"ci"]
     assert ci.counts["untrusted_replaced"] == 3
     assert sum("a value of the writer eve" in each.getMessage() for each in caplog.records) == 1
+
+
+async def test_a_key_that_a_rotation_keeps_stays_trusted(tmp_path: Path) -> None:
+    async with live(tmp_path, is_new=True, op_time_us=20_000_000) as cluster:
+        key = SigningKey.generate()
+        await cluster.change(amend.rotate_key(cluster.configuration, "bob", key.public, keeps_old=True))
+        old, new = (Client(cluster.signed, key=each) for each in (cluster.founded.writers["bob"], key))
+        async with old, new:
+            assert await result(old, b"olds", trust=["bob"]) == b"olds"
+            assert await result(new, b"miss", trust=["bob"]) == b"olds"
