@@ -162,15 +162,21 @@ def test_a_repeated_party_new_replaces_no_key_that_was_put_away(tmp_path: Path, 
 def test_the_guard_of_a_rotated_name_knows_a_kept_key(tmp_path: Path) -> None:
     own = init(tmp_path)
     own_change(own, "rotate-key", "default", new_key(own, "new.key"), "--keep-old")
-    assert "revoke-writer default.1" in refusal(own, "admin", "revoke-writer", "default")
+    assert "revoke-writer default.kept-1" in refusal(own, "admin", "revoke-writer", "default")
 
 
 def test_drafts_warn_until_a_kept_key_is_retired(tmp_path: Path) -> None:
     own = init(tmp_path)
     own_change(own, "rotate-key", "default", new_key(own, "new.key"), "--keep-old")
-    warning = "default.1 counts as an earlier key of default"
+    warning = "default.kept-1 counts as an earlier key of default"
     assert warning in ok(own, "admin", "retire-writer", "default", "--out", "other.toml")
-    assert warning not in ok(own, "admin", "retire-writer", "default.1")
+    assert warning not in ok(own, "admin", "retire-writer", "default.kept-1")
+
+
+def test_an_active_writer_with_a_number_is_no_earlier_key(tmp_path: Path) -> None:
+    config = parse_toml((init(tmp_path) / "cluster.toml").read_text()).configuration
+    config = amend.add_writer(config, "default.1", bytes(range(32)))
+    assert (amend.earlier_keys(config, "default"), amend.kept_keys(config)) == ([], {})
 
 
 def test_a_mailed_draft_brings_no_withdrawn_signature_back(tmp_path: Path) -> None:

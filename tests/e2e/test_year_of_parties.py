@@ -174,7 +174,7 @@ def test_four_parties_live_through_a_year(tmp_path: Path) -> None:
         with writing(year.client("alice")):
             year.change("bob dave erin", "rotate-key", "alice", new_key(alice, "new.key"), "--keep-old")
         with writing(year.client("alice", "new.key")):
-            year.change("bob dave erin", "retire-writer", "alice.4")
+            year.change("bob dave erin", "retire-writer", "alice.kept-4")
         assert is_denied(year.client("alice"))
 
         # Carol returns with the first file, five epochs late.
