@@ -5,8 +5,10 @@ import dataclasses
 import functools
 import math
 import pickle
+import sys
 from collections import Counter
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -388,3 +390,68 @@ def test_a_function_with_trust_never_loads_another_writers_pickle(padding: int) 
             assert Model.loads_count == 0
 
     calmly(program, writers=["ada", "eve"])
+
+
+_AROUND = (
+    "def make(used):\n    {}\n    @cache.cached(ttl=600)\n    async def load(x):\n        return {}\n    return load\n"
+)
+
+
+@pytest.mark.parametrize(
+    ("source", "edits"),
+    [
+        (_AROUND.format("from site_$ import tenant", "tenant.name") + "load = make(0)", ("a", "b")),
+        (_AROUND.format("pass", "used(x)") + "def rate(x, by=$): return x * by\nload = make(rate)", ("2", "3")),
+        (_AROUND.format("pass", "(lambda $)(a=x, b=1)") + "load = make(0)", ("a, b: a - b", "b, a: b - a")),
+    ],
+    ids=["an import", "the default of an outer function", "the parameters of an inner function"],
+)
+async def test_an_edit_beside_the_bytecode_gets_its_own_result(
+    source: str, edits: tuple[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in "ab":
+        monkeypatch.setitem(sys.modules, f"site_{name}", SimpleNamespace(tenant=SimpleNamespace(name=name)))
+    async with LocalCluster(f=0, tls=False) as cluster:
+        for edit in edits:
+            scope = {"__name__": "shop", "cache": await cluster.client(serializer="json")}
+            exec(source.replace("$", edit), scope)
+            assert await in_turn(scope["load"]) == await in_turn(scope["load"].__wrapped__)
+
+
+async def test_a_parameter_is_not_imported_because_a_caller_has_imported_its_name() -> None:
+    def make(cache: Any, stdout: Any) -> Any:
+        return cache.cached(lambda: stdout.name)
+
+    def job(cache: Any) -> Any:
+        from sys import stdout
+
+        return (lambda: make(cache, stdout))()
+
+    async with LocalCluster(f=0, tls=False) as cluster:
+        with pytest.raises(Misuse, match="the outer variable stdout"):
+            job(await cluster.client())
+
+
+_RUNS: list[str] = []
+
+
+async def test_functions_that_each_request_decorates_keep_their_results() -> None:
+    @dataclasses.dataclass(frozen=True)
+    class Tenant:
+        name: str
+
+    async def handle(cache: Any, tenant: Tenant) -> None:
+        @cache.cached(ttl=600)
+        async def load(_: object) -> str:
+            _RUNS.append(tenant.name)
+            return tenant.name
+
+        assert await in_turn(load) == [tenant.name]
+
+    _RUNS.clear()
+    async with LocalCluster(f=0, tls=False) as cluster:
+        cache = await cluster.client(serializer="json")
+        await asyncio.sleep(1)
+        for name in "ab" * 5:
+            await handle(cache, Tenant(name))
+    assert _RUNS == ["a", "b"]
