@@ -16,8 +16,8 @@ def form_of_freq(index: Any) -> str | list[Any] | None:
     if index.dtype.kind not in "Mm" or (freq := getattr(index, "freq", None)) is None:
         return None
     bare = type(index)(index, freq=None)
-    with suppress(ValueError):
-        if with_freq(bare, freq.freqstr).freq == freq:
+    with suppress(ValueError, TypeError):
+        if _is_same(with_freq(bare, freq.freqstr).freq, freq):
             return str(freq.freqstr)
     with suppress(ValueError, TypeError):
         form = [type(freq).__name__, freq.n, freq.normalize, _arguments_of(freq)]
@@ -34,7 +34,8 @@ def with_freq(index: Any, form: Any) -> Any:
 
 
 def _arguments_of(freq: Any) -> dict[str, Any]:
-    arguments = dict(freq.kwds)
+    number = sys.modules["numpy"].number
+    arguments = {name: value.item() if isinstance(value, number) else value for name, value in freq.kwds.items()}
     if arguments.pop("calendar", None) is not None:
         arguments["holidays"] = list(map(str, arguments["holidays"]))
     if "offset" in arguments:
@@ -51,7 +52,7 @@ def _freq_in(name: Any, count: Any, normalizes: Any, arguments: Any) -> Any:
         raise ValueError("its index has an unknown freq")
     for value in arguments.values():
         items = value if type(value) is list else [value]
-        if not all(type(item) in (int, str) for item in items):
+        if not all(type(item) in (int, float, str) for item in items):
             raise ValueError("the freq of its index has an unknown argument")
     if "offset" in arguments:
         arguments = arguments | {"offset": arguments["offset"] * _MICROSECOND}

@@ -99,20 +99,25 @@ class Origins:
         lost = old - new
         records = sorted(self._read_records(), key=lambda record: record.unknown not in lost)
         originals = Originals(records, self._typed.literals)
-        for key, slot, place, copy, unknown in self._copied_records():
+        for key, slot, place, copy, unknown, staying in self._copied_records():
             for original in originals.of(copy, slot, place):
-                if original.unknown != unknown and (unknown or original.unknown in lost):
+                has_moved = original.slot != slot or original.place not in staying
+                if has_moved and original.unknown != unknown and (unknown or original.unknown in lost):
                     if original.slot == slot:
                         raise _refusal(key, "has a copy of a nested object from another place", _HOW_TO_MOVE)
                     raise _refusal(key, f"looks like a copy from the key {original.key[:80]!r}", _HOW_TO_DECLARE)
 
-    def _copied_records(self) -> Iterator[tuple[Key, bytes, Place, Any, bytes]]:
-        """Yield each record that was set and not read: its key, slot, place and object, and its new unknown fields."""
+    def _copied_records(self) -> Iterator[tuple[Key, bytes, Place, Any, bytes, set[Place]]]:
+        """Yield each record that was set and not read: its key, slot, place and object, and its new unknown fields.
+
+        The last item has the places of its value at which a record that was read still stands.
+        """
         for slot, sets in self._copies.items():
             for key, data, copies in sets:
+                staying = self._unknown_in(data).keys() - copies.keys()
                 for place, unknown in self._unknown_in(data).items():
                     if place in copies:
-                        yield key, slot, place, copies[place], unknown
+                        yield key, slot, place, copies[place], unknown, staying
 
     def _trace(self, reads: Iterable[_Read]) -> None:
         for read in reads:

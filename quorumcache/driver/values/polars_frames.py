@@ -15,7 +15,7 @@ from quorumcache.driver.values.tables import CellBudget, require_pyarrow
 _OWN_METADATA: Final = re.compile(rb"_PL_(CATEGORICAL|ENUM_VALUES)\d*")
 #: Cells that take no stored bits, such as those of the type Null, take less than a byte in Polars.
 _CELLS_FOR_ONE: Final = 8
-_ROWS_AT_ONCE: Final = 1 << 20
+_ROWS_AT_ONCE: Final = 1 << 14
 _OFFSET_BYTES: Final = 8
 
 

@@ -693,6 +693,16 @@ async def test_a_changed_copy_that_moves_within_its_value_is_refused(client: Cli
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
+async def test_a_record_that_stays_has_not_moved_to_one_with_its_texts(client: Client, in_transaction: bool) -> None:
+    def next_card(board: Board) -> Board:
+        board.done["8"] = Card(board.todo["7"].title, "done")  # A parser may share equal texts too.
+        return board
+
+    board = await change_board(client, next_card, in_transaction)
+    assert (board["todo"], board["done"]["8"]["title"]) == (BOARD["todo"], "Tea")
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
 async def test_a_new_record_may_come_while_a_similar_one_goes(client: Client, in_transaction: bool) -> None:
     def next_card(board: Board) -> Board:
         gone = board.todo.pop("7")

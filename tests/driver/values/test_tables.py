@@ -33,6 +33,9 @@ FREQS = [
     pd.offsets.CustomBusinessHour(start="08:30", holidays=HOLIDAYS),
     pd.offsets.BusinessHour(start="10:00"),
     pd.DateOffset(months=1),
+    pd.DateOffset(months=np.int64(2)),
+    pd.DateOffset(hours=1.5),
+    pd.offsets.CustomBusinessDay(weekmask=[1, 1, 1, 0, 0, 0, 1]),
 ]
 
 
@@ -98,8 +101,11 @@ def test_the_next_day_of_a_calendar_still_skips_its_holidays(name: str) -> None:
 
 
 @both_serializers
-def test_a_freq_that_would_change_is_refused(name: str) -> None:
-    days = pd.date_range("2027-01-04", periods=2, freq=pd.DateOffset(days=1, weekday=MO(1)))
+@pytest.mark.parametrize(
+    "freq", [pd.DateOffset(days=1, weekday=MO(1)), pd.offsets.CDay(calendar=np.busdaycalendar(weekmask="1111110"))]
+)
+def test_a_freq_that_would_change_is_refused(name: str, freq: Any) -> None:
+    days = pd.date_range("2027-01-04", periods=2, freq=freq)
     with pytest.raises(InvalidValue, match="freq = None"):
         round_trip(name, pd.DataFrame({"a": [1, 2]}, days))
 
