@@ -13,7 +13,7 @@ from urllib.parse import quote, unquote, unquote_to_bytes
 import pytest
 from redis.exceptions import ResponseError
 
-from quorumcache import CannotOpen, Client, DeadLettered
+from quorumcache import CannotOpen, Client, DeadLettered, InvalidValue
 from quorumcache.cli.exit_codes import EXIT_OTHER
 from quorumcache.core.config import amend
 from quorumcache.core.types import envelopes
@@ -188,6 +188,24 @@ def test_append_continues_what_get_shows(shared: SharedCluster, size: str, inter
             for reader in ("client", "redis"):
                 found = await shared.ask("exact", reader, "get", stored.name)
                 assert verdict(stored._replace(value=whole), found) == VALUE, form
+
+    shared.run(check())
+
+
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("call", ["add", "incr", "transaction"])
+def test_add_and_incr_replace_what_get_sees_as_missing(shared: SharedCluster, size: str, call: str) -> None:
+    async def check() -> None:
+        exact = shared.client.namespace("exact")
+        calls = {
+            "add": lambda key: exact.add(key, b"1"),
+            "incr": exact.incr,
+            "transaction": lambda key: exact.transact(lambda t: t.incr(key)),
+        }
+        for form, stored in (await fill(shared, "exact", size))[1].items():
+            with suppress(InvalidValue):
+                await calls[call](stored.name)
+            assert (await exact.get(stored.name) == b"1") == (FORMS[form].seen != VALUE), form
 
     shared.run(check())
 
