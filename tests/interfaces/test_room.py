@@ -16,6 +16,7 @@ import pytest
 
 from quorumcache import ABSENT, Client, ReadThrough, WriteBehind, WriteThrough
 from quorumcache.client.loaders import get_or_set, labels, tags
+from quorumcache.gateway import receipt_bucket
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.testing import LocalCluster
 from tests.support.backups import redis_over
@@ -28,6 +29,7 @@ LARGE = b"v" * ((1 << 20) + 1)
 TTL_S = 1
 #: Nodes keep the traces of a deleted key for some seconds.
 FREED_S_MAX = 60
+BUCKETS_COUNT = 4
 
 
 class Program:
@@ -130,6 +132,11 @@ async def _outbox(program: Program, name: str) -> None:
     await site.flush(timeout=60)
 
 
+async def _additions(program: Program, name: str) -> None:
+    for number in range(10):
+        await program.http("PATCH", f"counters/{name}?ttl=1", data="1", headers={"Idempotency-Key": f"{name} {number}"})
+
+
 def redis(*commands: str) -> Step:
     """Return a step that sends `commands`. In them, KEY and VALUE stand for the name and the value."""
 
@@ -176,6 +183,12 @@ ROWS = {
     "set_": row(lambda p, k: p.cache.set_(k, ttl=TTL_S).add("a", "b")),
     "map_": row(lambda p, k: p.cache.map_(k).set("a", VALUE), lambda p, k: p.cache.map_(k).delete()),
     "map_ whose names expire": row(lambda p, k: p.cache.map_("one").set(k, VALUE, ttl=TTL_S), lasting_count=2),
+    "set_ that is emptied, and deleted": row(
+        lambda p, k: p.cache.set_(k).add("a"),
+        lambda p, k: p.cache.set_(k).remove("a"),
+        lambda p, k: p.cache.set_(k).delete(),
+    ),
+    "deletion of a missing map": row(lambda p, k: p.cache.map_(k).delete()),
     "siblings": row(lambda p, k: p.cache.siblings(k).write(VALUE), lambda p, k: p.cache.siblings(k).expire(TTL_S)),
     "outbox": row(_outbox),
     "ReadThrough": row(_read_through),
@@ -187,6 +200,7 @@ ROWS = {
     "Redis's hash": row(redis("HSET KEY a VALUE", "RENAME KEY OTHER", "DEL OTHER")),
     "Redis's stream": row(redis("XADD KEY * a VALUE", "DEL KEY")),
     "HTTP's PUT": row(lambda p, k: p.http("PUT", f"default/{k}?ttl=1", data=VALUE, headers={"Idempotency-Key": k})),
+    "HTTP's additions with an Idempotency-Key": row(_additions, calls_count=12, lasting_count=BUCKETS_COUNT),
 }
 #: The methods of `Client` that store nothing.
 READS = """barrier check check_key check_ttl close connect counter_values data_of exists explain get get_many keys
@@ -249,6 +263,7 @@ async def leak_of(row: Row) -> str:
 @pytest.mark.parametrize("name", ROWS)
 async def test_the_room_comes_back(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tags, "TOKEN_S_MIN", TTL_S)
+    monkeypatch.setattr(receipt_bucket, "BUCKETS_COUNT", BUCKETS_COUNT)
     for module in (labels, get_or_set):
         monkeypatch.setattr(module, "RIVAL_S", TTL_S)
     assert await leak_of(ROWS[name]) == ""

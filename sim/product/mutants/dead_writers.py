@@ -7,6 +7,7 @@ from quorumcache.core.client.watch.watching import Watching
 from quorumcache.core.node.store.exact.instances import Instances
 from quorumcache.driver.exact import abandoned
 from quorumcache.gateway.lasting_receipts import LastingReceipts
+from quorumcache.gateway.receipt_bucket import Bucket, Receipt
 from sim.base.patches import Patches
 from sim.protocol.mutants.base import add
 
@@ -34,3 +35,11 @@ def _receipts_do_not_last(patches: Patches) -> None:
         return await write()
 
     patches.set(LastingReceipts, "once", once)
+
+
+@_add("http: a receipt replaces the others of its bucket", action="http.count_once")
+def _bucket_keeps_one_receipt(patches: Patches) -> None:
+    @patches.around(Bucket, "put")
+    def mutant(put: Any, self: Bucket, name: bytes, receipt: Receipt) -> bool:
+        self._receipts.clear()
+        return bool(put(self, name, receipt))
