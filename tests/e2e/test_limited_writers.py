@@ -28,7 +28,9 @@ async def _back_up_views(site):
 
 
 def _keep_data(site):
-    return site.command("admin", "keep-data", "alice", "--until-epoch", 1, "--key", site.key("bob"))
+    return site.command(
+        "admin", "keep-data", "alice", "--until-epoch", 1, "--writers-stopped", "--key", site.key("bob")
+    )
 
 
 @pytest.mark.parametrize(

@@ -67,6 +67,7 @@ async def _keep_data(site, directory):
     async with open_source(signed, writers["bob"], timeout_s=10) as source:
         trust = Trust(until_epoch=signed.configuration.epoch)
         options = {"key": writers["bob"], "data_keys": None, "spare": directory / "spare", "timeout_s": 10}
+        options["are_writers_stopped"] = True
         await Keeper(source, signed, writers["alice"].public, trust, **options).run(NAMESPACES, lambda _: None)
 
 

@@ -1,10 +1,15 @@
 """Actions on counters, sets, maps and siblings. In the model, each amount, member, name or sibling is a field."""
 
 from collections.abc import Collection, Mapping
+from types import SimpleNamespace
 from typing import Any, Final
 
 from quorumcache.client.collections.counter import AMOUNT_MAX
 from quorumcache.client.watch import Gap
+from quorumcache.core.client.outcome import Found
+from quorumcache.core.types import FIELD_TYPES
+from quorumcache.driver.namespace.operations import operations_of
+from quorumcache.ops import rewrite
 from sim.product.whole.action_run import MISSING, ActionRun, Actions
 from sim.product.whole.model import FOR_EVER, Life, Span, Step, Value
 from sim.product.whole.records import COLLECTIONS, NAMED, Key
@@ -182,6 +187,24 @@ async def count(run: ActionRun) -> None:
     run.key.known.append(amount := run.draw.choice((size, -size)))
     with run.writing(put_field(run, amount, True, life)):
         await (handle.add if run.flip() else handle.increment)(amount)
+
+
+@ACTIONS.on("counters", place="task")
+async def _delete_if_unchanged(run: ActionRun) -> None:
+    """Delete a counter as `keep-data` does. An add that its read has not seen stays."""
+    operations = operations_of(run.client)
+    found = await operations.read(slot := operations.base_slot(run.key.name))
+    if not isinstance(found, Found):
+        return
+    amounts = set(_amounts_in(run, run.key, FIELD_TYPES["counter"].value_of(found.fields or [])))
+    entries = [SimpleNamespace(header=raw) for raw, _ in [(found.header, b""), *(found.fields or ())]]
+    seen: Any = SimpleNamespace(slot=slot, entries=entries)
+    with run.writing(step := run.may(run.key, f"is deleted if it has {amounts}", lambda old: None)):
+        is_deleted = await rewrite.delete_if_unchanged(operations, seen)
+    if is_deleted:
+        run.found(step, True, lambda old: _fields(old).keys() <= amounts)
+    else:
+        step.effects = {}
 
 
 @ACTIONS.on("counters")

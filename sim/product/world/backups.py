@@ -55,7 +55,17 @@ class BackupFile:
             backup.verify()
             old, trust = FastKey("leaked").public, trust or Trust(backup=backup)
             async with open_source(signed, key, timeout_s=3) as source:
-                keeper = Keeper(source, signed, old, trust, key=key, data_keys=None, spare=spare, timeout_s=3)
+                keeper = Keeper(
+                    source,
+                    signed,
+                    old,
+                    trust,
+                    key=key,
+                    data_keys=None,
+                    spare=spare,
+                    timeout_s=3,
+                    are_writers_stopped=True,
+                )
                 for _ in range(_PLANS_MAX):
                     rows = Planner(source, old, trust, None).rows(self._names, lambda text: None)
                     plan = [row async for row in rows] if has_plan else None

@@ -13,6 +13,7 @@ from sim.protocol.checkers.exact_repair import LiveEntriesStay, NoLeftovers
 from sim.protocol.checkers.exactness import Exactness
 from sim.protocol.checkers.field_convergence import ConvergedKeys
 from sim.protocol.checkers.field_durability import DurableKeys
+from sim.protocol.checkers.field_ends import EndedGenerations
 from sim.protocol.checkers.field_freshness import FreshKeys
 from sim.protocol.checkers.field_integrity import WholeKeys
 from sim.protocol.checkers.field_values import Counters, HonestVectors, ShownSiblings
@@ -54,6 +55,7 @@ ALL: Final[tuple[type[Checker], ...]] = (
     WholeKeys,
     FreshKeys,
     DurableKeys,
+    EndedGenerations,
     Confirmed,
     Counters,
     ShownSiblings,
