@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from quorumcache.core.client.transaction import commit, marks
+from quorumcache.gateway.redis.commands import transactions
 from quorumcache.redis_store.executor import batch
 from tests.gateway.redis.test_races import gateway_of, gateways_do_not_listen, run
 
@@ -67,6 +68,21 @@ def test_a_transaction_deletes_values_that_exceed_a_commit_together(monkeypatch)
         return await redis("EXISTS " + " ".join(keys))
 
     assert run(program) == [0]
+
+
+def test_only_a_transaction_that_just_deletes_too_many_keys_runs_in_parts(monkeypatch):
+    for module in (batch, transactions):
+        monkeypatch.setattr(module, "KEYS_MAX", 2)
+    deletions = "DEL a", "UNLINK b", "DEL c d"
+
+    async def program(cluster):
+        redis = await gateway_of(cluster)
+        await redis("SET a 1", "SET b 1", "SET c 1")
+        for refused in (("MULTI", *deletions, "GET a"), ("WATCH a", "MULTI", *deletions)):
+            assert "EXECABORT" in str((await redis(*refused, "EXEC"))[-1])
+        return (await redis("MULTI", *deletions, "EXEC"))[-1], await redis("EXISTS a", "EXISTS b", "EXISTS c")
+
+    assert run(program) == ((1, 1, 1), [0, 0, 0])
 
 
 @pytest.mark.parametrize("is_ordered", [True, False])
