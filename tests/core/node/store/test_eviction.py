@@ -54,6 +54,14 @@ def test_one_use_is_not_enough_to_stay_and_two_are() -> None:
     assert b"twice" not in gone
 
 
+def test_the_first_filling_does_not_begin_with_the_most_used_key() -> None:
+    policy = Policy(places := {})
+    for number in range(20):
+        policy.added(name(number), 1)
+        places[name(number)].uses = eviction.USES_TO_STAY if number else USES_MAX
+    assert next(policy.victims()) == name(1)
+
+
 def test_a_key_that_returns_soon_after_its_eviction_enters_the_main_queue() -> None:
     policy = Policy()
     gone = fill(policy, (name(i) for i in range(101)), 100)
