@@ -22,6 +22,7 @@ from quorumcache.files.signing import read_draft
 from quorumcache.ops.durability import LOSS_REMEDY
 from quorumcache.ops.examination import Examination
 from quorumcache.ops.health import OVERLOAD_REMEDY
+from quorumcache.ops.room import never_evicted
 from quorumcache.ops.survey import NodeReport, number_of, table_of
 from quorumcache.telemetry.node_status import StatusField
 
@@ -120,6 +121,7 @@ def render(
         latency_ms_max=LATENCY_MS_MAX,
         has_gateway=any(x.clients.has_gateway for x in samples),
         lookups=found.health.lookups_by_namespace(found.configuration),
+        never_evicted=never_evicted(found.configuration, found.reports),
         commands=command_rows(found),
         events=events,
         plots=plots_of(samples),

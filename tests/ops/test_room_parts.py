@@ -1,0 +1,114 @@
+"""A full cluster says what fills it, and can be emptied."""
+
+import asyncio
+import re
+from contextlib import suppress
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from quorumcache import Client, OutcomeUnknown, Unavailable
+from quorumcache.core.client.failures import no_share
+from quorumcache.core.room_parts import RoomPart
+from quorumcache.ops.room import never_evicted
+from quorumcache.testing import LocalCluster
+from tests.gateway.test_http_changes import asking
+
+COUNTED_S = 3
+RUNBOOK = Path(__file__).parents[2] / "docs/operate/operations.md"
+
+
+def statuses_of(cluster: LocalCluster) -> list[Any]:
+    return [SimpleNamespace(status=cluster.node(node).status()) for node in range(4)]
+
+
+async def parts_of(cluster: LocalCluster) -> dict[str, int]:
+    await asyncio.sleep(COUNTED_S)
+    return {str(use.part): use.keys_count for use in never_evicted(cluster.configuration, statuses_of(cluster))}
+
+
+async def fill_with_empty_sets(cache: Client) -> Unavailable:
+    for number in range(10_000):
+        try:
+            await cache.set_(f"cart:{number}").add("tea")
+        except Unavailable as error:
+            return error
+        await cache.set_(f"cart:{number}").remove("tea")
+        await asyncio.sleep(0.1)
+    raise AssertionError("the nodes are never full")
+
+
+@pytest.mark.parametrize("storage", ["memory", "sqlite"])
+async def test_the_parts_are_namespaces_empty_keys_and_receipts(storage: str) -> None:
+    async with LocalCluster(tls=False, storage=storage) as cluster, asking(cache := await cluster.client()) as ask:
+        await cache.set("page", bytes(500_000))
+        await cache.namespace("exact").set("large", bytes(200_000))
+        await cache.map_("user").set("name", bytes(50_000))
+        await cache.set_("removed").add("a")
+        await cache.set_("removed").remove("a")
+        await cache.set_("expired").add("a", ttl=1)
+        await cache.set_("online").add("a", ttl=100)
+        assert await ask("PATCH", "counters/sales", "1", "order-7") == 204
+        parts = await parts_of(cluster)
+        assert list(parts)[:2] == ["keys in exact", "keys in maps"]
+        others = dict.fromkeys(["keys in exact", "keys in maps", "keys in sets", "keys in counters"], 1)
+        assert parts == others | {"empty keys in sets": 2, "receipts in exact": 1}
+        await cache.delete("page")
+        await asyncio.sleep(60)
+        counted = sum(use.size for use in never_evicted(cluster.configuration, statuses_of(cluster)))
+        assert counted == pytest.approx(cluster.node(0).status()["bytes_used"], rel=0.02)
+        await cache.map_("user").delete()
+        await asyncio.sleep(60)
+        assert "keys in maps" not in await parts_of(cluster)
+
+
+async def test_a_liar_changes_no_part() -> None:
+    async with LocalCluster(tls=False) as cluster:
+        await (await cluster.client()).counter("sales").add()
+        await asyncio.sleep(COUNTED_S)
+        reports = statuses_of(cluster)
+        true = never_evicted(cluster.configuration, reports)
+        for lie in ({"keys in maps": {"bytes_used": 1 << 40, "keys": "many"}, "keys in counters": 7}, "none"):
+            reports[0].status["never_evicted"] = lie
+            assert never_evicted(cluster.configuration, reports) == true != []
+        number = RoomPart("sets", "empty keys").number_in(cluster.configuration)
+        texts = [no_share(each, cluster.configuration).detail for each in ([number] * 2, [number, 1], [999, 999])]
+        assert ["largest part" in text for text in texts] == [True, False, False]
+
+
+async def test_the_errors_of_full_nodes_name_the_largest_part_and_the_command() -> None:
+    async with LocalCluster(tls=False, op_time=1, shards=2, bytes_max=1 << 18) as cluster:
+        error = await fill_with_empty_sets(cache := await cluster.client())
+        assert "The largest part is empty keys in sets. quorumcache status shows" in str(error)
+        with pytest.raises(
+            (Unavailable, OutcomeUnknown), match=r"largest part is empty keys in sets.*quorumcache status"
+        ):
+            await cache.namespace("exact").set("large", bytes(100_000))
+
+
+async def test_a_full_cluster_deletes_a_map_that_it_lacks() -> None:
+    async with LocalCluster(tls=False, op_time=1, shards=2, bytes_max=1 << 20) as cluster:
+        cache = await cluster.client()
+        with suppress(Unavailable):
+            for number in range(100):
+                await cache.map_(f"cart:{number}").set("x", bytes(40_000))
+        with suppress(Unavailable, OutcomeUnknown):
+            for number in range(1000):
+                await cache.namespace("exact").set(f"session:{number}", bytes(4000))
+        calls = [cache.map_(f"absent:{number}").delete() for number in range(300)]
+        assert set(await asyncio.gather(*calls, return_exceptions=True)) == {None}
+        assert cluster.node(0).status()["bytes_used"] <= 1 << 20
+
+
+@pytest.mark.real_time
+def test_the_runbook_deletes_only_empty_keys(capsys: pytest.CaptureFixture[str]) -> None:
+    (code,) = re.findall(r"```python\n(sets = .*?)```", RUNBOOK.read_text(), re.DOTALL)
+    with LocalCluster(f=0, tls=False) as cluster:
+        cache = cluster.sync_client()
+        for key in ("empty", "full"):
+            cache.set_(key).add("a")
+        cache.set_("empty").remove("a")
+        exec(code, {"cache": cache})
+        assert (capsys.readouterr().out, list(cache.namespace("sets").keys(""))) == ("empty\n", ["full"])
