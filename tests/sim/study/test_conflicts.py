@@ -224,6 +224,31 @@ def test_a_false_miss_is_stale_and_loses_the_earlier_update():
     assert row["stale_max_ms"] == pytest.approx(1100 - 210, abs=1)
 
 
+async def _write_and_read(cluster):
+    cache = await cluster.client()
+    await cache.set("key", b"v")
+    await asyncio.sleep(1.2)
+    await cache.get("key")
+
+
+_CALLS = {"workload": lambda draw: [Call(0.1, "write", "key"), Call(1.2, "read", "key")]}
+_WIPE_ALL = "at 0.5 s wipe n0 n1 n2 n3; at 0.6 s heal"
+
+
+@pytest.mark.parametrize(
+    ("calls", "story", "share"),
+    [
+        (_CALLS, "at 0 s cut n0; at 1 s let n1 lie absent; at 1 s cut n2; at 1 s heal n0", 0),
+        (_CALLS, _WIPE_ALL, 1),
+        ({"program": _write_and_read}, _WIPE_ALL, 1),
+    ],
+)
+def test_only_a_certain_miss_of_a_stored_key_is_wrong(calls, story, share):
+    run = sim.run(timeline=f"{story}; never heal", **calls, **WORLD)
+    row = run.summary()
+    assert (row["miss"], row["violations"], row["wrong_read_share"]) == (1, 0, share)
+
+
 async def _delete(cache):
     await cache.set("key", 1)
     await cache.delete("key")

@@ -122,6 +122,32 @@ def test_a_large_value_goes_to_four_nodes_and_comes_from_one(namespace):
     assert (row["write_bytes"], row["read_bytes"]) == pytest.approx((12e6, 3e6), rel=0.02)
 
 
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+def test_the_pages_that_writes_check_and_free_are_no_cost_of_the_reads(namespace):
+    async def program(cluster):
+        cache = await cluster.client(namespace=namespace)
+        await cache.set("key", random.randbytes(1_200_000))
+        await cache.set("key", b"small")
+        await cache.get("other")
+
+    assert sim.run(program=program, **WORLD).summary()["read_messages"] == 8
+
+
+def test_the_end_of_a_transaction_is_no_cost_of_the_next_read():
+    async def program(cluster):
+        async def change(transaction):
+            await transaction.get("first")
+            transaction.set("first", b"1")
+            transaction.set("second", b"2")
+
+        cache = await cluster.client(namespace="exact")
+        for _ in range(3):
+            await cache.transact(change)
+
+    row = sim.run(program=program, **WORLD).summary()
+    assert (row["read_messages"], row["read_signatures"]) == (8, 0)
+
+
 def test_the_first_read_of_a_write_is_no_cost_of_the_reads():
     async def program(cluster):
         cache = await cluster.client()
