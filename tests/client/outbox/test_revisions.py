@@ -18,6 +18,7 @@ from quorumcache.client.outbox.file import OutboxFile
 from quorumcache.testing import LocalCluster
 from tests.client.outbox.test_cut_site import subtract_both
 from tests.client.outbox.test_outbox import held
+from tests.support.flushing import drained
 
 KEEP = {"exact": ["stock:", "order:"], "maps": ["cart:"], "counters": ["sold:"]}
 FLUSH_S = 60
@@ -179,6 +180,29 @@ async def test_update_keeps_an_expiry_unless_a_waiting_call_has_chosen_one(offic
     await site.flush(FLUSH_S)
     assert 3000 < await office.ttl("stock:a") <= 3600 < await office.ttl("stock:c") <= 86_400
     assert await office.ttl("stock:b") == math.inf
+
+
+async def test_update_keeps_the_ttl_of_a_waiting_set_in_a_retry(office: Client[Any], tmp_path: Path) -> None:
+    site = await site_of(office, tmp_path)
+    with held(tmp_path):
+        await site.set("order:7", 1, ttl="1h")
+        await site.update("order:7", lambda count: count + 1)
+        await office.set("order:7", 5)
+    await drained(site, FLUSH_S)
+    assert await site.retry_dead(letters=await site.dead_letters()) == 1
+    await site.flush(FLUSH_S)
+    assert await office.get("order:7") == 2
+    assert 3000 < await office.ttl("order:7") <= 3600
+
+
+async def test_update_keeps_the_ttl_of_a_set_before_the_first_copy(office: Client[Any], tmp_path: Path) -> None:
+    with held(tmp_path):
+        site = office.outbox(tmp_path, keep=KEEP)
+        await site.set("order:7", 1, ttl="1h")
+        await site._await_first_copy(FLUSH_S)
+        await site.update("order:7", lambda count: count + 1)
+    await site.flush(FLUSH_S)
+    assert 3000 < await office.ttl("order:7") <= 3600
 
 
 async def test_a_batch_takes_one_synced_transaction_and_a_repeated_one_stores_nothing(
