@@ -193,17 +193,29 @@ def test_the_examples_of_shared_results_run(directory: Path, monkeypatch, capsys
         assert capsys.readouterr().out == "ada\nTrue\n"
 
 
-def test_the_examples_of_the_outbox_run(directory: Path, monkeypatch) -> None:
-    monkeypatch.chdir(directory)
+async def test_the_examples_of_the_outbox_run(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
     guide, reference, scope = DOCS / "python/outbox.md", DOCS / "reference/outbox.md", dict[str, Any]()
-    # The example of a job queue needs RQ and a Redis server, and never ends.
-    examples = "\n".join("" if heading == "Short-lived jobs" else code for heading, code in _lines(reference))
-    for runs in (1, 2):
-        exec(compile(_code_of(guide), guide, "exec"), scope)
-        exec(compile(examples, reference, "exec"), scope)
-        with closing(scope["cache"]) as cache:
-            scope["site"].flush(60)
-            assert (cache.counter("visits").value(), cache.get("cat:tea")) == (runs, 3)
+
+    def run() -> None:
+        try:
+            for page in (guide, reference):
+                exec(compile(_code_of(page), page, "exec"), scope)
+        finally:
+            with closing(scope["shop"]):
+                scope["site"].flush(60)
+
+    namespaces = [NamespaceInfo("shop", "exact"), NamespaceInfo("maps", "map"), NamespaceInfo("counters", "counter")]
+    async with LocalCluster(writers=["office", "rome"], tls=False, op_time=30.0, namespaces=namespaces) as cluster:
+        (tmp_path / "chain/keys").mkdir(parents=True)
+        (tmp_path / "chain/cluster.toml").write_text(to_toml(cluster.signed), encoding="utf-8")
+        write_key_file(tmp_path / "chain/keys/writer-rome.key", cluster.writers["rome"], role="writer")
+        office = await cluster.client("office", namespace="shop", serializer="json")
+        await asyncio.to_thread(run)
+        assert await office.get_many(["stock:tea", "cat:tea"]) == {"stock:tea": 89, "cat:tea": {"price": 3}}
+        with pytest.raises(quorumcache.EditConflict, match="order:rome:7"):  # The guide says so of a repeated sale.
+            await asyncio.to_thread(run)
+        assert (await office.get("stock:tea"), await office.counter("sold:tea").value()) == (90, 1)
 
 
 def test_the_example_of_a_lying_node_runs() -> None:
