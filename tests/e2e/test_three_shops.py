@@ -30,6 +30,8 @@ SHOPS = ("rome", "paris", "oslo")
 WORKERS_COUNT = 4
 SALES_COUNT = 5000
 PAUSE_S = 0.4
+#: Kills by the clock would meet the workers of a busy machine before they have started.
+SALES_BETWEEN_KILLS = (50, 200)
 #: The second cut of each shop lasts until nodes have forgotten all tombstones.
 CUTS_S = (8, 65, 3, 15, 5)
 NAMESPACES = [NamespaceInfo("shop", "exact", quota_bytes=12 << 20), NamespaceInfo("counters", "counter")]
@@ -73,12 +75,10 @@ class Shop:
 
     async def suffer(self) -> None:
         """Cause faults until all sales are made."""
-        while not self.sold_count:
-            await asyncio.sleep(0.5)
-            self._check_workers()
+        await self._await_sales(1)
         cuts = asyncio.create_task(self._cut())
         while self.sold_count < len(self.sales):
-            await asyncio.sleep(self._draw.uniform(5, 20))
+            await self._await_sales(self._draw.randint(*SALES_BETWEEN_KILLS))
             is_power_cut = self._draw.random() < 0.1
             numbers = range(WORKERS_COUNT) if is_power_cut else [self._draw.randrange(WORKERS_COUNT)]
             self._check_workers()
@@ -88,6 +88,12 @@ class Shop:
             for number in numbers:
                 await self._start(number)
         await cuts
+
+    async def _await_sales(self, more_count: int) -> None:
+        goal = min(self.sold_count + more_count, len(self.sales))
+        while self.sold_count < goal:
+            await asyncio.sleep(0.5)
+            self._check_workers()
 
     async def _cut(self) -> None:
         for cut_s in CUTS_S:
