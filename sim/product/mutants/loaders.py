@@ -83,7 +83,7 @@ def _late_caller_joins(patches: Patches) -> None:
 @_add("tags: a result counts with any later token", workload="whole", action="tags.load")
 def _label_ignores_headers(patches: Patches) -> None:
     patches.wrap(
-        get_or_set, "label_of", lambda real: lambda tokens, call: real({x: y[:1] for x, y in tokens.items()}, call)
+        get_or_set, "label_of", lambda real: lambda tokens, *call: real({x: y[:1] for x, y in tokens.items()}, *call)
     )
 
 
@@ -117,7 +117,7 @@ def _large_result_ignores_tokens(patches: Patches) -> None:
 
 @_add("labels: a result beside a key ignores that key's entry", workload="whole", action="labels.load")
 def _beside_ignores_entry(patches: Patches) -> None:
-    patches.set(get_or_set, "label_of", lambda tokens, call: label_of({} if call else tokens, call))
+    patches.set(get_or_set, "label_of", lambda tokens, call=b"": label_of({} if call else tokens, call))
 
 
 _trusting = partial(add, workload="whole", action="trust.load")
