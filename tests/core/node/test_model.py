@@ -48,7 +48,8 @@ class NodeAgainstModel(RuleBasedStateMachine):
         started_us = START_US if recovering else None
         self.node = Node(CONFIGURATION, 0, key_of("node 0").sign, verifier, started_us=started_us)
         self.now_us = START_US
-        self.floor_us = START_US + 2 * S if recovering else 0
+        # A dropped promise raises only the first of these (§7).
+        self.floor_us = self.plain_floor_us = START_US + 2 * S if recovering else 0
         self.recovering = recovering
         self.current: dict[str, craft.Crafted] = {}
         self.promises: list[tuple[craft.Crafted, int]] = []  # In the order in which they were made.
@@ -112,7 +113,7 @@ class NodeAgainstModel(RuleBasedStateMachine):
         if stored is not None and crafted.stamp <= stored.stamp:
             return m.OK
         promised = any(c is crafted for c in self.open(k))
-        evicted = stored is None and not promised and crafted.time_us <= self.floor_us
+        evicted = stored is None and not promised and crafted.time_us <= self.plain_floor_us
         if not evicted:
             self.current[k] = crafted
         self.promises = [(c, t) for c, t in self.promises if key(c) != k or c.stamp > crafted.stamp]
@@ -124,7 +125,7 @@ class NodeAgainstModel(RuleBasedStateMachine):
     def evict(self, k: str) -> None:
         if k in self.current:
             self.node.slots.drop(slot(k))
-            self.floor_us = max(self.floor_us, self.current.pop(k).time_us)
+            self.forget(k)
 
     @rule(by_us=st.sampled_from((1, S, 3 * S, 7 * S)))
     def wait(self, by_us: int) -> None:
@@ -140,8 +141,11 @@ class NodeAgainstModel(RuleBasedStateMachine):
                 self.floor_us = max(self.floor_us, crafted.time_us)
         for k, stored in list(self.current.items()):
             if len(stored.salted) == 16 and stored.time_us + 2 * S < self.now_us and not self.recovering:
-                del self.current[k]
-                self.floor_us = max(self.floor_us, stored.time_us)
+                self.forget(k)
+
+    def forget(self, k: str) -> None:
+        self.plain_floor_us = max(self.plain_floor_us, self.current.pop(k).time_us)
+        self.floor_us = max(self.floor_us, self.plain_floor_us)
 
     @rule()
     def recovered(self) -> None:
