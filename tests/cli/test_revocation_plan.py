@@ -61,7 +61,9 @@ def edit(choices: Mapping[str, str], default: str = "", without: str = "") -> li
 
 async def make_plan(leak: Leak) -> list[str]:
     """Return the words of the next command."""
-    text = await leak.admin("keep-data", "alice.2", "--backup", "monday.backup", "--plan", "plan.csv")
+    text = await leak.admin(
+        "keep-data", "alice.2", "--backup", "monday.backup", "--plan", "plan.csv", "--writers-stopped"
+    )
     return shlex.split(re.findall(r"Next: quorumcache (.*)", text)[0])
 
 
