@@ -17,6 +17,7 @@ MUTANTS_BY_WORDS: Final = {
     "*Signature cache*": ("cache-without-signature",),
     "**Checks of form**": ("one-signer-many-grants", "bitmaps-ignored", "value-unchecked"),
     "grace time (R)": ("no-grace-in-prepare",),
+    "(R) Rules 3 and 4 do not apply": ("conditional-deletion-overtakes",),
     "**3. Overtaken**": ("overtaken-does-not-complete", "overtaken-at-once"),
     "*1i. Hedged read*": ("hedged-read-ends-twice",),
     "*2b. Good set*": ("highest-of-q",),
