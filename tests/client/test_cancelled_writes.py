@@ -190,3 +190,37 @@ def test_the_end_of_a_crdt_lands_in_a_healthy_cluster() -> None:
         return await cart.get("tea"), await tries.value()
 
     assert play(program, round_trip_ms=40) == (None, 0)
+
+
+@pytest.mark.parametrize("is_left_first", [True, False], ids=["left first", "left last"])
+@pytest.mark.parametrize("end", [lambda counter: counter.delete(), lambda counter: counter.expire(1)])
+def test_the_end_of_a_counter_does_not_travel_with_a_waiting_call(end: Call, is_left_first: bool) -> None:
+    async def program(cluster: Any) -> Any:
+        ada, bob = [(await cluster.client(name)).counter("sales") for name in ("ada", "bob")]
+        await ada.add(5)
+        cluster.inject("cut ada")
+        in_flight = asyncio.ensure_future(ada.expire("2h"))
+        await asyncio.sleep(0.1)
+        calls = [leave(end(ada)), ada.expire("1h")]
+        queued = []
+        for call in calls if is_left_first else reversed(calls):
+            queued.append(asyncio.ensure_future(call))
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(1)
+        await bob.add(5)
+        cluster.inject("heal")
+        answers = await asyncio.gather(in_flight, *queued)
+        await asyncio.sleep(15)
+        return answers.count(True), await bob.value(), round((await bob.ttl() or 0) / 3600)
+
+    assert play(program) == (2, 10, 1)
+
+
+def test_an_invalidation_removes_a_tag_that_a_later_loader_has_created() -> None:
+    def load_with_tag(row: bytes) -> Call:
+        return lambda cache: cache.get_or_set("key", lambda: row, ttl=600, tags=["user"])
+
+    def invalidate(cache: Any) -> Any:
+        return cache.invalidate_tags("user")
+
+    assert after_cut(nothing, invalidate, load_with_tag(b"old"), load_with_tag(b"new")) == b"new"

@@ -6,7 +6,9 @@ from quorumcache.core import messages as m
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.client.pending_write import PendingWrite, StampRange
 from quorumcache.core.client.write.abandoned import floors_to_pass
-from quorumcache.core.model import DELETE, PUT, SALT_BYTES
+from quorumcache.core.client.write_queue import GAVE_WAY
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.model import DELETE, PUT, SALT_BYTES, slot_of
 from tests.core.client.test_conditions import deliver, held_commits, look, with_value, write_if
 from tests.support.cluster import Client, Cluster, configuration_of, slot
 from tests.support.steps import S, finish, value_of
@@ -79,3 +81,15 @@ def test_one_node_cannot_lift_an_abandoned_deletion_to_the_present(code: int) ->
     claim = m.Refusal(0, code, now_us)
     assert floors_to_pass(core, write, [claim], now_us) == [now_us - cluster.configuration.max_skew_us]
     assert floors_to_pass(core, write, [claim] * 2, now_us) == [now_us] * 2
+
+
+def test_a_call_that_outlasts_a_withdrawn_deletion_stays_ahead_of_later_calls() -> None:
+    configuration = configuration_of(1, namespaces=(NamespaceInfo("sales", type="counter"),))
+    queue, base = Cluster(configuration=configuration).client().core, slot_of(b"sales", b"a")
+    queue.write(base, DELETE, b"", 0, "left", called_us=1)
+    queue.write(base, PUT, b"", 10 * S, "waiting", called_us=2)
+    queue.mark_in_flight(deletion := queue._ready.pop(base))
+    queue.write(base, PUT, b"", 20 * S, "later", called_us=3)
+    queue.withdraw(deletion, deletion.calls[1:])
+    assert queue.done == [("left", GAVE_WAY)]
+    assert [(each.tokens, each.expires_at_us) for each, _ in queue.unwritten()] == [(["waiting", "later"], 20 * S)]
