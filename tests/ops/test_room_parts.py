@@ -11,6 +11,8 @@ import pytest
 
 from quorumcache import Client, OutcomeUnknown, Unavailable
 from quorumcache.core.client.failures import no_share
+from quorumcache.core.config import NamespaceInfo
+from quorumcache.core.node.store import census
 from quorumcache.core.room_parts import RoomPart
 from quorumcache.ops.room import never_evicted
 from quorumcache.testing import LocalCluster
@@ -64,6 +66,17 @@ async def test_the_parts_are_namespaces_empty_keys_and_receipts(storage: str) ->
         assert "keys in maps" not in await parts_of(cluster)
 
 
+async def test_evictable_keys_cost_the_census_no_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with LocalCluster(f=0, tls=False, shards=2) as cluster:
+        cache = await cluster.client()
+        await cache.set_many({f"page:{number}": b"" for number in range(1000)})
+        await cache.namespace("exact").set("lock", b"")
+        monkeypatch.setattr(census, "STEP_ENTRIES_MAX", 4)
+        counting = census.Census(cluster.node(0).node.slots)
+        counting.step(0)
+        assert counting.keys == {RoomPart("exact", "keys"): 1}
+
+
 async def test_a_liar_changes_no_part() -> None:
     async with LocalCluster(tls=False) as cluster:
         await (await cluster.client()).counter("sales").add()
@@ -100,6 +113,20 @@ async def test_a_full_cluster_deletes_a_map_that_it_lacks() -> None:
         calls = [cache.map_(f"absent:{number}").delete() for number in range(300)]
         assert set(await asyncio.gather(*calls, return_exceptions=True)) == {None}
         assert cluster.node(0).status()["bytes_used"] <= 1 << 20
+
+
+async def test_a_writer_that_may_not_read_learns_that_its_deletion_has_met_full_nodes() -> None:
+    spaces = NamespaceInfo("exact", "exact"), NamespaceInfo("maps", "map", readers=("a",))
+    async with LocalCluster(
+        f=0, op_time=1, shards=2, bytes_max=1 << 18, writers=["a", "b"], namespaces=spaces
+    ) as cluster:
+        cache = await cluster.client("b")
+        with suppress(Unavailable, OutcomeUnknown):
+            for number in range(1000):
+                await cache.namespace("exact").set(f"session:{number}", bytes(4000))
+        calls = [cache.map_(f"absent:{number}").delete() for number in range(60)]
+        errors = list(filter(None, await asyncio.gather(*calls, return_exceptions=True)))
+        assert {"has no room" in str(error) for error in errors} == {True}
 
 
 @pytest.mark.real_time

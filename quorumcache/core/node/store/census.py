@@ -18,8 +18,6 @@ from quorumcache.core.types.pages import TOKEN_END
 
 #: A step counts so many entries.
 STEP_ENTRIES_MAX: Final = 200
-#: Skipping so many evictable keys takes as long as counting one entry.
-_SKIPPED_EACH: Final = 32
 #: After a round, the census rests for as long as that took, and for this time.
 _REST_US: Final = 1_000_000
 
@@ -41,6 +39,8 @@ class Census:
         self._fields: list[StoredEntry] = []
         self._part_of_fields = RoomPart("", "keys")
         self._round_us = 0
+        #: The first bytes of the slots that this round counts.
+        self._prefixes: set[bytes] = set()
 
     @property
     def largest(self) -> RoomPart | None:
@@ -56,16 +56,14 @@ class Census:
         if self._number < 0:
             if now_us < self._round_us:
                 return
-            self._round_us = now_us
-        work = STEP_ENTRIES_MAX
-        while work > 0:
-            work -= 1
+            self._begin_round(now_us)
+        for _ in range(STEP_ENTRIES_MAX):
             if self._fields:
                 self._sizes[self._part_of_fields] += self._size_of(self._fields.pop())
             elif self._slots:
                 self._count_key(self._slots.pop(), now_us)
             elif self._end_shard():
-                work -= self._begin_shard()
+                self._slots = self._table.shards[self._number].slots.in_namespaces(self._prefixes)
             else:
                 self._round_us = now_us + (now_us - self._round_us) + _REST_US
                 return
@@ -81,14 +79,11 @@ class Census:
         self._number = self._number + 1 if self._number + 1 < len(self._table.shards) else -1
         return self._number >= 0
 
-    def _begin_shard(self) -> int:
-        """Return the work that this took."""
+    def _begin_round(self, now_us: int) -> None:
         table = self._table
         kept = (prefix for prefix in table.types if table.memory.pool_of(prefix) is table.memory.kept)
-        prefixes = (*table.configuration.exact_prefixes, *kept)
-        slots = table.shards[self._number].slots
-        self._slots = [slot for slot in slots if slot.startswith(prefixes)]
-        return len(slots) // _SKIPPED_EACH
+        self._prefixes = {*table.configuration.exact_prefixes, *kept}
+        self._round_us = now_us
 
     def _count_key(self, slot: bytes, now_us: int) -> None:
         if (stored := self._table.current.get(slot)) is None:

@@ -1,7 +1,7 @@
 """The keys of one shard, sorted so that a search for a prefix examines only the keys that match."""
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import chain
 from operator import itemgetter
 from typing import Final
@@ -46,6 +46,10 @@ class SlotIndex:
         del slots[slots.index(slot, bisect_left(slots, order(slot), key=order))]
         if not slots:
             del self._by_namespace[head]
+
+    def in_namespaces(self, heads: Container[bytes]) -> list[bytes]:
+        """Return the slots that begin with one of the namespaces `heads`."""
+        return [*chain.from_iterable(slots for head, slots in self._by_namespace.items() if head in heads)]
 
     def starting_with(self, head: bytes, prefix: bytes) -> list[bytes]:
         """Return the slots that begin with the namespace `head`, and have `prefix` from their key on.
