@@ -167,6 +167,23 @@ def test_a_client_of_the_environment_keeps_its_cluster(place: Path) -> None:
     assert run_program(place, program) == ["v"]
 
 
+def test_a_client_travels_with_the_name_of_its_keys_variable(
+    team: LocalCluster, place: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SHOP_KEY", (place / "writer.key").read_text())
+    client = pickle.loads(pickle.dumps(Client("cluster.toml", key="env:SHOP_KEY")))
+    assert client.writer == team.writers["default"].public
+
+
+def test_an_agent_on_demand_needs_no_working_directory(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (release := place / "release").mkdir()
+    with monkeypatch.context() as patch:
+        patch.chdir(release)
+        release.rmdir()
+        client = Client(place / "cluster.toml", key=place / "writer.key", agent="auto")
+    assert client._recipe.resolved["agent"] == "auto"
+
+
 def test_a_client_of_an_agent_travels_as_its_socket(tmp_path: Path) -> None:
     stored = pickle.dumps(Client(agent=tmp_path / "agent.sock"))
     assert b"agent.sock" in stored
