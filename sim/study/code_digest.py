@@ -23,6 +23,7 @@ _DECIDING: Final = {
         "wire",
         "errors.py",
         "files/disk.py",
+        "files/paths.py",
         "files/text_file.py",
         "storage/progress.py",
         "storage/shard_rows.py",

@@ -192,6 +192,10 @@ class FakeOperations:
         """Answer the notice of a loader. This cache has no bulk deletions."""
         return Doubted([], {})
 
+    async def try_whole(self, slot: bytes, outcome: Outcome) -> Outcome:
+        """Return `outcome`, because this cache has no large values."""
+        return outcome
+
     def count_hits(self, hits_count: int, keys_count: int = 1) -> None:
         """Count nothing. tests/client/test_hit_ratio.py uses real clients."""
 

@@ -202,7 +202,7 @@ def test_functions_and_methods(sync_client: SyncClient) -> None:
             return item.encode()
 
     assert square(4) == b"16"
-    while sync_client.get(square.key_of(4)) is None:
+    while not sync_client.scan(square.key_of(4)).keys:
         time.sleep(0.002)
     assert square(number=4) == b"16"
     assert calls == [4]
@@ -218,7 +218,7 @@ def test_functions_and_methods(sync_client: SyncClient) -> None:
 
     assert not inspect.iscoroutinefunction(half)
     assert [half(4), half(6)] == [b"2", b"3"]
-    while len(sync_client.get_many([half.key_of(4), half.key_of(6)])) < 2:
+    while not {half.key_of(4), half.key_of(6)} <= set(sync_client.keys("")):
         time.sleep(0.002)  # A slow store ends after its call.
     assert half.clear() == 2
     assert list(inspect.signature(Shop().price).parameters) == ["item"]
