@@ -38,7 +38,7 @@ class Census:
         self._slots: list[bytes] = []
         self._fields: list[StoredEntry] = []
         self._part_of_fields = RoomPart("", "keys")
-        self._round_us = 0
+        self._began_us = self._rests_until_us = 0
         #: The first bytes of the slots that this round counts.
         self._prefixes: set[bytes] = set()
 
@@ -54,7 +54,7 @@ class Census:
     def step(self, now_us: int) -> None:
         """Go on counting, unless the census rests."""
         if self._number < 0:
-            if now_us < self._round_us:
+            if now_us < self._rests_until_us:
                 return
             self._begin_round(now_us)
         for _ in range(STEP_ENTRIES_MAX):
@@ -65,7 +65,7 @@ class Census:
             elif self._end_shard():
                 self._slots = self._table.shards[self._number].slots.in_namespaces(self._prefixes)
             else:
-                self._round_us = now_us + (now_us - self._round_us) + _REST_US
+                self._rests_until_us = now_us + (now_us - self._began_us) + _REST_US
                 return
 
     def _end_shard(self) -> bool:
@@ -83,7 +83,7 @@ class Census:
         table = self._table
         kept = (prefix for prefix in table.types if table.memory.pool_of(prefix) is table.memory.kept)
         self._prefixes = {*table.configuration.exact_prefixes, *kept}
-        self._round_us = now_us
+        self._began_us = now_us
 
     def _count_key(self, slot: bytes, now_us: int) -> None:
         if (stored := self._table.current.get(slot)) is None:
