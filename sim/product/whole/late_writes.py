@@ -82,7 +82,7 @@ async def play_late_writes(stage: Stage) -> None:
         await asyncio.sleep(1)  # The agent starts.
         clients = {"own": cluster.client(), "agent": agent.worker()}
         for client in clients.values():
-            await client.__aenter__()  # It stays open, and goes on with the writes.
+            await client.__aenter__()  # It stays open, so its writes continue.
             await client.namespace("exact").set("first", b"")
         liar.behaviour = RefusesEverything(liar.key.sign)
         for process in (ada, agent.process):

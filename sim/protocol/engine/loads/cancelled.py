@@ -37,7 +37,7 @@ _LOOKS: Final = 20
 _OLD: Final = b"old"
 #: With these features, an abandoned write may never land.
 _SPOILING: Final = frozenset((*DISTURBING, "client_crash")) - {"cancelled"}
-#: What the other client does during the cut.
+#: The other client's calls during the cut.
 _LATER: Final = ("set", "delete", "set and touch", "load", "nothing")
 
 
