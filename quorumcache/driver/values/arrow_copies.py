@@ -67,11 +67,13 @@ class Copier:
         if types.is_boolean(kind):
             buffers = [_bits(compute.fill_null(array, False))]
         elif (offset_type := _offset_type(kind)) is not None:
-            offsets = _offsets(compute.binary_length(array), offset_type)
-            size = offsets[-1].as_py()
             # This concatenation begins at offset 0, and has no text of missing cells.
             present = pyarrow.concat_arrays([array.drop_null()])
-            buffers = [_exact(offsets), _first(present.buffers()[2], size)]
+            if len(present) == len(array) > 0:
+                offsets = pyarrow.Array.from_buffers(offset_type, len(array) + 1, [None, present.buffers()[1]])
+            else:
+                offsets = _offsets(compute.binary_length(array), offset_type)
+            buffers = [_exact(offsets), _first(present.buffers()[2], offsets[-1].as_py())]
         else:
             width = kind.byte_width
             cells = pyarrow.Array.from_buffers(pyarrow.binary(width), len(array), array.buffers(), -1, array.offset)

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.msgpack import Ext
 
 from quorumcache.driver.values.arrays import FLOAT_BYTES, NumpySerializer, TooLarge, array_in, check_content_size
-from quorumcache.driver.values.frames import FrameReader, form_of_pandas
+from quorumcache.driver.values.frames import FrameReader, FrameWriter
 from quorumcache.driver.values.interrupts import is_interrupt
 from quorumcache.driver.values.polars_frames import check_size_of_polars, frame_of_table, is_of_polars, table_of_polars
 from quorumcache.driver.values.scalars import form_of_scalar, scalar_in
@@ -152,7 +152,7 @@ class _Writer:
             check_size_of_polars(value, self._size)
             # All columns of a process share their categories, so only those in use belong to the value.
             return self._leaf(code, stream_of_table(table_of_polars(value), keeps_categories=False))
-        if (form := form_of_pandas(value, self.pack)) is not None:
+        if (form := FrameWriter(self.pack).form_of(value)) is not None:
             return Ext(_Code.PANDAS.value, _encode(form))
         advice = "Call its collect()" if type(value).__name__ == "LazyFrame" else _ADVICE
         raise ValueError(f"it is a {type(value).__name__}. {advice}")

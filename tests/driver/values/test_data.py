@@ -2,12 +2,14 @@
 
 import collections
 import dataclasses
+import io
 import subprocess
 import sys
 import tracemalloc
 from contextlib import suppress
 from datetime import timedelta, tzinfo
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pandas as pd
@@ -19,10 +21,11 @@ from hypothesis import strategies as st
 from msgspec.msgpack import Ext, encode
 
 from fuzz.data_samples import FRAMES, SAMPLES, SCALARS
+from quorumcache.driver.values import tables
 from quorumcache.driver.values.arrays import TooLarge
 from quorumcache.driver.values.data import MAGIC, NESTING_MAX
 from quorumcache.driver.values.serializers import serializer_of
-from quorumcache.driver.values.tables import stream_of_frame, stream_of_table
+from quorumcache.driver.values.tables import ColumnStreams, WouldChange, stream_of_frame, stream_of_table
 from quorumcache.errors import InvalidValue
 from tests.support.equal_data import assert_same
 from tests.support.slow_rows import calmly
@@ -219,3 +222,62 @@ def test_damaged_bytes_raise_only_invalid_value(stored: bytes, data: Any) -> Non
         damaged[at] = byte
     with suppress(InvalidValue):
         DATA.loads(bytes(damaged))
+
+
+# --- the work for each column ---
+
+
+def spy(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str) -> Mock:
+    monkeypatch.setattr(owner, name, calls := Mock(wraps=getattr(owner, name)))
+    return calls
+
+
+@pytest.mark.parametrize("kind", ["str", "string", "boolean", "Int8", "UInt64", "Float32"])
+def test_a_column_has_the_bytes_of_a_frame_with_only_that_column(kind: str) -> None:
+    streams = ColumnStreams()
+    for cells in ([1, 0, 1], [0, None, 1], [None], []):
+        for array in (whole := pd.array(cells, dtype=kind), whole[1:], whole[::2]):
+            assert streams.stream_of(array) == stream_of_frame(pd.DataFrame({"cells": array}))
+
+
+def test_a_column_is_refused_if_a_reader_would_get_other_cells(monkeypatch: pytest.MonkeyPatch) -> None:
+    for back in (pd.array([1, 3], dtype="Int64"), pd.array([1, 2], dtype="Int32")):
+        monkeypatch.setattr(tables, "cells_in_stream", Mock(return_value=back))
+        with pytest.raises(WouldChange):
+            ColumnStreams().stream_of(pd.array([1, 2], dtype="Int64"))
+
+
+def test_text_columns_share_a_schema_and_are_read_without_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    frame = pd.DataFrame({at: pd.array(["a", None, str(at)], dtype="string") for at in range(8)})
+    schemas, frames = spy(monkeypatch, tables, "_table_of"), spy(monkeypatch, tables, "_frame_of")
+    assert_same(DATA.loads(DATA.dumps(frame)), frame)
+    assert (schemas.call_count, frames.call_count) == (1, 0)
+
+
+def test_equal_columns_of_numbers_share_the_work_for_their_header(monkeypatch: pytest.MonkeyPatch) -> None:
+    frame = pd.DataFrame(np.arange(1500.0).reshape(3, 500))
+    calls = [spy(monkeypatch, np.lib.format, f"{verb}_array_header_1_0") for verb in ("read", "write")]
+    assert_same(DATA.loads(DATA.dumps(frame)), frame)
+    assert max(each.call_count for each in calls) <= 1
+
+
+@pytest.mark.parametrize("kind", ["?", "i1", ">i4", "f2", "g", "c8", "M8[s]"])
+def test_a_matrix_comes_back_writable_and_with_its_type(kind: str) -> None:
+    back = DATA.loads(DATA.dumps(frame := pd.DataFrame(np.arange(6).astype(kind).reshape(2, 3))))
+    assert list(back.dtypes) == list(frame.dtypes)
+    assert back.to_numpy().tolist() == frame.to_numpy().tolist()
+    back.iloc[0, 0] = back.iloc[1, 1]
+
+
+@pytest.mark.parametrize("kind", [">i4", "M8[s]", "M8[1000ms]", "U2", [("a", "i1"), ("b", "f8")]])
+def test_an_array_has_the_bytes_that_numpy_saves(kind: Any) -> None:
+    whole = np.arange(6).astype(kind).reshape(2, 3)
+    for array in (whole, whole.T, whole[:0], whole[0, ::2], whole[0, :1].reshape(())):
+        np.save(file := io.BytesIO(), array.copy("C"))
+        assert serializer_of("numpy").dumps(array) == file.getvalue()
+
+
+def test_renaming_the_fields_of_an_array_changes_no_later_read() -> None:
+    data = DATA.dumps(np.zeros(2, [("a", "i1")]))
+    DATA.loads(data).dtype.names = ("b",)
+    assert DATA.loads(data).dtype.names == ("a",)
