@@ -7,6 +7,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from quorumcache.client.loaders.description import Description
 from quorumcache.client.loaders.function_keys import FunctionKeys
 from quorumcache.errors import Misuse
 
@@ -52,3 +53,18 @@ def test_an_array_with_other_objects_or_a_mask_is_refused(value: Any) -> None:
 def test_an_array_as_a_default_is_no_part_of_the_key() -> None:
     keys = {FunctionKeys(lambda a=array: None, None, OrderedDict()).key_of((), {}) for array in np.eye(2)}
     assert len(keys) == 1
+
+
+def test_cells_have_the_forms_and_the_details_of_the_items_of_a_list() -> None:
+    cells = [1, 2, (3,), "a", "b", None, 4, 1 << 64, True, 1.5, -(1 << 63), (5,), b"x", np.int8(6)]
+    of_array, of_list = Description(), Description()
+    assert of_array.form_of(np.fromiter(cells, object))[-1] == of_list.form_of(cells)[-1]
+    assert of_array.details == of_list.details != []
+
+
+@pytest.mark.parametrize("kind", ["str", "Int64"])
+def test_plain_cells_are_not_described_one_by_one(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    form_of, values = Description.form_of, []
+    monkeypatch.setattr(Description, "form_of", lambda *given, **more: values.append(0) or form_of(*given, **more))
+    key_of(pd.DataFrame({"x": pd.Series(range(1000)).astype(kind)}))
+    assert 0 < len(values) < 20
