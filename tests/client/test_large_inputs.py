@@ -3,6 +3,7 @@
 import asyncio
 import random
 import time
+import tracemalloc
 from collections.abc import Callable
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 import sim
 from quorumcache import Misuse
 from quorumcache.client.collections.handle import FIELDS_IN_CALL_MAX
+from quorumcache.core.client import known_values
 from quorumcache.core.client.known_values import KNOWN_BYTES_MIN, UNUSED_US_MAX, KnownValue, KnownValues
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.driver.flow.known_budget import BUDGET_VARIABLE, share_budget
@@ -134,6 +136,54 @@ def test_values_that_change_often_take_one_round_trip_to_distant_nodes(count: in
                 assert version == 0 or time.monotonic() - began_s < 0.12
 
     sim.check(program, seeds=[0], faults=0, liars=0, round_trip_ms=80)
+
+
+def test_pages_are_kept_at_their_second_read_however_distant_the_nodes_are() -> None:
+    value = random.Random(1).randbytes(2_000_000)
+
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        await cache.set("k", value)
+        for is_kept in (False, True):
+            assert await cache.get("k") == value
+            assert (known_of(cache).size_bytes > 0.98 * len(value)) == is_kept
+
+    sim.check(program, seeds=[0], faults=0, liars=0, round_trip_ms=80)
+
+
+def test_a_value_above_the_budget_still_travels_less_than_at_its_first_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(known_values, "KNOWN_BYTES_MAX", 3_200_000)
+    value = random.Random(1).randbytes(4_000_000)
+
+    async def program(cluster: Any) -> None:
+        cache = await cluster.client()
+        await cache.set("k", value)
+        for _ in range(10):
+            assert await cache.get("k") == value
+
+    assert sent_bytes(program, "read") < 8 * len(value)
+
+
+async def test_a_repeated_hit_holds_two_copies_of_a_large_result_at_most() -> None:
+    value = random.Random(1).randbytes(4_000_000)
+    async with LocalCluster(tls=False) as cluster, await cluster.client() as cache:
+
+        @cache.cached(tags=["model"], trust=["default"], cache_timeout=60)
+        async def result() -> bytes:
+            return value
+
+        for _ in range(2):
+            await result()
+            assert await result.proof()  # It waits for the store.
+        await result()
+        tracemalloc.start()
+        try:
+            assert await result() == value
+            _, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        gets_pages = not operations_of(cache).engine.has_sessions  # An agent sends them to its worker each time.
+        assert peak_bytes < (2.5 + gets_pages) * len(value)
 
 
 def test_the_clients_of_a_process_share_one_budget(monkeypatch: pytest.MonkeyPatch) -> None:

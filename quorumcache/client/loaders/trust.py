@@ -12,8 +12,7 @@ from typing import Final
 
 from quorumcache.core.client.outcome import Found
 from quorumcache.core.config.amend import earlier_keys
-from quorumcache.core.model import SALT_BYTES
-from quorumcache.core.types.envelopes import ORIGIN, PREAMBLE_BYTES_MAX, SLOT_HASH_BYTES, preamble_of
+from quorumcache.core.types.envelopes import ORIGIN, SLOT_HASH_BYTES, preamble_of
 from quorumcache.driver.namespace.operations import Operations
 from quorumcache.driver.namespace.paging import Joined
 from quorumcache.errors import CannotOpen, InvalidValue, Misuse
@@ -65,10 +64,8 @@ def is_trusted(operations: Operations, slot: bytes, found: Found, trust: Trust) 
     if has_rewritten_page or not is_signed_by_trusted(operations, found, trust):
         return False
     origin = origin_of(_writers_of(operations, found)[0], slot)
-    if not operations.is_encrypted:  # This spares a copy of the value.
-        return preamble_of(found.salted[SALT_BYTES : SALT_BYTES + PREAMBLE_BYTES_MAX]).origin == origin
     try:
-        return preamble_of(operations.bytes_of(slot, found)).origin == origin
+        return preamble_of(operations.view_of(slot, found)).origin == origin
     except CannotOpen, InvalidValue:
         return False
 
