@@ -102,7 +102,7 @@ class OutboxKeys[R](ABC):
         start, now_us = target_in(self._operations, prefix_bytes(prefix)), now_us_of(self._operations)
 
         def living(tables: Tables) -> list[bytes]:
-            return [key for key, _ in Copy(tables).listing(start, now_us)]
+            return Copy(tables).living_keys(start, now_us)
 
         return self._read(living, lambda keys: [as_given(key, prefix) for key in keys], is_short=False)
 
