@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from quorumcache import Client, ConfigurationError, ConfigurationMismatch, DataKeys, Misuse, OutcomeUnknown, Unavailable
+from quorumcache.agent.answers import LARGE_BYTES, AnswerQueue
 from quorumcache.agent.frames import WorkerFrames
 from quorumcache.agent.listening import serving
 from quorumcache.core.client.exact.draft import Replacement
@@ -330,3 +331,13 @@ async def test_many_readers_of_one_large_value_share_its_answer(
     assert set(await asyncio.gather(*(cache.get("page") for _ in range(300)))) == {page}
     assert not agent.running._events["dropped"]
     assert not any(session.held_bytes() for session in agent.running._sessions)
+
+
+def test_the_queue_of_answers_copies_no_body_and_shares_equal_large_ones() -> None:
+    queue, large = AnswerQueue(), bytes(LARGE_BYTES)
+    grown_bytes = sum(queue.add(b"head", body) for body in (large, bytes(LARGE_BYTES), b"1", b"1"))
+    assert LARGE_BYTES < grown_bytes == queue.size_bytes < 2 * LARGE_BYTES
+    parts = queue.take()
+    assert parts == [b"head", large, b"head", large, b"head", b"1", b"head", b"1"]
+    assert parts[1] is parts[3] is large
+    assert queue.size_bytes == 0

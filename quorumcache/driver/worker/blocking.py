@@ -12,7 +12,8 @@ from quorumcache.driver.runtime.process import for_threads
 from quorumcache.driver.worker import messages as w
 from quorumcache.driver.worker.view import AgentClock, AgentView
 
-_CHUNK_BYTES: Final = 64 << 10
+#: `recv` allocates its whole size, which is slow for a large one. So that is only for the rest of a frame.
+_CHUNK_BYTES, _LARGE_CHUNK_BYTES = 64 << 10, 256 << 10
 #: The program may have asked to die of SIGPIPE.
 _NO_SIGNAL: Final[int] = getattr(socket, "MSG_NOSIGNAL", 0)
 
@@ -79,7 +80,7 @@ class BlockingSocket:
     def receive(self) -> Iterator[tuple[Any, int]]:
         """Yield the answers that have arrived, each with its request's number. Call this after `wait`."""
         try:
-            if not (data := self._socket.recv(_CHUNK_BYTES)):
+            if not (data := self._socket.recv(_LARGE_CHUNK_BYTES if self._frames.buffer else _CHUNK_BYTES)):
                 raise OSError(errno.ECONNRESET, "it has ended the connection")
             for message, number, agent_us in self._frames.take(data):
                 if number or type(message) is w.Refusal:
