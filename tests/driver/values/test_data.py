@@ -247,6 +247,20 @@ def test_a_column_is_refused_if_a_reader_would_get_other_cells(monkeypatch: pyte
             ColumnStreams().stream_of(pd.array([1, 2], dtype="Int64"))
 
 
+def test_a_view_of_too_many_nullable_numbers_is_refused_before_its_copy() -> None:
+    cells = pd.arrays.IntegerArray(np.broadcast_to(1, 10**7), np.broadcast_to(False, 10**7))
+    with pytest.raises(TooLarge) as caught:
+        ColumnStreams().stream_of(cells)
+    assert "bytes_of_table" not in [entry.name for entry in caught.traceback]
+
+
+@pytest.mark.filterwarnings("ignore:The 'future.infer_string' option")
+def test_a_reader_without_the_type_str_gets_the_text() -> None:
+    data = DATA.dumps(pd.DataFrame({0: pd.array(["a", "b"], dtype=pd.StringDtype(na_value=np.nan))}))
+    with pd.option_context("future.infer_string", False):
+        assert DATA.loads(data)[0].tolist() == ["a", "b"]
+
+
 def test_text_columns_share_a_schema_and_are_read_without_frames(monkeypatch: pytest.MonkeyPatch) -> None:
     frame = pd.DataFrame({at: pd.array(["a", None, str(at)], dtype="string") for at in range(8)})
     schemas, frames = spy(monkeypatch, tables, "_table_of"), spy(monkeypatch, tables, "_frame_of")
