@@ -636,14 +636,16 @@ async def test_misuse_is_refused_at_once(cluster: LocalCluster, client: Client, 
 # --- processes and event loops ---
 
 
-def test_an_outbox_works_in_one_event_loop_after_the_other(distant_cluster: LocalCluster, tmp_path: Path) -> None:
-    client = Client(distant_cluster.signed, key=distant_cluster.writers["default"])
-    outbox = client.outbox(tmp_path)
-    for _ in range(3):
-        asyncio.run(outbox.counter("loops").add())
-    asyncio.run(outbox.flush(30))
-    assert asyncio.run(client.counter("loops").value()) == 3
-    asyncio.run(client.close())
+def test_an_outbox_works_in_one_event_loop_after_the_other(tmp_path: Path) -> None:
+    # Not `distant_cluster`: its thread would keep all later tests of this module on real time.
+    with LocalCluster(tls=False) as cluster:
+        client = Client(cluster.signed, key=cluster.writers["default"])
+        outbox = client.outbox(tmp_path)
+        for _ in range(3):
+            asyncio.run(outbox.counter("loops").add())
+        asyncio.run(outbox.flush(30))
+        assert asyncio.run(client.counter("loops").value()) == 3
+        asyncio.run(client.close())
 
 
 async def test_workers_go_on_counting_while_their_agent_is_dead(tmp_path: Path) -> None:
@@ -802,13 +804,12 @@ async def test_a_stored_file_with_early_changes_is_delivered(cluster: LocalClust
 
 
 async def test_a_backlog_that_nobody_delivers_gives_one_warning(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(attendance, "WAIT_S_MAX", 0.5)
     async with LocalCluster(f=0, tls=False, namespaces=[NamespaceInfo("counters", type="counter")]) as cluster:
         await leave_add(cluster, tmp_path, 1)
         assert "no process has stayed" not in caplog.text
-        await asyncio.sleep(0.6)
+        await asyncio.sleep(attendance.WAIT_S_MAX + 0.1)
         assert "no process has stayed" in CliRunner().invoke(app, ["outbox", str(tmp_path)]).output
         with held(tmp_path):
             async with await cluster.client() as lasting:
