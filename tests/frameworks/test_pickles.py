@@ -1,6 +1,7 @@
 """Another writer cannot run code in a site (docs/reference/frameworks.md, "Values of other writers")."""
 
 import asyncio
+import os
 import pickle
 import threading
 from collections.abc import AsyncIterator
@@ -14,6 +15,7 @@ import flask_caching
 import pytest
 
 from quorumcache import Client, Misuse
+from quorumcache.client.large_values.values import LargeValues
 from quorumcache.core.config.amend import add_reader
 from quorumcache.frameworks import site_pickles
 from quorumcache.frameworks.clients import close_all
@@ -108,6 +110,19 @@ async def test_all_calls_unpickle_in_their_callers_thread(cluster: LocalCluster,
     assert await site.adelete("k")
     await asyncio.to_thread(site.set, "k", Row())
     assert (await site.ahas_key("k"), await site.atouch("k"), await site.aadd("k", 1)) == (False, False, True)
+
+
+@pytest.mark.parametrize("namespace", ["default", "exact"])
+async def test_has_key_and_ttl_neither_join_nor_unpickle_a_large_value(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, namespace: str
+) -> None:
+    site = django_of(cluster, "web", namespace=namespace)
+    await site.aset("k", [Row(), os.urandom(3 << 20)], 100)  # No other thread can unpickle it.
+    monkeypatch.delattr(LargeValues, "join")
+    assert await asyncio.to_thread(lambda: (site.has_key("k"), 50 < site.ttl("k") <= 100)) == (True, True)
+    assert await site.ahas_key("k")
+    await site.adelete("k")
+    assert not await site.ahas_key("k")
 
 
 def test_an_add_that_has_stored_is_not_repeated_for_a_value_that_an_earlier_try_has_met() -> None:

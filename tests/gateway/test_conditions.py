@@ -11,6 +11,7 @@ import pytest
 import pytest_asyncio
 
 from quorumcache.client import Client, DataKeys
+from quorumcache.client.large_values.values import LargeValues
 from quorumcache.core.client.outcome import UNKNOWN, Failed
 from quorumcache.core.config import NamespaceInfo
 from quorumcache.gateway import conditions
@@ -115,6 +116,26 @@ async def test_only_a_transaction_that_writes_the_key_changes_its_tag(ask: Calle
     async with exact.transaction() as t:
         t.set(ask.key, await t.get("copy"))
     assert await ask("PUT", f"If-Match: {tag}", body=b"2") == 412
+
+
+@pytest.mark.parametrize("space", ["default", "exact"])
+async def test_a_304_joins_no_large_value(ask: Caller, monkeypatch: pytest.MonkeyPatch, space: str) -> None:
+    await ask("PUT", body=LARGE, space=space)
+    await ask("GET", space=space)
+    tag = ask.tag
+    with monkeypatch.context() as patch:
+        patch.delattr(LargeValues, "join")
+        assert (await ask("GET", f"If-None-Match: {tag}", space=space), ask.tag) == (304, tag)
+        assert await ask("GET", 'If-Match: "other"', f"If-None-Match: {tag}", space=space) == 412
+    await ask("PUT", body=LARGE[::-1], space=space)
+    assert (await ask("GET", f"If-None-Match: {tag}", space=space), ask.body) == (200, LARGE[::-1])
+
+
+async def test_a_large_result_with_a_label_is_no_value(ask: Caller, cluster: LocalCluster) -> None:
+    client = await cluster.client()
+    await client.get_or_set(ask.key, lambda: LARGE, ttl=60, tags=["reports"])
+    assert await ask("GET", space="default") == 404
+    assert await ask("GET", "If-None-Match: *", space="default") == 404
 
 
 async def test_a_loaders_none_is_no_value(ask: Caller, exact: Client) -> None:
