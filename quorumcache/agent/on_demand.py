@@ -21,16 +21,13 @@ import uvloop
 
 from quorumcache.agent.agent import Agent
 from quorumcache.agent.listening import accepting
+from quorumcache.agent.settings import client_for
 from quorumcache.client import Client
-from quorumcache.core.config.files import parse_toml
-from quorumcache.driver.namespace.operations import operations_of
 from quorumcache.driver.worker.launch import AgentSettings
-from quorumcache.files.data_keys import DataKeys
 from quorumcache.net.loop_errors import ignore_closed_connections
 from quorumcache.net.serving.open_files import raise_open_files_limit
 from quorumcache.node.garbage_collection import collect_seldom, freeze_existing_objects
 from quorumcache.version import VERSION
-from quorumcache.wire.keys import SigningKey
 
 #: The agent exits after so many looks without a connected worker, which take five minutes.
 IDLE_LOOKS_MAX: Final = 300
@@ -77,7 +74,10 @@ class SocketFile:
 def main() -> None:
     """Become a daemon, and serve workers."""
     _detach()
-    client = _client_for(msgspec.json.decode(sys.stdin.buffer.readline(), type=AgentSettings))
+    settings = msgspec.json.decode(sys.stdin.buffer.readline(), type=AgentSettings)
+    if settings.version != VERSION:
+        sys.exit(f"this program runs quorumcache {settings.version}, but {VERSION} is installed: restart the program")
+    client = client_for(settings)
     raise_open_files_limit()
     collect_seldom()
     freeze_existing_objects()
@@ -115,25 +115,6 @@ async def _until_needless(agent: Agent, socket_file: SocketFile, end: asyncio.Ev
         with suppress(TimeoutError):
             await asyncio.wait_for(end.wait(), LOOK_S)
         idle_count = 0 if agent.has_workers else idle_count + 1
-
-
-def _client_for(settings: AgentSettings) -> Client:
-    if settings.version != VERSION:
-        sys.exit(f"this program runs quorumcache {settings.version}, but {VERSION} is installed: restart the program")
-    signed = parse_toml(settings.cluster)
-    secrets = settings.data_keys
-    client = Client(
-        signed,
-        key=None if settings.seed is None else SigningKey(settings.seed),
-        data_keys=None if secrets is None else DataKeys(secrets[0], names=secrets[1]),
-        # Any namespace will do, but an encrypted one needs data keys.
-        namespace=min(signed.configuration.namespaces, key=lambda each: each.encryption == "client").name,
-        compress=settings.compress,
-        verify=settings.verify,
-    )
-    if settings.cluster_file is not None:
-        operations_of(client).engine.cluster_file = Path(os.fsdecode(settings.cluster_file))
-    return client
 
 
 def _detach() -> None:

@@ -1,10 +1,7 @@
 """Decides whether a client with `agent="auto"` gets an agent, or connects directly."""
 
-import logging
 import os
-from functools import lru_cache
 from pathlib import Path
-from typing import Final
 
 from quorumcache import under_test
 from quorumcache.core.config import SignedConfiguration
@@ -13,11 +10,9 @@ from quorumcache.driver.values.keyring import Keyring
 from quorumcache.driver.worker.address import AgentAddress
 from quorumcache.driver.worker.launch import AgentSettings
 from quorumcache.driver.worker.messages import Description
-from quorumcache.driver.worker.on_demand import OnDemandAddress
+from quorumcache.driver.worker.on_demand import OnDemandAddress, note_direct, reason_of
 from quorumcache.version import VERSION
 from quorumcache.wire.keys import SigningKey
-
-_log: Final = logging.getLogger("quorumcache.client")
 
 
 def started_agent(
@@ -34,7 +29,7 @@ def started_agent(
     if under_test.allowed_by or os.environ.get(under_test.TEST_VARIABLE):
         return None
     if has_key_function or not hasattr(os, "posix_spawn"):
-        _note_direct("data_keys is a function" if has_key_function else "this system has no agents")
+        note_direct("data_keys is a function" if has_key_function else "this system has no agents")
         return None
     configuration = signed.configuration
     text = to_toml(signed)
@@ -53,12 +48,6 @@ def started_agent(
     try:
         address.start()
     except OSError as error:
-        _note_direct(error.strerror if error.strerror and not error.filename else str(error))
+        note_direct(reason_of(error))
         return None
     return address
-
-
-@lru_cache(maxsize=64)
-def _note_direct(reason: str) -> None:
-    """Log each `reason` once."""
-    _log.warning("this process connects to the nodes directly, because no agent can start: %s", reason)

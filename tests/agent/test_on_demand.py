@@ -169,12 +169,67 @@ async def test_an_agent_that_waits_for_the_nodes_does_not_look_hung(
         await asyncio.wait([serving])
 
 
-def test_a_failed_restart_is_an_outage_that_names_its_cause(machine: Machine) -> None:
+@pytest.mark.parametrize(
+    ("gevent_options", "change", "reason"),
+    [
+        (None, "shutil.rmtree(os.environ['TMPDIR'])", "No such file"),
+        (None, "path.parent.chmod(0o755)", "no private directory"),
+        ("", "address._settings = replace(address._settings, version='0.1')", "runs quorumcache 0.1, but"),
+        ("thread=False", "sys.executable = sys.prefix = sys.base_prefix = '/bin/uwsgi'", "neither sys.executable"),
+    ],
+)
+def test_a_worker_outlives_an_agent_that_cannot_start_again(
+    machine: Machine, gevent_options: str | None, change: str, reason: str
+) -> None:
+    if gevent_options is not None:
+        pytest.importorskip("gevent")
+        machine.head = f"from gevent import monkey; monkey.patch_all({gevent_options})" + HEAD
+    log = machine.run(f"""
+import shutil
+from msgspec.structs import replace
+cache = client(data_keys="data.keys")
+hidden = cache.namespace("hidden")
+address = operations_of(cache._twin).engine.knowledge.address
+path = address.path
+with cache.lock("outlives", ttl=60):
+    hidden.set("before", b"1")
+    kill_agent(cache)
+    {change}
+    hidden.set("after", b"2")
+direct = quorumcache.SyncClient(".", key="writer.key", namespace="hidden", data_keys="data.keys")
+assert (hidden.get("before"), direct.get("after"), cache.get("outlives")) == (b"1", b"2", None)
+""")
+    assert log.count("connects to the nodes directly") == 1
+    assert reason in log
+    assert not machine.agents()
+
+
+def test_an_agent_in_a_worker_serves_no_forked_process_and_ends_with_its_client(machine: Machine) -> None:
+    machine.run("""
+import time
+cache = client()
+address = operations_of(cache._twin).engine.knowledge.address
+kill_agent(cache)
+sys.executable = sys.prefix = sys.base_prefix = "/bin/uwsgi"
+assert cache.incr("forked") == 1
+if not (child := os.fork()):
+    os._exit(cache.incr("forked"))
+assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 2
+assert cache.incr("forked") == 3
+cache.close()
+while psutil.Process().net_connections("tcp"):
+    time.sleep(0.05)
+assert not address._in_worker.is_running
+""")
+
+
+def test_a_restart_without_any_way_out_is_an_outage_that_names_its_causes(machine: Machine) -> None:
     machine.run("""
 cache = client()
 kill_agent(cache)
 sys.executable = sys.prefix = sys.base_prefix = "/bin/uwsgi"
-with pytest.raises(quorumcache.Unavailable, match="cannot start.*neither sys.executable"):
+sys.modules["aiohttp"] = None
+with pytest.raises(quorumcache.Unavailable, match="cannot start.*neither sys.executable.*directly.*aiohttp"):
     cache.get("k")
 """)
 
