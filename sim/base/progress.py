@@ -30,6 +30,24 @@ def counted[T](items: Iterable[T], total: int, what: str) -> Iterator[T]:
             yield item
 
 
+def counted_seeds[T](results: Iterable[T], seeds: range) -> Iterator[T]:
+    """Do `counted` for the results of `seeds`, and name the options that run the rest after an interruption."""
+    rest = seeds
+    try:
+        with shown("seeds", len(seeds)) as tell:
+            for result in results:
+                yield result
+                rest = rest[1:]
+                tell(len(seeds) - len(rest), f"left: {_options_for(rest)}" if rest else "")
+    finally:
+        if rest:
+            print(f"To go on, give {_options_for(rest)}", file=sys.stderr, flush=True)
+
+
+def _options_for(seeds: range) -> str:
+    return f"--start {seeds.start} --count {len(seeds)}"
+
+
 @contextmanager
 def _lines(what: str, total: int | None, every_s: float) -> Iterator[Tell]:
     began = time.monotonic()

@@ -2,12 +2,12 @@
 
 import argparse
 import re
-import sys
 from collections import Counter
 from functools import partial
 from typing import Any, get_type_hints
 
 from sim.base.jobs import add_seed, mapped, seed_of
+from sim.base.progress import counted_seeds
 from sim.product.hunt import hunt
 from sim.product.mutants import PRODUCT_MUTANTS
 from sim.product.plan import PLAN_CHOICES, Plan
@@ -21,6 +21,13 @@ from sim.protocol.campaign import Verdicts
 def main(arguments: list[str] | None = None) -> int:
     """Run a command, and return the exit status."""
     options = _parser().parse_args(arguments)
+    try:
+        return _do(options)
+    except KeyboardInterrupt:
+        return 130
+
+
+def _do(options: argparse.Namespace) -> int:
     if options.command == "run":
         show = print if options.trace else None
         result = _run(seed_of(options), options, mutant=options.mutant, show=show)
@@ -33,11 +40,9 @@ def main(arguments: list[str] | None = None) -> int:
         caught = list(mapped(partial(_hunt, seeds=seeds), options.names or PRODUCT_MUTANTS, options.jobs))
         return int(not all(caught))
     results: list[Result] = []
-    for result in mapped(partial(_run, options=options), seeds, options.jobs):
+    for result in counted_seeds(mapped(partial(_run, options=options), seeds, options.jobs), seeds):
         results.append(result)
         _print_violations(result)
-        if sys.stderr.isatty():
-            print(f"{len(results)} of {len(seeds)} done", end="\r", file=sys.stderr)
     _print_summary(results)
     if not HAS_FRAMEWORKS:
         print("The backends were left out. To run them, install the extras django and flask.")

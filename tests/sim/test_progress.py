@@ -4,6 +4,7 @@ import io
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -33,6 +34,20 @@ def test_without_a_total_and_with_a_remark(capsys: pytest.CaptureFixture[str]) -
 def test_quick_work_shows_no_progress(capsys: pytest.CaptureFixture[str]) -> None:
     """Work that ends quickly shows no progress."""
     assert list(progress.counted([3, 4], 2, "things")) == [3, 4]
+    assert capsys.readouterr().err == ""
+
+
+def test_interrupted_seeds_name_the_options_that_run_the_rest(capsys: pytest.CaptureFixture[str]) -> None:
+    """The seed that was running is among the rest."""
+
+    def results() -> Iterator[int]:
+        yield from (70, 71)
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        list(progress.counted_seeds(results(), range(70, 80)))
+    assert capsys.readouterr().err == "To go on, give --start 72 --count 8\n"
+    assert list(progress.counted_seeds([70, 71], range(70, 72))) == [70, 71]
     assert capsys.readouterr().err == ""
 
 
