@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from quorumcache.core import messages as m
-from quorumcache.core.config import NamespaceInfo, WriterInfo
+from quorumcache.core.config import Limits, NamespaceInfo, WriterInfo
 from quorumcache.core.model import DELETE, Malformed, slot_of
 from quorumcache.core.node.state import NodeLimits
 from quorumcache.core.proofs.certificate import grant_string, intent_string
@@ -289,6 +289,16 @@ def test_rule_7_busy_writer() -> None:
     )
     assert alone.grants(alone.draft("w2").put(at_us=START_US + 9))
     assert alone.grants(alone.draft().put("l"))
+
+
+def test_rule_7_a_refused_header_replaces_no_promise() -> None:
+    """§3, prepare rule 7a: Otherwise a lying writer would get grants for two values with one stamp."""
+    writers = (WriterInfo("w1", key_of("w1").public, limits=Limits(bytes_max=10_000)),)
+    alone = Alone(dataclasses.replace(configuration_of(), writers=writers))
+    for i in range(4):
+        assert alone.grants(alone.draft(nonce=i).put(value=b"first", at_us=START_US + i))
+    assert alone.refusal(alone.draft(nonce=3).put(value=bytes(20_000), at_us=START_US + 9)).code == m.DENIED
+    assert not alone.grants(alone.draft(nonce=3).put(value=b"second", at_us=START_US + 3))
 
 
 def test_rule_7_busy_table() -> None:
