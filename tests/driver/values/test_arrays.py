@@ -68,15 +68,15 @@ def test_a_type_that_the_format_cannot_name_is_refused(dtype: Any) -> None:
 def test_storing_an_array_does_not_turn_the_warnings_of_other_threads_into_errors(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    write_array = np.lib.format.write_array
+    write_header = np.lib.format.write_array_header_1_0
     during = []
 
     def note_filters(*args: Any, **kwargs: Any) -> None:
         during.append(warnings.filters)
-        write_array(*args, **kwargs)
+        write_header(*args, **kwargs)
 
-    monkeypatch.setattr(np.lib.format, "write_array", note_filters)
-    NUMPY.dumps(np.zeros(1))
+    monkeypatch.setattr(np.lib.format, "write_array_header_1_0", note_filters)
+    NUMPY.dumps(np.zeros(1, [("a", "i1")]))  # The header of a type with fields is never remembered.
     assert during[0] is warnings.filters
 
 
