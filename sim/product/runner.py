@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any, Final
 
+from quorumcache.core.client import hints
 from sim.base.clock import START_US, World
 from sim.base.patches import Patches
 from sim.base.self_check import SelfCheck
@@ -49,6 +50,7 @@ def run_seed(
         replace_machine(patches, world, stage.network, world.random("product"))
         if result.workload not in WITH_REAL_LIMITS:
             lower_limits(patches, stage.plan)
+        patches.set(hints, "ROUND_US_MIN", round(1000 * plan.hints_from_ms))
         simulate_gateways(stage)
         forbid_damage(stage)
         logger = logging.getLogger("quorumcache")

@@ -67,6 +67,7 @@ MUTANTS_BY_WORDS: Final = {
     "*Stranded keys*": ("stranded-key-denied", "stranded-key-forgotten", "late-base-kept"),
     "*Plain floor*": ("promise-raises-plain-floor",),
     "*Never give up*": ("recovery-gives-up",),
+    "*Never skip the read*": ("hint-replaces-the-read",),
     "*Orphans are not confirmed*": ("orphan-confirmed",),
     "*Adoption*": ("orphan-of-one-peer",),
     "*Orphans in reports*": ("orphan-of-one-report",),

@@ -23,6 +23,7 @@ from sim.protocol.mutants import (
     forgetting,
     full_nodes,
     further_batches,
+    hints,
     histories,
     joining,
     lasting,
@@ -48,7 +49,7 @@ _ALL: Final = mutants_in(
 SEARCHED: Final = {name: mutant for name, mutant in _ALL.items() if "world" in mutant.aim}
 MUTANTS: Final = {name: mutant for name, mutant in _ALL.items() if name not in SEARCHED}
 #: Mutants that a test catches, because they need real storage or a rare state.
-TESTED: Final = mutants_in(whole_recovery, forgetting, full_nodes, further_batches, histories)
+TESTED: Final = mutants_in(whole_recovery, forgetting, full_nodes, further_batches, hints, histories)
 
 
 @contextmanager

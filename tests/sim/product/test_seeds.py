@@ -12,6 +12,7 @@ from quorumcache.driver.runtime import engine
 from sim.base.patches import Patches
 from sim.product.command import main
 from sim.product.mutants import PRODUCT_MUTANTS
+from sim.product.plan import NO_HINTS_MS
 from sim.product.runner import run_seed
 from sim.product.workloads import WITHOUT_FAULTS, WORKLOADS
 from sim.product.workloads.redis import SORTS
@@ -67,6 +68,13 @@ def test_a_seed_passes_and_its_checkers_give_a_verdict(workload: str) -> None:
     assert engine.time is time
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("workload", ["locks", "redis"])
+def test_a_seed_passes_with_hints(workload: str) -> None:
+    result = run_seed(127, workload, hints_from_ms=0)
+    assert not result.violations, result.replay
+
+
 def test_a_seed_repeats_its_run_in_the_same_process() -> None:
     first, other, again = (run_seed(seed, "locks", long_chance=0).digest for seed in (116, 100, 116))
     assert first == again != other
@@ -109,12 +117,12 @@ def test_each_mutant_finds_the_code_that_it_replaces() -> None:
 
 @pytest.mark.thorough
 def test_get_does_not_report_a_string_as_missing_because_of_a_liar_and_a_dead_node() -> None:
-    assert not run_seed(2333488, "strings").violations
+    assert not run_seed(2333488, "strings", hints_from_ms=NO_HINTS_MS).violations
 
 
 @pytest.mark.thorough
 def test_keep_data_does_not_finish_a_thiefs_transaction_that_is_only_locked() -> None:
-    assert not run_seed(10333480, "leak").violations
+    assert not run_seed(10333480, "leak", hints_from_ms=NO_HINTS_MS).violations
 
 
 @pytest.mark.thorough
@@ -124,7 +132,7 @@ def test_a_change_that_has_its_turn_outlasts_the_slow_removal_of_a_mark() -> Non
 
 @pytest.mark.thorough
 def test_an_accepted_loss_unblocks_a_key_that_reached_half_of_the_nodes() -> None:
-    assert not run_seed(5000061, "full").violations
+    assert not run_seed(5000061, "full", hints_from_ms=NO_HINTS_MS).violations
 
 
 @pytest.mark.thorough
@@ -134,7 +142,7 @@ def test_a_restart_does_not_block_a_key_whose_deletion_found_no_room() -> None:
 
 @pytest.mark.thorough
 def test_a_recovered_node_is_not_blocked_by_a_second_lock_of_its_entry() -> None:
-    assert not run_seed(26667942, "full").violations
+    assert not run_seed(26667942, "full", hints_from_ms=NO_HINTS_MS).violations
 
 
 @pytest.mark.thorough

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from sim.product.plan import NO_HINTS_MS
 from sim.product.runner import run_seed
 
 
@@ -17,6 +18,6 @@ from sim.product.runner import run_seed
     ],
 )
 def test_a_checker_raises_no_false_alarm(seed: int, settings: dict[str, Any], verdict: str) -> None:
-    result = run_seed(seed, "whole", **settings)
+    result = run_seed(seed, "whole", hints_from_ms=NO_HINTS_MS, **settings)
     assert not result.violations
     assert verdict in result.verdicts
