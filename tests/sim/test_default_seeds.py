@@ -2,6 +2,7 @@
 
 from itertools import combinations
 
+from sim.base.small_limits import HINTS_SEED_MIN
 from sim.protocol import scenarios
 from sim.protocol.engine.features import features_of
 from sim.protocol.engine.plan import plan_of
@@ -15,8 +16,9 @@ def test_only_the_scenario_of_a_script_lacks_anti_entropy() -> None:
     assert "repair" not in plan_of(scenarios.load("two_reports"), 0).features
 
 
-def test_the_first_seeds_draw_every_feature() -> None:
-    assert {name for seed in range(40) for name in plan_of(SimConfig(), seed).features} == set(FEATURES)
+def test_the_first_seeds_draw_every_feature_but_hints() -> None:
+    assert {name for seed in range(40) for name in plan_of(SimConfig(), seed).features} == set(FEATURES) - {"hints"}
+    assert any("hints" in features_of(SimConfig(), HINTS_SEED_MIN + seed, None) for seed in range(10))
 
 
 def test_seeds_mix_all_kinds_of_keys_with_each_other_and_with_epochs() -> None:
