@@ -37,10 +37,19 @@ class Agent:
     _shared: Shared
 
     def __init__(
-        self, client: Client, describe: Callable[[Description], None], *, outlasts_denial: bool = False
+        self,
+        client: Client,
+        describe: Callable[[Description], None],
+        *,
+        outlasts_denial: bool = False,
+        outlasts_workers: bool = True,
     ) -> None:
-        """`outlasts_denial`: if the cluster does not know the key, tell the workers, and keep trying."""
+        """`outlasts_denial`: if the cluster does not know the key, tell the workers, and keep trying.
+
+        `outlasts_workers`: answer a commit before its keys are released, because no worker's exit ends this agent.
+        """
         self._outlasts_denial = outlasts_denial
+        self._outlasts_workers = outlasts_workers
         self.client = client
         self._describe = describe
         self._sessions: dict[WorkerSession, None] = {}
@@ -70,7 +79,8 @@ class Agent:
                 raise
             problem = failure_of(error)
         engine = own_engine(operations.connection)
-        engine.knowledge.answer_commits_early()
+        if self._outlasts_workers:
+            engine.knowledge.answer_commits_early()
         if problem is None or not hasattr(self, "_shared") or self._shared.engine is not engine:
             self._shared = Shared(engine, operations._keyring, problem, self._events)
             self._describe(self._shared.description)

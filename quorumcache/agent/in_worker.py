@@ -23,7 +23,7 @@ class AgentInWorker:
 
     def __init__(self, settings: AgentSettings) -> None:
         """Wait for the first attempt to reach the nodes. Raises as `Client` does."""
-        self._agent = Agent(client_for(settings), lambda _: None, outlasts_denial=True)
+        self._agent = Agent(client_for(settings), lambda _: None, outlasts_denial=True, outlasts_workers=False)
         self._process = this_process()
         self._has_ended = False
         self._thread = LoopThread()

@@ -223,6 +223,21 @@ assert not address._in_worker.is_running
 """)
 
 
+def test_an_agent_in_a_worker_releases_a_transaction_before_it_answers(machine: Machine) -> None:
+    """It dies with the program, and would leave the keys blocked as a crash does."""
+    machine.run("""
+cache = client()
+address = operations_of(cache._twin).engine.knowledge.address
+kill_agent(cache)
+sys.executable = sys.prefix = sys.base_prefix = "/bin/uwsgi"
+for _ in range(5):
+    with cache.transaction() as transaction:
+        transaction.set("from", b"0")
+        transaction.set("to", b"1")
+    assert not operations_of(address._in_worker._agent.client).engine.knowledge.is_releasing
+""")
+
+
 def test_a_restart_without_any_way_out_is_an_outage_that_names_its_causes(machine: Machine) -> None:
     machine.run("""
 cache = client()
