@@ -15,6 +15,7 @@ import yaml
 from quorumcache.agent.agent import Agent
 from quorumcache.cli.app import app
 from quorumcache.cli.certificates import ServedCertificate
+from quorumcache.files.epoch_ends import ended_by_us, kept_file
 from quorumcache.gateway.http import HttpGateway
 from quorumcache.gateway.redis import RedisGateway, Settings
 from quorumcache.gateway.redis.metrics import redis_metrics
@@ -135,6 +136,24 @@ def test_an_update_of_kubernetes_stops_pods_only_by_eviction(tmp_path: Path, is_
     assert (done.returncode, "budget" in done.stderr) == (code, not is_allowed)
     if is_allowed:
         assert json.loads((tmp_path / "eviction").read_text())["deleteOptions"] == {"preconditions": {"uid": "b"}}
+
+
+@pytest.mark.parametrize("code", [0, 3])
+def test_a_draft_goes_to_a_pod_without_keys_and_is_installed_only_on_success(tmp_path: Path, code: int) -> None:
+    cluster = tmp_path / "my cluster"
+    file, draft = cluster / "cluster.toml", cluster / "next.toml"
+    subprocess.check_call([sys.executable, "-m", "quorumcache.cli", "init", cluster])
+    founded = file.read_text()
+    draft.write_text("the draft")
+    _fake(tmp_path, "sleep", "")
+    environment = _fake(tmp_path, "kubectl", f"tar -tf - > sent; exit {code}")
+    assert subprocess.call(["sh", DEPLOY / "kubernetes/admin-apply.sh", cluster], env=environment) == code
+    assert (tmp_path / "sent").read_text().split() == ["cluster.toml", "next.toml"]
+    if code:
+        assert (file.read_text(), draft.exists(), ended_by_us(file, range(1, 2))) == (founded, True, None)
+    else:
+        assert (file.read_text(), draft.exists(), kept_file(file, 1).read_text()) == ("the draft", False, founded)
+        assert ended_by_us(file, range(1, 2))
 
 
 @pytest.mark.slow
