@@ -36,6 +36,11 @@ spec:
             requests: {cpu: 250m, memory: 256Mi}
             limits: {memory: 1Gi}
           # No probe asks /readyz, because an outage of the cache must not take the application out of service.
+          startupProbe:  # Without it, the application starts before the agent listens, and its first calls fail.
+            httpGet: {path: /healthz, port: 7413}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 60
           livenessProbe:
             httpGet: {path: /healthz, port: 7413}
             periodSeconds: 10

@@ -76,6 +76,12 @@ def test_the_services_allow_for_an_orderly_stop() -> None:
     assert min(map(int, allowed_s)) > STOP_S_MAX
 
 
+def test_the_application_starts_only_when_its_sidecar_listens() -> None:
+    """Without a startup probe, Kubernetes starts the application as soon as the agent's process exists."""
+    pod = yaml.safe_load((DEPLOY / "kubernetes/application.yaml").read_text())["spec"]["template"]["spec"]
+    assert pod["initContainers"][0]["startupProbe"]["httpGet"] == {"path": "/healthz", "port": 7413}
+
+
 def _fake(directory: Path, name: str, script: str) -> dict[str, str]:
     """Return an environment in which the shell `script` replaces the program `name`."""
     (directory / name).write_text(f"#!/bin/sh\ncd {shlex.quote(str(directory))}\n{script}\n")
