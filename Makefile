@@ -86,7 +86,7 @@ test-postgres: $(READY)  ## Run the tests that need a PostgreSQL server; it is i
 test-deploy: $(READY)  ## Check deploy/ with its linters and a real Prometheus, as far as they are installed.
 	$(PY) -m pytest -q tests/deploy $(ARGS)
 
-test-machine: $(READY)  ## Try the systemd units, Docker and power cuts in emulated machines. Needs root on Debian 12.
+test-machine: $(READY)  ## Try systemd, Docker, Kubernetes and power cuts in emulated machines. Needs root on Debian 12.
 	tests/machine/build $(PY)
 	$(PY) -m pytest -v -m machine tests/machine $(ARGS)
 

@@ -17,7 +17,7 @@ def shell(script: str, directory: Path = ROOT) -> str:
 
 def manual(page: str, words: str) -> str:
     """Return the only block of commands with `words` in a page of docs/operate."""
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / f"docs/operate/{page}.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```(?:ba)?sh\n(.*?)```", (ROOT / f"docs/operate/{page}.md").read_text(), re.DOTALL)
     (block,) = (each for each in blocks if words in each)
     return block
 
@@ -35,6 +35,13 @@ def systemd_disk() -> Path:
 def docker_disk() -> Path:
     """Return Debian 13 with Docker, and with the stand-in for the base image in /root/base.tar."""
     return _disk("docker", "tar -C base -cf stage/root/base.tar .")
+
+
+def kubernetes_disk() -> Path:
+    """Return Debian 13 with a kubelet, and with the images of `images` in /root/images.tar."""
+    scripts = (ROOT / "tests/machine" / name for name in ("images", "application.py"))
+    digest = hashlib.sha256(b"".join(map(Path.read_bytes, scripts))).hexdigest()
+    return _disk("kubernetes", f"../../tests/machine/images stage/root/source stage/root/images.tar  # {digest}")
 
 
 def _disk(system: str, install: str) -> Path:

@@ -22,9 +22,9 @@ _KERNEL_OPTIONS = (
 )
 
 
-def until(condition: Callable[[], object], pause_s: float = 2.0) -> None:
+def until(condition: Callable[[], object], pause_s: float = 2.0, wait_s_max: float = WAIT_S_MAX) -> None:
     """Return when `condition` holds."""
-    end_s = time.monotonic() + WAIT_S_MAX
+    end_s = time.monotonic() + wait_s_max
     while not condition():
         assert time.monotonic() < end_s, "waited in vain"
         time.sleep(pause_s)
@@ -45,15 +45,23 @@ class Guest:
 
     The host reaches the guest's ports in `serves` on its own loopback. The guest reaches those in `uses` likewise.
 
-    A guest without such ports has a clock of its own, which counts a nanosecond for each instruction. So its programs
-    do not time out, however slow the emulation is.
+    The guest's own clock counts a nanosecond for each instruction. So its programs do not time out, however slow the
+    emulation is. That clock falls behind, so a node that works with nodes on the host needs `has_host_clock`.
     """
 
-    def __init__(self, disk: Path, directory: Path, *, serves: Sequence[int] = (), uses: Sequence[int] = ()) -> None:
+    def __init__(
+        self,
+        disk: Path,
+        directory: Path,
+        *,
+        serves: Sequence[int] = (),
+        uses: Sequence[int] = (),
+        has_host_clock: bool = False,
+    ) -> None:
         self.directory, self._uses = directory, uses
         port = min(set(free_ports(1 + len(serves) + len(uses))) - {*serves, *uses})
         self._forwards = {port: 22} | {each: each for each in serves}
-        self._clock = [] if serves or uses else ["-icount", "shift=0"]
+        self._clock = [] if has_host_clock else ["-icount", "shift=0"]
         options = "StrictHostKeyChecking=no UserKnownHostsFile=/dev/null LogLevel=ERROR BatchMode=yes ConnectTimeout=30"
         self.ssh = ["ssh", "-F", "none", "-i", str(BUILT / "id"), "-p", str(port), "-S", str(directory / "ssh")]
         self.ssh += [*(f"-o{each}" for each in options.split()), "root@127.0.0.1"]
@@ -76,7 +84,7 @@ class Guest:
         (kernel,) = BUILT.glob("systemd/boot/vmlinuz-*")
         forwards = ",".join(f"hostfwd=tcp:127.0.0.1:{outer}-:{inner}" for outer, inner in self._forwards.items())
         machine = (
-            "qemu-system-x86_64 -accel tcg -smp 1 -m 3072 -nodefaults -no-reboot -display none "
+            "qemu-system-x86_64 -accel tcg -smp 1 -m 6144 -nodefaults -no-reboot -display none "
             "-serial file:console.log -device virtio-rng-pci -drive file=root.qcow2,if=virtio "
             f"-drive file=data.img,format=raw,if=virtio -nic user,model=virtio-net-pci,restrict=on,{forwards}"
         )

@@ -35,7 +35,7 @@ class Site:
         founded = found_cluster(f=0, shards=16, addresses=[f"127.0.0.1:{self._port}"], op_time_us=20_000_000)
         first = shutil.copy(founded.write(directory), directory / "first.toml")
         self.load = Load(first, directory / "keys/writer-default.key")
-        self.guest = Guest(systemd_disk(), directory, serves=[self._port])
+        self.guest = Guest(systemd_disk(), directory, serves=[self._port], has_host_clock=True)
 
     def start_node(self, environment: str = "") -> None:
         guest = self.guest

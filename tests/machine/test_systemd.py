@@ -57,7 +57,7 @@ def found(guest: Guest, ports: dict[str, int]) -> str:
 def guest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guest]:
     here, ports = tmp_path_factory.mktemp("systemd"), dict(zip(("alice", *OTHERS), free_ports(4), strict=True))
     own, *others, _ = ports.values()
-    with Guest(systemd_disk(), here, serves=[own], uses=others) as guest, ExitStack() as nodes:
+    with Guest(systemd_disk(), here, serves=[own], uses=others, has_host_clock=True) as guest, ExitStack() as nodes:
         start, listen = found(guest, ports), f"--listen 0.0.0.0:{own}"
         for name in OTHERS[:2]:
             nodes.enter_context(running([*COMMAND, *step("quorumcache node", name).split()[1:]], cwd=here / name))
