@@ -26,7 +26,7 @@ QUICK = {
     "core/proofs": "certificate evidence",
     "dashboard": "page",
     "deploy": "files",
-    "driver/exact": "hints transaction",
+    "driver/exact": "transaction",
     "driver/flow": "delay pacing window",
     "driver/namespace": "*",
     "driver/values": "durations envelope serializers",
