@@ -39,7 +39,7 @@ class TombstoneBatches:
         configuration = slots.configuration
         self._slots = slots
         #: The lifetime of a tombstone: `gap + life`.
-        self._kept_us = 3 * configuration.op_time_us + 4 * configuration.max_skew_us
+        self._kept_us = configuration.gap_us + configuration.op_time_us
         self.waiting: dict[bytes, None] = {}
         #: Batch -> how many of its tombstones are current.
         self._counts: dict[TombstoneBatch, int] = {}
