@@ -1,4 +1,4 @@
-"""Large values travel no more often than they have to, and calls with too many keys are refused before the work."""
+"""Large values are not sent needlessly. Calls with too many keys are refused before any work."""
 
 import asyncio
 import random

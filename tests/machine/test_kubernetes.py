@@ -85,7 +85,7 @@ def wait_for_nodes(cluster: Kubernetes) -> None:
 
 
 def follow_the_manual(cluster: Kubernetes, words: str, *, waiting: list[str]) -> str:
-    """Run a block of the manual. Where it says so, go on only when the pods in `waiting` wait for their keys."""
+    """Run a block of the manual. After its first command, wait until the pods in `waiting` ask for their keys."""
     first, look, *rest = manual("deployment", words).splitlines()
     cluster.run(first)
     for name in waiting:
